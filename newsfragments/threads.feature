@@ -1,1 +1,1 @@
-The blocking Python client runs the calls of all threads in one thread of its own, which reads and writes for many callers at once. Each call takes about half as much processor time, and leases and locks need no further threads. ``timeout`` also covers the resolution of host names.
+The blocking Python client needs about half as much processor time for each call, and one thread for all its leases and locks. ``timeout`` also covers the resolution of host names.

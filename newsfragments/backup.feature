@@ -1,1 +1,0 @@
-Backups over HTTP: ``POST /v1/snapshots`` takes a snapshot and responds when it is on disk and verified. ``GET /v1/snapshots`` lists the snapshots. ``GET /v1/snapshots/latest`` downloads one, with its revision and checksum in the headers; with ``?fresh=true`` it takes a new one first. An interrupted download can be resumed with ``Range``.

@@ -1,1 +1,0 @@
-The Python client is also available for asyncio (``raftkv.client.aio.KVClient``) and as a blocking, thread-safe client (``raftkv.client.sync.KVClient``), with the same methods, results and errors. Neither needs Twisted's reactor; both need ``h11``.

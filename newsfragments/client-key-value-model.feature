@@ -1,1 +1,0 @@
-``KVClient`` supports the whole key-value model with typed results: reads of past revisions, ranges, counters, transactions, watches that resume after a lost connection, leases that are kept alive, locks with fencing tokens, and elections.

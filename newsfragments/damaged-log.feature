@@ -1,1 +1,0 @@
-A node with a damaged log fetches the missing entries from the other members and then takes part again. If no member has them, the node does not vote until a leader has brought it up to date. A single node reports the file and offset, and does not start.

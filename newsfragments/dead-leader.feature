@@ -1,1 +1,0 @@
-After the leader's process has ended, another node accepts writes within about 0.1 seconds instead of one to two, because followers notice the closed connections. With ``raft.leaseReads``, one election timeout still has to pass.

@@ -1,1 +1,0 @@
-A node no longer stops if there is no disk space for a snapshot. It removes the incomplete file, raises the alarm ``snapshot_failed``, and tries again later. A snapshot from the leader is requested again.

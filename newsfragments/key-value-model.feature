@@ -1,1 +1,0 @@
-The store keeps past revisions (within ``history.maxRevisions``, ``history.maxBytes`` and ``history.maxAge``) and supports transactions, counters, deletes of ranges, leases, locks and elections. Logs and snapshots of earlier development versions are refused.

@@ -1,1 +1,0 @@
-With ``raft.leaseReads``, reads with ``consistency=lease`` need no communication between nodes; ``raft.clockDriftBound`` is the allowed clock error. Stale reads report the maximum age of their data in the header ``X-Raft-Staleness``, and ``max_stale=SECONDS`` limits it, over HTTP, RPC and in the Python clients.

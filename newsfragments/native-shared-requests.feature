@@ -1,1 +1,0 @@
-``NativeClient`` combines puts, deletes and increments of one reactor turn into one request. With 64 concurrent writes, the client needs a fifth less CPU time for each, and the nodes less, too. A write that is refused does not affect the others. Writes that are cancelled before they are sent are not sent.

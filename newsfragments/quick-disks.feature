@@ -1,1 +1,0 @@
-A single write needs a fifth less CPU time of all three nodes together, and about an eighth less time: followers with a fast disk sync without another thread (``raft.quickSync``), and acknowledge an entry before they apply earlier ones.

@@ -1,1 +1,0 @@
-``raftkv recover --force-new-cluster DATA_DIR`` creates a cluster of one node from its data directory after the majority is permanently lost. It works offline, shows what it has found, and asks for confirmation. The new cluster has a new id, so nodes of the old one are refused.

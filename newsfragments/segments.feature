@@ -1,1 +1,0 @@
-``raft.logSegmentBytes`` sets the size of the log's files.

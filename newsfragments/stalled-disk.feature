@@ -1,1 +1,0 @@
-A leader whose disk does not respond for an election timeout transfers leadership, and does not campaign until its disk is fast enough again. Meanwhile the node raises the alarm ``disk_stalled`` in ``/v1/status`` and ``/metrics``.

@@ -1,1 +1,0 @@
-Nodes compare digests of their states at every 1,024th log entry. A node that differs from the majority raises the alarm ``fenced``, refuses all requests (503 ``fenced``), transfers leadership, and fetches the correct state. If the voters differ without a majority, all raise the alarm ``digest_tie`` and refuse writes.

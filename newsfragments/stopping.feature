@@ -1,1 +1,0 @@
-A leader that is stopped transfers leadership first. Writes that arrive meanwhile wait for the new leader instead of failing. Idle connections are closed a moment later, so that requests on their way get a response.

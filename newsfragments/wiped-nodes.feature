@@ -1,1 +1,0 @@
-A node that lost its disk rejoins under its old name without an operator: it joins as a learner and is promoted after it has caught up. The nodes of a new cluster contact each other before they start it; while a node waits for others, its log and ``/health/ready`` name them, and HTTP and RPC respond. ``raft.peers`` may be changed once the cluster has started.
