@@ -118,7 +118,7 @@ def _requests(limits: Limits) -> dict[str, Schema]:
     details = {"rpc_addr": _TEXT, "http_addr": _TEXT, "role": {"enum": ["voter", "learner"]}}
     return {
         "SetKey": _request({**value, "lease": lease, "ttl": ttl}, {"key": key}, one_value, one_lease),
-        "Increment": _request({"by": _integer(-LARGEST_INTEGER - 1, default=1)}, {"key": key}),
+        "Increment": _request({"by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": ttl}, {"key": key}),
         "Compact": _request({}, {"revision": _integer(1)}),
         "GrantLease": _request({}, {"ttl": ttl}),
         "AcquireLock": _request(lock, None, one_lease),
@@ -164,6 +164,10 @@ def _transaction_requests(limits: Limits) -> dict[str, Schema]:
         "put": _request({**value, "lease": _integer()}, {"op": {"const": "put"}, "key": key}, one_value),
         "get": _request(revision, {"op": {"const": "get"}, "key": key}),
         "delete": _request({"key": key, **span}, {"op": {"const": "delete"}}, key_or_range),
+        "increment": _request(
+            {"by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": _ttl(limits)},
+            {"op": {"const": "increment"}, "key": key},
+        ),
         "range": _request(
             {**span, "limit": _integer(1, MAX_RANGE_RECORDS), **flags, **revision},
             {"op": {"const": "range"}},
@@ -196,7 +200,7 @@ def _key_responses() -> dict[str, Schema]:
         "Record": _response({"key": _TEXT, **revisions}, {**value, "lease": lease}),
         "Written": _response(written, {"lease": lease}),
         "Deleted": _response({**written, "deleted": _FLAG}),
-        "Counter": _response({**written, "value": {"type": "integer"}}),
+        "Counter": _response({**written, "value": {"type": "integer"}}, {"lease": lease}),
         "Range": _response(
             {"count": count, "revision": revision},
             {"kvs": _list(reference("Record")), "folders": _list(_TEXT), **page},

@@ -54,7 +54,7 @@ _REVALIDATED: Final[Headers] = ((b"Vary", b"Accept"), (b"Cache-Control", b"no-ca
 _KEY: Final = frozenset({"key"})
 _REVISION: Final = frozenset({"revision"})
 _SET_FIELDS: Final = frozenset({"key", "value", "value_base64", "lease", "ttl"})
-_INCREMENT_FIELDS: Final = frozenset({"key", "by"})
+_INCREMENT_FIELDS: Final = frozenset({"key", "by", "ttl"})
 _LOWEST_INTEGER: Final = -(2**63)
 
 
@@ -175,7 +175,8 @@ class KeyRoutes:
         text = text_field(document, "key")
         key, _ = checked_key(text.encode("utf-8"), self._max_key_bytes)
         by = number_field(document, "by", lowest=_LOWEST_INTEGER, default=1)
-        self._store.write(exchange, commands.increment(key, by), partial(_increment_response, text))
+        ttl_ms = ttl_ms_field(document, self._store.limits) if "ttl" in document else 0
+        self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, text))
 
     def _key_parameter(self, parameters: Parameters) -> tuple[bytes, str]:
         key = parameters.get("key")
@@ -301,4 +302,6 @@ def _delete_response(text: str, result: Result) -> HttpResponse:
 
 def _increment_response(text: str, result: Result) -> HttpResponse:
     document = {"key": text, "value": result[2], "revision": result[1]}
+    if len(result) > 3 and result[3]:
+        document["lease"] = result[3]
     return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))

@@ -14,7 +14,7 @@ from typing import Any, Final
 from raftkv.errors import BadRequest
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, named_range
+from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
@@ -26,6 +26,7 @@ from raftkv.web.json_documents import (
     record_document,
     refuse_unknown,
     text_field,
+    ttl_ms_field,
     value_field,
 )
 from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge, checked_key
@@ -42,6 +43,7 @@ _OPERATION_FIELDS: Final = {
     "put": frozenset({"op", "key", "lease"}) | _VALUE,
     "get": frozenset({"op", "key", "revision"}),
     "delete": frozenset({"op", "key"}) | RANGE,
+    "increment": frozenset({"op", "key", "by", "ttl"}),
     "range": frozenset({"op", "limit", "reverse", "keys_only", "count_only", "revision"}) | RANGE,
     "txn": frozenset({"op"}) | _BRANCHES,
 }
@@ -150,9 +152,19 @@ class TransactionRoutes:
         if name == "delete":
             start, end = self._key_or_range(fields, where)
             return commands.delete(start) if end is None else commands.delete_range(start, end)
+        if name == "increment":
+            return self._increment(fields, where)
         if name == "range":
             return self._range(fields, where)
         return self._transaction(fields, where, depth + 1)
+
+    def _increment(self, fields: _Fields, where: str) -> commands.Operation:
+        by = number_field(fields, "by", where, lowest=-NUMBER_LIMIT, default=1)
+        try:
+            ttl_ms = ttl_ms_field(fields, self._store.limits) if "ttl" in fields else 0
+        except BadRequest as error:
+            raise BadRequest(f"{where}{error}") from None
+        return commands.increment(self._key(fields, where), by, ttl_ms)
 
     def _range(self, fields: _Fields, where: str) -> commands.Operation:
         start, end = self._edges(fields, where) or (b"", b"")
@@ -219,6 +231,9 @@ class TransactionRoutes:
         key = operation[2].decode("utf-8")
         if code == commands.DELETE:
             return {"key": key, "deleted": bool(result[1]), "revision": revision}
+        if code == commands.INCREMENT:
+            lease = {"lease": result[2]} if len(result) > 2 and result[2] else {}
+            return {"key": key, "value": result[1], "revision": revision, **lease}
         return {"key": key, "revision": revision}
 
     def _listed(self, operation: commands.Operation, result: Result, revision: int) -> dict[str, object]:

@@ -399,3 +399,18 @@ class IncrementTests(TransactionTestCase):
         ):
             self.assert_refused(self.increment(body), 400, "bad_request", word)
         self.assertEqual(self.direct.key_value.commands, [])
+
+    def test_ttl(self) -> None:
+        """Only the increment that creates a counter gives it a lease."""
+        first, second = (self.increment('{"key":"n","ttl":60}').json() for _ in range(2))
+        self.assertEqual((first["lease"], second["lease"], second["value"]), (1, 1, 2))
+        self.assertNotIn("lease", self.increment('{"key":"a","ttl":60}').json())
+
+    def test_in_transaction(self) -> None:
+        """Increments are operations of transactions, and their errors name the position."""
+        answer = self.transact({"op": "increment", "key": "a", "by": -3}, {"op": "increment", "key": "n", "ttl": 5})
+        self.assertEqual(
+            answer["results"],
+            [{"key": "a", "value": -2, "revision": 3}, {"key": "n", "value": 1, "revision": 3, "lease": 1}],
+        )
+        self.assert_bad({"success": [{"op": "increment", "key": "n", "ttl": 0}]}, "success[0].ttl")
