@@ -38,7 +38,7 @@ def embed_node(
         ``{"httpAddr": "127.0.0.1:0", "raft": {"nodeID": "n1", "dataDir": "data"}}``. In a mapping, port 0 stands for a
         free port.
     :param on_failure: called with the error after the node has stopped itself because it could not continue safely. The
-        application decides whether it ends, goes on without a node, or creates another one.
+        application decides whether it ends, continues without a node, or creates another one.
     :param reactor: ``None``: the global one.
     :raises raftkv.errors.ConfigurationError: a setting is wrong, or the data directory or a port cannot be used.
     :raises raftkv.errors.StorageError: the data cannot be read or trusted.

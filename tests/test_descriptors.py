@@ -36,7 +36,7 @@ class LimitTests(SynchronousTestCase):
 
 
 class QuotaTests(SynchronousTestCase):
-    """What remains for clients."""
+    """The descriptors that remain for clients."""
 
     def test_enough(self) -> None:
         """If all descriptors that are asked for are there, a port can have all of its connections."""

@@ -30,7 +30,7 @@ def verdict(mutant: Mutant, catch: Catch | None, broken: str = "") -> Verdict:
 
 class CatalogueTests(SynchronousTestCase):
     def test_fit_the_source(self) -> None:
-        """What a mutant replaces occurs exactly once in its file, and what comes of it is Python."""
+        """The text that a mutant replaces occurs exactly once in its file, and the result is valid Python."""
         for mutant in MUTANTS:
             for file, source in mutant.mutated(ROOT).items():
                 compile(source, file, "exec")
@@ -90,7 +90,7 @@ class MutantTests(SynchronousTestCase):
 
 class MemoryTests(SynchronousTestCase):
     def test_catches_are_remembered(self) -> None:
-        """A run that goes on knows what was caught, and tries again what survived or could not be tried."""
+        """A resumed run skips caught mutants, and repeats those that survived or could not be run."""
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         memory = ResultFile(Path(folder.name) / "memory")

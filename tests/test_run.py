@@ -43,7 +43,7 @@ class VerdictTests(SynchronousTestCase):
 
 
 class SeedsTests(SynchronousTestCase):
-    """What is said about the simulated seeds."""
+    """The summary of the simulated seeds."""
 
     def test_all_of_them(self) -> None:
         """The summary has the number of seeds, the simulated time, the duration and the cost of a seed."""

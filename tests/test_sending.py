@@ -27,7 +27,7 @@ class WatchingReactor:
         self.calls: list[Any] = []
 
     def addReader(self, reader: Any) -> None:
-        """Nobody reads here."""
+        """This side does not read."""
 
     removeReader = addReader
 
@@ -94,13 +94,13 @@ class SendAtOnceTests(SynchronousTestCase):
         return data
 
     def test_at_once(self) -> None:
-        """What waits for nothing has left when the call returns, and the reactor need not watch the socket."""
+        """With an empty buffer, data is sent before the call returns, and the reactor need not watch the socket."""
         send_at_once(self.transport, b"hello")
         self.assertEqual(self.received(), b"hello")
         self.assertEqual(self.reactor.writers, [])
 
     def test_more_than_the_kernel_takes(self) -> None:
-        """What the kernel does not take waits in the transport; nothing is lost, sent twice or overtaken."""
+        """Data that the kernel does not accept waits in the transport; nothing is lost, repeated or reordered."""
         data = self.fill()
         send_at_once(self.transport, b"behind")
         arrived = self.received()
@@ -115,7 +115,7 @@ class SendAtOnceTests(SynchronousTestCase):
         self.assertEqual(self.reactor.writers, [])
 
     def test_behind_what_waits(self) -> None:
-        """What was written the usual way goes first."""
+        """Data that was written to the transport earlier is sent first."""
         self.transport.write(b"first ")
         send_at_once(self.transport, b"second")
         self.assertEqual(self.received(), b"")
@@ -145,7 +145,7 @@ class SendAtOnceTests(SynchronousTestCase):
         self.assertEqual(self.reactor.writers, [])
 
     def test_encrypted(self) -> None:
-        """What has become TLS is not to be sent past the encryption."""
+        """Data of a TLS connection does not bypass the encryption."""
         self.transport.TLS = True
         written: list[bytes] = []
         self.transport.write = written.append

@@ -269,10 +269,10 @@ class EntryReader:
         :raises raftkv.errors.DamagedLog: a record is damaged. The next start finds the same damage and repairs it.
         """
         found: list[Entry] = []
-        room = max_bytes
+        remaining_bytes = max_bytes
         for entry in self._entries_from(start, stop):
-            room -= entry_size(entry)
-            if found and room < 0:
+            remaining_bytes -= entry_size(entry)
+            if found and remaining_bytes < 0:
                 break
             found.append(entry)
         return tuple(found)

@@ -210,13 +210,13 @@ class LogRepair:
             return nothing
         previous_term = log.term_at(request.first - 1)
         found: list[Entry] = []
-        room = max_bytes
+        remaining_bytes = max_bytes
         for index in range(request.first, request.stop):
             slot = log.at(index)
-            room -= max(0, slot.length)
+            remaining_bytes -= max(0, slot.length)
             if not slot.is_readable:
                 return nothing
-            if found and room < 0:
+            if found and remaining_bytes < 0:
                 break
             found.append(self._entry(slot))
         return EntriesAnswer(previous_term=previous_term, entries=tuple(found), is_damaged=True)
@@ -252,7 +252,7 @@ class LogRepair:
 
     def _write_segment(self, lost_term: int) -> None:
         log, usual = self._log, self._settings.segment_bytes
-        room = HEADER_BYTES + sum(
+        needed = HEADER_BYTES + sum(
             aligned(RECORD_HEADER_BYTES + map_bytes(length) + length)
             for length in (
                 len(self._supplied[slot.index].payload) if slot.file == _IN_MEMORY else slot.length
@@ -261,7 +261,7 @@ class LogRepair:
         )
         header = SegmentHeader(
             sequence=self.survey.next_sequence,
-            capacity=usual if room <= usual else room,
+            capacity=usual if needed <= usual else needed,
             first_index=log.base_index + 1,
             previous_term=log.base_term,
             next_batch=max(self.survey.last_batch, self._hard_state.log_batch) + 1,

@@ -441,10 +441,10 @@ class SegmentedLog:
     def _rotate(self, batch_bytes: int) -> None:
         """Continue in a new segment, which is synced first."""
         usual = self._settings.segment_bytes
-        room = HEADER_BYTES + aligned(batch_bytes)
+        needed = HEADER_BYTES + aligned(batch_bytes)
         header = SegmentHeader(
             sequence=self._segments[-1].sequence + 1,
-            capacity=usual if room <= usual and batch_bytes <= self._settings.max_batch_bytes else usual + room,
+            capacity=usual if needed <= usual and batch_bytes <= self._settings.max_batch_bytes else usual + needed,
             first_index=self._written_index + 1,
             previous_term=self._written_term,
             next_batch=self._end.next_batch,

@@ -207,7 +207,7 @@ class LeaderState:
 
         Not during a transfer of leadership, since promises do not bind our successor (B10). After a successor was asked
         to campaign, not in the rest of this term: that message may arrive late, and would break later promises. And not
-        if we are not a voter: the next leader may be the only voter, which needs no vote of ours.
+        if we are not a voter: the next leader may be the only voter, which does not need our vote.
         """
         state = self._state
         return (

@@ -94,10 +94,10 @@ class Log:
             raise InvariantViolation(f"entry {start} is not in memory; {self.first_index=}, {self.cached_index=}")
         begin = start - self.cached_index
         end = min(stop - self.cached_index, len(self._entries))
-        room = max_bytes
+        remaining_bytes = max_bytes
         for position in range(begin, end):
-            room -= entry_size(self._entries[position])
-            if room < 0:
+            remaining_bytes -= entry_size(self._entries[position])
+            if remaining_bytes < 0:
                 end = max(position, begin + 1)
                 break
         return tuple(self._entries[begin:end])

@@ -271,7 +271,7 @@ class DiskSpaceMonitor:
                 **facts,
             )
         else:
-            self._log.info("{node_id}: there is room on the disk again: {size_bytes} bytes", **facts)
+            self._log.info("{node_id}: there is space on the disk again: {size_bytes} bytes", **facts)
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(ShuttingDown):

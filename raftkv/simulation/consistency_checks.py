@@ -58,7 +58,7 @@ def _check_age(operation: ClientOperation, index: int, replay: LogReplay) -> Non
     if operation.staleness_seconds is not None and operation.served_at is not None:
         oldest = operation.served_at - operation.staleness_seconds
         if missed < oldest:
-            raise Violation("staler than told", f"entry {index + 1} was applied at {missed:.4f}: {operation}")
+            raise Violation("staler than reported", f"entry {index + 1} was applied at {missed:.4f}: {operation}")
 
 
 def check_real_time(operations: Iterable[ClientOperation], replay: LogReplay) -> int:
@@ -176,7 +176,8 @@ class KeyTimelines:
             oldest = operation.served_at - operation.staleness_seconds
             if replaced.time < oldest:
                 raise Violation(
-                    "staler than told", f"{operation} came {oldest - replaced.time:.4f} s too late to see {replaced}"
+                    "staler than reported",
+                    f"{operation} came {oldest - replaced.time:.4f} s too late to see {replaced}",
                 )
 
 

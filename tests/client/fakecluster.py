@@ -1,4 +1,4 @@
-"""A cluster on the loopback address that speaks the contract, and goes wrong where a test says so.
+"""A fake cluster on the loopback address that implements the API, with faults that a test chooses.
 
 Three nodes share one store; each has its own port and threads. Faults are scripted by request, never by
 time, so that the same test always meets the same trouble.
@@ -46,7 +46,7 @@ class Seen:
 
 @dataclass
 class Planned:
-    """What goes wrong with the next request whose line begins so."""
+    """A fault for the next request whose line has the given beginning."""
 
     line: str
     trouble: Trouble

@@ -32,7 +32,7 @@ class Driver:
         raise NotImplementedError
 
     def start(self, call: Callable[[], Any]) -> Future[Any]:
-        """Begin a call; the future can be cancelled, where the flavour can."""
+        """Begin a call; the future can be cancelled if the flavour supports that."""
         raise NotImplementedError
 
     def stop(self) -> None:

@@ -37,7 +37,7 @@ class BatchTestCase(NativeTestCase):
 
 
 class SharingTests(BatchTestCase):
-    """What travels together."""
+    """Calls that share a request."""
 
     def test_one_turn(self) -> None:
         """Puts, deletes and increments of one turn are one request, and each gets its own result."""

@@ -37,7 +37,7 @@ class CacheTestCase(FlavouredTestCase):
 
 
 class ContentTests(CacheTestCase):
-    """What a cache shows."""
+    """The content of a cache."""
 
     def test_mapping(self) -> None:
         """It is a mapping from keys without the prefix to texts, in the order of the keys."""
@@ -128,7 +128,7 @@ class ContentTests(CacheTestCase):
 
 
 class TroubleTests(CacheTestCase):
-    """What a cache gets over by itself."""
+    """Failures from which a cache recovers by itself."""
 
     def test_broken_streams(self) -> None:
         """A broken stream is resumed, without reading the range again."""

@@ -206,6 +206,6 @@ class PickleTests(SynchronousTestCase):
             self.assertIs(type(pickle.loads(pickle.dumps(client))), type(client))
 
     def test_what_cannot(self) -> None:
-        """What cannot be pickled is named."""
+        """The error names the argument that cannot be pickled."""
         with self.assertRaisesRegex(TypeError, "SSLContext"):
             pickle.dumps(sync.KVClient("https://a", tls=ssl.create_default_context()))

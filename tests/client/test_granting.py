@@ -51,7 +51,7 @@ class CancelledTests(ClientTestCase):
             self.assertEqual(len(self.treq.sent), 3)
 
     def test_nothing_granted(self) -> None:
-        """Where only the place in the queue was lost, there is nothing to give back."""
+        """If only the place in the queue was lost, there is nothing to release."""
         taking = self.client.lock("l", ttl=9).acquire()
         taking.cancel()
         self.treq.last.answer(409, HELD)

@@ -227,7 +227,7 @@ class ReasonTests(WireTestCase):
 
 
 class LimitTests(WireTestCase):
-    """What an answer may cost."""
+    """Limits on responses."""
 
     def test_too_large(self) -> None:
         """An answer beyond the limit is cut off, not gathered in memory."""

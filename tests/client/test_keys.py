@@ -254,7 +254,7 @@ class TransactionTests(FlavouredTestCase):
         self.assertEqual(found[6:], (Deleted(deleted=True, revision=2), inner))
 
     def test_failure_branch(self) -> None:
-        """Where a compare does not hold, the other list runs, and its results are read by it."""
+        """If a compare is false, the failure branch runs, and the results are decoded as its operations."""
         result = self.run_call(
             lambda: self.client.transaction(
                 compare=[Compare("k", "value", "=", "x")], success=[Put("k", "1")], failure=[Get("k")]

@@ -27,7 +27,7 @@ from tests.client.fakes import A, B, C, FakeTreq, FixedRandom
 
 
 def lost() -> ResponseNeverReceived:
-    """What Agent says when a connection breaks after the request was written."""
+    """The error of Agent when a connection breaks after the request was written."""
     return ResponseNeverReceived([Failure(ConnectionLost())])
 
 
@@ -441,7 +441,7 @@ class OutcomeTests(ClientTestCase):
         self.assertIn("revision: found 'seven', expected an integer", str(error))
 
     def test_retry_after_beyond_deadline(self) -> None:
-        """Where the server asks for more patience than there is, the call ends at once."""
+        """If the server asks for a longer wait than the time that is left, the call ends at once."""
         call = self.client.set("k", "v")
         self.treq.last.refuse(429, "overloaded", Retry_After="60")
         timeout = self.error_of(call, errors.RequestTimeout)

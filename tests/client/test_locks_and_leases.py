@@ -261,7 +261,7 @@ class LockTests(FlavouredTestCase):
             self.assertEqual(len(numbers), 2, "one for each lock, and the same for a repeat")
 
     def test_waiting_holds_up_nothing(self) -> None:
-        """A client that waits for locks goes on with everything else, also with its only connection."""
+        """A client that waits for locks continues with other calls, also if it has only one connection."""
         client = self.make(max_connections=1)
         holder = self.enter(self.client.lock("l"))
         waiting = []
@@ -386,7 +386,7 @@ class ElectionTests(FlavouredTestCase):
     """Elections."""
 
     def test_campaign(self) -> None:
-        """Who is elected is shown, may proclaim, and is followed by the next one."""
+        """The elected candidate is reported, may proclaim, and is followed by the next one."""
         election = self.client.election("shard/1")
         first = self.enter(election.campaign("alice"))
         second = election.campaign(b"\xff")

@@ -316,7 +316,7 @@ class FaultTests(NativeTestCase):
         self.assertEqual([wire.address for wire in self.network.wires], [A, B])
 
     def test_both_lost_while_moving(self) -> None:
-        """Where the leader's fails, too, the next that works is taken, at once."""
+        """If the connection to the leader fails too, the next working one is used at once."""
         self.move_to_silent_leader()
         self.network.cut(A)
         call = self.client.set("k", "w")
@@ -455,7 +455,7 @@ class EndTests(NativeTestCase):
     """Cancelling and closing."""
 
     def test_cancel(self) -> None:
-        """A cancelled call is not sent again, and gives its room to the next."""
+        """A cancelled call is not sent again, and frees its place for the next one."""
         self.client = self.make(A, max_outstanding=1)
         self.run_call(self.client.get("k"))
         self.node.hold = True

@@ -364,7 +364,7 @@ class ModelTests(NativeTestCase):
         self.failureResultOf(fenced, errors.LockNotHeld)
 
     def test_too_large_to_send(self) -> None:
-        """What no message can carry is refused here, and does not cost the connection."""
+        """The client refuses arguments that no message can carry, and keeps its connection."""
         self.run_call(self.client.set("a", "1"))
         value = "v" * 1024 * 1024
         self.error_of(self.client.transaction(success=[Put(f"k{n}", value) for n in range(9)]), errors.TooLarge)

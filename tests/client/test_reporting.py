@@ -1,4 +1,4 @@
-"""What a client counts and logs while it gets over failures."""
+"""Counters and log lines of a client that recovers from failures."""
 
 from __future__ import annotations
 

@@ -247,7 +247,7 @@ class WatchingTests(ClientTestCase):
         response.protocol.dataReceived(data)
 
     def test_silence(self) -> None:
-        """B66: any sign of life counts; after so many seconds without one the next node is asked, at once."""
+        """B66: any data counts as a sign of life; after the time limit without one, the next node is used at once."""
         watch = self.client.watch(silence=6)
         waiting: Deferred[Event] = watch.__anext__()
         stream = self.open()
@@ -367,7 +367,7 @@ class WatchingTests(ClientTestCase):
         watch.close()
 
     def test_slow_reader(self) -> None:
-        """Who does not ask for events has the server wait, not the memory grow."""
+        """If the program reads no events, the server waits and the client's memory does not grow."""
         watch = self.client.watch()
         ready: Deferred[int] = watch.ready()
         stream = self.open()

@@ -92,7 +92,7 @@ class WaitTests(FlavouredTestCase):
         self.run_call(lambda: self.client.transaction(success=[Put(key, "v") for key in keys]))
 
     def test_no_event(self) -> None:
-        """A wait without an event ends in time; the watch goes on with the same stream, and misses nothing."""
+        """A wait without an event ends in time; the watch continues with the same stream, and misses nothing."""
         watch = self.watch(timeout=0.1)
         for _ in range(3):
             self.fails(errors.RequestTimeout, self.step(watch))

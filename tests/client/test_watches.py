@@ -184,7 +184,7 @@ class BrokenWatchTests(WatchingTestCase):
         self.run_call(leader.resign)
 
     def test_refused(self) -> None:
-        """What no node will ever give is raised at once."""
+        """A permanent error is raised at once."""
         self.run_call(lambda: self.client.set("k", "v"))
         watch = self.client.watch(from_revision=2**63 - 1)
         self.cluster.contract._watch = lambda request: self.fail_with_bad_request()  # type: ignore[method-assign]

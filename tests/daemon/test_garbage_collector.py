@@ -73,7 +73,7 @@ class CollectorTests(SynchronousTestCase):
         self.assertEqual(self.look(480).count(2), 2)
 
     def test_freeze(self) -> None:
-        """What survives a long pass over everything is frozen; after a short one nothing is, nor after others."""
+        """Objects are frozen after a long full collection, but not after a short or partial one."""
         self.new = 60_000
         self.assertEqual(self.look(2), [2, 0])
         self.full_pass_seconds = 0.02

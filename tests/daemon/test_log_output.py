@@ -84,7 +84,7 @@ class LogTests(SynchronousTestCase):
         self.assertEqual(Path(path).read_text(), "new")
 
     def test_large(self) -> None:
-        """A file that has become large is rotated, and only so many are kept."""
+        """A large file is rotated, and a limited number of files is kept."""
         self.patch(log_output, "_ROTATE_BYTES", 3)
         self.patch(log_output, "_KEPT_FILES", 2)
         path = os.path.abspath(self.mktemp())

@@ -89,7 +89,7 @@ class NodeReactorTests(SynchronousTestCase):
         self.assertEqual(self.events, [0, 1, 2])
 
     def test_sooner(self) -> None:
-        """What such a call adds waits for the events that are there already."""
+        """Calls that such a call schedules run after the pending events."""
         self.reactor.call_soon(lambda: self.reactor.call_soon(lambda: self.events.append("again")))
         self.reader(lambda reader: self.events.append("read") or (reader.near.recv(100) and None))
         self.iterate()
@@ -168,13 +168,13 @@ class NodeReactorTests(SynchronousTestCase):
         self.assertEqual((reader.reads, reader.lost), (1, []))
 
     def test_end(self) -> None:
-        """Who says why its connection is over is disconnected for that reason."""
+        """A descriptor that returns a reason is disconnected with that reason."""
         reader = self.reader(lambda _: CONNECTION_DONE)
         self.iterate()
         self.assertEqual([reason.type for reason in reader.lost], [type(CONNECTION_DONE)])
 
     def test_failure(self) -> None:
-        """Who fails is logged and disconnected, and the others live on."""
+        """A descriptor that raises an error is logged and disconnected; the others are not affected."""
         first, second = self.reader(lambda _: 1 // 0), self.reader()
         self.iterate()
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
@@ -191,7 +191,7 @@ class NodeReactorTests(SynchronousTestCase):
         first.close()
 
     def test_closed_meanwhile(self) -> None:
-        """Who was closed by the handler of an earlier event of the same moment is not asked to read."""
+        """A descriptor is not read if the handler of an earlier event of the same poll has closed it."""
         readers: list[Reader] = []
 
         def close_the_others(reader: Reader) -> None:
@@ -227,7 +227,7 @@ class InstallTests(SynchronousTestCase):
         self.assertNotIsInstance(reactor.make_reactor(), reactor.NodeReactor)
 
     def test_chosen_already(self) -> None:
-        """Who has chosen a reactor keeps it."""
+        """An installed reactor is kept."""
         from twisted.internet import reactor
 
         install_reactor()

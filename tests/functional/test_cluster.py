@@ -90,7 +90,7 @@ class FailureTests(ClusterTestCase):
     """Requests while nodes fail."""
 
     async def test_kill_the_leader_under_load(self) -> None:
-        """After kill -9 of the leader writes go on by themselves, and every acknowledged one is read back."""
+        """After kill -9 of the leader, writes resume, and every acknowledged one is read back."""
         nodes = self.make_cluster(electionTimeout=1.0, heartbeatInterval=0.1)
         load = Load(nodes)
         await sleep(1.5)
@@ -167,7 +167,7 @@ class FailureTests(ClusterTestCase):
         self.assert_same_state(nodes)
 
     async def test_paused_follower(self) -> None:
-        """Writes go on while a follower is stopped, and it catches up when it wakes."""
+        """Writes continue while a follower is stopped, and it catches up afterwards."""
         nodes = self.make_cluster()
         leader = self.leader(nodes)
         follower = next(node for node in nodes if node is not leader)
@@ -207,9 +207,9 @@ class FailureTests(ClusterTestCase):
         self.assert_same_state(nodes)
 
     async def test_stop_without_retries(self) -> None:
-        """When leaders are stopped one after the other, each handing over to nodes that have just been started, no
-        write fails of clients that try nothing again: they wait for the successor. At the node that stops the last
-        answer says so, and then nobody listens."""
+        """Leaders are stopped in turn and transfer leadership to nodes that have just started. Writes wait for the
+        successor, so none fails even without retries. A stopping node announces this in its last response, then closes
+        its port."""
         nodes = self.make_cluster(electionTimeout=1.0, heartbeatInterval=0.1)
         writers = {node.name: [PlainWriter(node, number) for number in range(2)] for node in nodes}
         await sleep(1)

@@ -82,7 +82,7 @@ class GrowthTests(MembershipTestCase):
         self.assert_refused(again, "was removed from cluster", "raft.join")
 
     async def until_voters(self, node: Node, nodes: list[Node]) -> None:
-        """Let the load go on until all these are voters."""
+        """Continue the load until all these nodes are voters."""
         give_up = time.monotonic() + 40
         while True:
             members = self.members(node)
@@ -178,7 +178,7 @@ class ChurnTests(MembershipTestCase):
         return is_removed
 
     async def until(self, condition: Any, what: str) -> None:
-        """Wait for something while the load goes on."""
+        """Wait for a condition while the load continues."""
         give_up = time.monotonic() + 30
         while not condition():
             if time.monotonic() > give_up:

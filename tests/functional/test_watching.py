@@ -17,7 +17,7 @@ from tests.functional.processes import FunctionalTestCase, Node, sleep
 
 
 class Watching(threading.Thread):
-    """A client that follows a prefix, over however many streams or polls, and notes what it was told.
+    """A client that watches a prefix over any number of streams or polls, and records the events.
 
     :ivar events: in the order in which they came, each once its revision was complete.
     :ivar last_id: behind which it goes on.
@@ -101,8 +101,8 @@ class WatchTests(FunctionalTestCase):
     """A cluster with several watching clients."""
 
     async def test_leader_is_killed_under_load(self) -> None:
-        """Watches through a follower, through the leader that dies, and by polls: each acknowledged write is told once,
-        in order, and every watcher is told the same."""
+        """Watches on a follower, on a leader that dies, and by polls all report each acknowledged write once, in
+        order."""
         nodes = self.make_cluster(electionTimeout=1.0, heartbeatInterval=0.1)
         leader = self.leader(nodes)
         follower, other = (node for node in nodes if node is not leader)
@@ -139,7 +139,7 @@ class WatchTests(FunctionalTestCase):
         self.assertGreater(watchers[1].streams, 1, "the stream through the leader broke")
 
     async def test_node_stops(self) -> None:
-        """A node that is stopped ends its streams as whole answers, and nobody misses anything elsewhere."""
+        """A stopping node ends its streams with complete responses; clients resume elsewhere without a gap."""
         first, second, third = self.make_cluster()
         watcher = Watching([first, second, third], "k")
         for number in range(10):
@@ -157,7 +157,7 @@ class WatchTests(FunctionalTestCase):
         watcher.stop()
 
     async def test_paused_node(self) -> None:
-        """A node that stands still tells nothing meanwhile; its watcher goes elsewhere, and back, without a gap."""
+        """A paused node sends nothing; its watcher moves to another node, and back, without a gap."""
         nodes = self.make_cluster()
         leader = self.leader(nodes)
         follower = next(node for node in nodes if node is not leader)

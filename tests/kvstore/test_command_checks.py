@@ -246,7 +246,7 @@ def written(operation: Command) -> set[bytes]:
 
 
 def twice(operation: Command) -> bool:
-    """Tell whether some list in an operation writes a key twice."""
+    """Return whether a branch of an operation writes a key twice."""
     if operation[0] != 8:
         return False
     for operations in operation[3:5]:

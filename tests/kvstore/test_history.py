@@ -259,7 +259,7 @@ class CompactionTests(SynchronousTestCase):
 
 
 class BoundedTests(SynchronousTestCase):
-    """What keeps a look at the past short, however much there was since."""
+    """Reads of past revisions take little work, regardless of the number of later changes."""
 
     def setUp(self) -> None:
         self.store = Store()

@@ -239,7 +239,7 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.view is not None)
     @rule(chunks=st.integers(1, 6))
     def draw(self, chunks: int) -> None:
-        """The snapshot goes on; once it is whole it takes the place of the other store, and catches up."""
+        """Continue the snapshot; when it is complete, it replaces the other store and catches up."""
         assert self.view is not None
         assert self.restorer is not None
         for _ in range(chunks):

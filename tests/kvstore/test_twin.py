@@ -104,7 +104,7 @@ class TwinTests(SynchronousTestCase):
             self.patch(snapshot_chunks, name, 3)
 
     def live(self, mix: int, errands: int) -> Life:
-        """Tell a life."""
+        """Generate a sequence of changes."""
         rng = random.Random(f"life {mix}")
         life, known = Life(rng), SharedKnowledge()
         clients = [Operations(life, known, random=rng, mix=MIXES[mix], session_share=0.5) for _ in range(4)]

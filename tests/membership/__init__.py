@@ -1,1 +1,1 @@
-"""Tests of who is in the cluster and where."""
+"""Tests of members and their addresses."""

@@ -28,7 +28,7 @@ def identity(name: str) -> Identity:
 
 
 class LeaderOnPaper:
-    """What an announcer needs of a node."""
+    """A fake node for the announcer."""
 
     def __init__(self) -> None:
         self.role = Role.LEADER
@@ -70,7 +70,7 @@ class AnnouncerTests(SynchronousTestCase):
             self.announcer.tick()
 
     def test_once(self) -> None:
-        """What was learned is proposed once, at the next interval, and then no more."""
+        """New addresses are proposed once, at the next interval."""
         self.tick(INTERVAL_TICKS - 1)
         self.assertEqual(self.node.proposed, [])
         self.tick(1)

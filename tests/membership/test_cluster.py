@@ -138,7 +138,7 @@ class ChangeTests(MembershipTestCase):
         self.assertTrue(healthy[answer["leader"]][1])
 
     def test_promotion_survives_the_leader(self) -> None:
-        """Who is to be promoted is known to the next leader too."""
+        """The next leader knows the pending promotions."""
         self.change(self.leader(), {"id": "n4", "raft_addr": "n4:8082"})
         self.cluster.crash(self.leader(), power_loss=True)
         self.run_for(5)
@@ -193,7 +193,7 @@ class ChangeTests(MembershipTestCase):
         self.assertIsInstance(transfer, NotFound)
 
     def test_transfer_to_nobody_who_answers(self) -> None:
-        """B10: a transfer to a member that is gone ends after an election timeout, and the leader goes on."""
+        """B10: a transfer to a missing member ends after an election timeout, and the leader continues."""
         follower, leader = self.follower(), self.leader()
         self.cluster.crash(follower, power_loss=False)
         answer = self.change(leader, {"to": follower}, "transfer_leadership")
@@ -393,7 +393,7 @@ class TwoNodesTests(MembershipTestCase):
     nodes = 2
 
     def test_leader_leaves(self) -> None:
-        """B22: where the leader of two is removed, the other one goes on alone."""
+        """B22: if the leader of two nodes is removed, the other one continues alone."""
         leader, other = self.leader(), self.follower()
         self.assertIn("members", self.change(other, {"remove": [leader]}))
         self.wait(lambda: self.cluster.leader() == other)
@@ -401,7 +401,7 @@ class TwoNodesTests(MembershipTestCase):
 
 
 class JoinTests(MembershipTestCase):
-    """What a machine brings with it, and what it begins with."""
+    """The initial configuration and data of a node."""
 
     def test_restart_in_the_middle(self) -> None:
         """A node that was taken in and died before it had anything of the log starts again as the same member."""

@@ -119,7 +119,7 @@ class FoundingTests(SynchronousTestCase):
         self.addCleanup(lambda: self.assertEqual((self.clock.getDelayedCalls(), self.failed), ([], [])))
 
     def ask(self, peer: str, address: str) -> Deferred[Standing]:
-        """Answer as the test says; who has nothing to say cannot be reached."""
+        """Answer as the test specifies; a peer without an answer is unreachable."""
         self.asked.append((peer, address))
         fired: Deferred[Standing] = Deferred()
         answer = self.answers[peer]
@@ -162,7 +162,7 @@ class FoundingTests(SynchronousTestCase):
         self.successResultOf(self.service.stopService())
 
     def test_founds_with_a_majority(self) -> None:
-        """Who stays silent is not waited for for ever."""
+        """The wait for a silent peer has a time limit."""
         self.answers["b"] = standing("b")
         self.service.startService()
         self.run_for(10)

@@ -17,7 +17,7 @@ ELECTION_TICKS = 10
 
 
 class LeaderOnPaper:
-    """What a promoter needs of a node: a leader of voter a, with learner b."""
+    """A fake node for the promoter: leader a, with learner b."""
 
     def __init__(self) -> None:
         self.role = Role.LEADER

@@ -60,7 +60,7 @@ class ParseTests(SynchronousTestCase):
         self.assertEqual(change.add[0].member.raft_addr, "[::1]:1")
 
     def test_refusals(self) -> None:
-        """What is wrong is refused, and the message begins with the field."""
+        """An invalid request is refused, and the message begins with the field."""
         good = {"id": "d", "raft_addr": "d:1"}
         for document, start in (
             ({}, "nothing to change"),
@@ -98,7 +98,7 @@ class PlanTests(SynchronousTestCase):
         self.assertEqual(roles(plan({"id": "d", "raft_addr": "d:1", "role": "learner"})), ("abc", "dlp", "p"))
 
     def test_remove_and_demote(self) -> None:
-        """Whoever is removed is gone from every role; a demoted voter, or candidate for it, is a plain learner."""
+        """A removed member loses every role; a demoted voter, or one that awaits promotion, is a plain learner."""
         self.assertEqual(roles(plan({"remove": ["a", "p"], "demote": ["b"]})), ("c", "bl", ""))
         self.assertEqual(roles(plan({"demote": ["p"]})), ("abc", "lp", ""))
 
@@ -109,7 +109,7 @@ class PlanTests(SynchronousTestCase):
         self.assertEqual(roles(plan({"promote": ["l"], "force": True})), ("abcl", "p", "p"))
 
     def test_repeated(self) -> None:
-        """What is so already is granted without a change: a repeated request must not fail."""
+        """A request that changes nothing succeeds, since a repeated request must not fail."""
         for document in (
             {"id": "a", "raft_addr": "a:1"},
             {"id": "p", "raft_addr": "p:1"},
@@ -216,17 +216,17 @@ class TakenInTests(SynchronousTestCase):
             self.assertEqual((roles(first), first.members[name].incarnation), (roles(FIVE), "NEW"))
 
     def test_conflicts(self) -> None:
-        """Nobody is taken in at another member's address, nor where no voter would be left."""
+        """A node is not admitted at another member's address, or if no voter would be left."""
         self.assertRaises(Conflict, with_joined_node, Member(id="l", incarnation="NEW", raft_addr="a:1"), FIVE)
         alone = Configuration(members={"a": FIVE.members["a"]}, voters=frozenset("a"))
         self.assertRaises(Conflict, with_joined_node, Member(id="a", incarnation="NEW", raft_addr="a:1"), alone)
 
 
 class QuorumTests(SynchronousTestCase):
-    """What the cluster cannot afford."""
+    """Changes that would endanger the majority."""
 
     def test_majority(self) -> None:
-        """A change is refused where the voters to be that answer are no majority, and the silent ones are named."""
+        """A change is refused if the responding new voters are no majority; the error names the silent ones."""
         refuse_loss_of_quorum(FIVE, "ab")
         refuse_loss_of_quorum(FIVE, "abc")
         error = str(self.assertRaises(Conflict, refuse_loss_of_quorum, FIVE, "al"))

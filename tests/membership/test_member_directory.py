@@ -1,4 +1,4 @@
-"""Where members are, and what a leader adds to the configuration about them."""
+"""Addresses of members, and their updates in the configuration."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ class DirectoryTests(SynchronousTestCase):
         )
 
     def test_from_the_configuration(self) -> None:
-        """A member that this node has not met is where the configuration says."""
+        """A member that this node has not met has the address in the configuration."""
         self.assertEqual(self.directory.addresses("b"), MemberAddresses(raft_addr="b:1"))
 
     def test_from_its_own_words(self) -> None:
-        """What a member says of itself is newer than the configuration."""
+        """The address that a member announces takes precedence over the configuration."""
         self.met["b"] = identity("b", port=5)
         self.assertEqual(self.directory.addresses("b").http_addr, "b:7")
 
@@ -57,7 +57,7 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(self.directory.addresses("z"), MemberAddresses())
 
     def test_renewed(self) -> None:
-        """What was learned is filled in, the roles stay as they are (B25), and then there is nothing new."""
+        """New addresses are added once, and the roles do not change (B25)."""
         self.met["b"] = identity("b")
         updated_configuration = self.directory.updated_configuration()
         assert updated_configuration is not None
@@ -102,7 +102,7 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(self.directory.addresses("b").rpc_addr, "b:2")
 
     def test_nonsense(self) -> None:
-        """What is no address does not come into the log, where every node would have to live with it."""
+        """An invalid address is not written to the log, from which every node would get it."""
         for nonsense in ("", "nonsense", ":1", "b:", "b:99999", "b c:1"):
             for name in ("raft_addr", "rpc_addr", "http_addr"):
                 self.met["b"] = dataclasses.replace(identity("b"), **{name: nonsense})

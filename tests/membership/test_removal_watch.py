@@ -26,7 +26,7 @@ def members(*names: str) -> Configuration:
 
 
 class FollowerOnPaper:
-    """What a watch needs of a node: one that hears no leader."""
+    """A fake node without a leader."""
 
     def __init__(self) -> None:
         self.role = Role.FOLLOWER
@@ -89,7 +89,7 @@ class RemovalWatchTests(SynchronousTestCase):
         self.assertEqual(([], False), (self.stored, self.watch.is_removed))
 
     def test_another_incarnation(self) -> None:
-        """Where the name is that of another data directory by now, this one is out (B24)."""
+        """If another data directory has taken over its name, the node counts as removed (B24)."""
         now = members("a", "b", "c")
         another = {**now.members, "a": Member(id="a", incarnation="another")}
         self.answer(Configuration(members=another, voters=now.voters), 9)

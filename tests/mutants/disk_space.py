@@ -1,4 +1,4 @@
-"""Violations of the rules about room on the disk: who leads, what is refused, and what is kept in reserve (B50)."""
+"""Violations of the rules for disk space: leadership, refused writes and the reserve (B50)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Violations of what incarnations are for: a disk that is lost counts for nothing, and its node begins anew."""
+"""Violations of the rules for incarnations: a lost disk counts for nothing, and its node is a new member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Violations of what the services around the core promise: who is answered what, and when a node must stop."""
+"""Violations of the guarantees of the services around the core: responses, and reasons to stop a node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Violations of what the digest of the state is for: a wrong state is found, served by nobody, and fetched anew."""
+"""Violations of the rules for digests: a wrong state is detected, not served, and fetched again."""
 
 from __future__ import annotations
 

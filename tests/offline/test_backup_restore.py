@@ -210,7 +210,7 @@ class ReplayTests(BackupTestCase):
         self.assertEqual((rebuilt.store.applied_index, rebuilt.store.revision, rebuilt.term), (3, 4, 2))
 
     def test_several_nodes(self) -> None:
-        """What one node's archive lacks, or has damaged, is taken from another's."""
+        """Entries that are missing or damaged in one node's archive are taken from another's."""
         self.archived(1, 3, node="n1")
         self.archived(7, 9, node="n1")
         damaged = self.archived(1, 5, node="n2")

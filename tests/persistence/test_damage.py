@@ -1,4 +1,4 @@
-"""A log that is torn, cut, rotten or incomplete: it comes back whole, ends where a torn batch began, or is refused.
+"""A torn, truncated or damaged log is recovered completely, ends before a torn batch, or is refused.
 
 Wrong data never comes back (B41).
 """

@@ -116,7 +116,7 @@ class DirectoryTests(SynchronousTestCase):
         self.assertIn("version 2, this program reads version 1", str(error))
 
     def test_data_without_meta(self) -> None:
-        """What holds a log, a vote or a snapshot but no meta is never taken for new."""
+        """A directory with a log, a vote or a snapshot but without meta does not count as new."""
         for spoil in ("log", "vote", "snapshot"):
             self.disk = MemoryDisk("/data/a")
             meta = prepare(self.disk)

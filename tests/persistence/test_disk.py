@@ -30,7 +30,7 @@ MOUNTS = """\
 
 
 class DiskContract:
-    """What every disk does."""
+    """The contract of all disks."""
 
     disk: Any
 
@@ -112,7 +112,7 @@ class DiskContract:
         self.assertFalse(self.disk.exists("new"))
 
     def test_free_bytes(self: Any) -> None:
-        """There is room to begin with."""
+        """A new disk has free space."""
         self.assertGreater(self.disk.free_bytes(), 0)
 
 
@@ -329,7 +329,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         self.assertIn(path, str(error))
 
     def test_allocate_where_the_file_system_cannot(self) -> None:
-        """Without fallocate the room is reserved with real zeros."""
+        """Without fallocate, the space is reserved by writing zeros."""
 
         def refuse(_descriptor: int, _offset: int, _length: int) -> None:
             raise OSError(errno.EOPNOTSUPP, "not supported")

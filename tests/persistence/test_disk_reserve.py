@@ -34,7 +34,7 @@ class ReserveTests(SynchronousTestCase):
         return len(self.disk.read(RESERVE_FILE)) if self.disk.exists(RESERVE_FILE) else 0
 
     def test_set_aside_and_given_back(self) -> None:
-        """It takes its room at once, gives all of it back, and says whether there was any."""
+        """The reserve is allocated at once and released completely; the release reports whether there was one."""
         self.assertFalse(self.reserve.is_whole)
         self.assertTrue(self.reserve.fill())
         self.assertEqual((self.size(), self.reserve.is_whole), (4000, True))
@@ -43,7 +43,7 @@ class ReserveTests(SynchronousTestCase):
         self.assertFalse(self.reserve.release())
 
     def test_found_at_start(self) -> None:
-        """What an earlier life set aside counts, also on a disk that is full."""
+        """The reserve of an earlier process counts, also on a full disk."""
         self.reserve.fill()
         self.disk.capacity_bytes = 4000
         self.assertTrue(DiskReserve(self.disk, size_bytes=4000).fill())
@@ -121,8 +121,8 @@ class ReserveTests(SynchronousTestCase):
         self.assertEqual((self.disk.read("note"), self.size()), (b"whole", 0))
 
     def test_set_aside_for_the_log(self) -> None:
-        """B50: as long as not all of it fits segments are set aside for the log, where the others have their part; what
-        others take meanwhile is not taken from them."""
+        """B50: while the whole reserve does not fit, segments are reserved for the log if other writers have their
+        share; space that they use meanwhile is left to them."""
         self.reserve = DiskReserve(self.disk, size_bytes=4000, segment_bytes=1000)
         for capacity, size in ((2999, 0), (3000, 1000), (3999, 1000), (4400, 2000)):
             self.disk.capacity_bytes = capacity
@@ -211,22 +211,22 @@ class LogOnFullDiskTests(SynchronousTestCase):
         self.assertEqual((self.reserve.log_bytes, self.log.last_index), (0, 4))
 
     def test_nothing_left(self) -> None:
-        """When all of it is used up the log fails as for want of room, and leaves nothing half made."""
+        """When the reserve is used up, the log fails for lack of space and leaves no partial file."""
         for _ in range(6):
             self.append()
         self.assertRaises(NoRoom, self.append)
         self.assertFalse([name for name in self.disk.names("log") if name.endswith(".tmp")])
 
     def test_failed_write_is_not_repeated(self) -> None:
-        """B43: want of room in the middle of a segment, which a file system that never overwrites may have, is an error
-        like any other, whatever is kept in reserve."""
+        """B43: lack of space in the middle of a segment, as on a copy-on-write file system, is an error regardless of
+        the reserve."""
         self.append()
         self.disk.fail_next("write", "log/", code=errno.ENOSPC)
         self.assertRaises(NoRoom, self.append)
         self.assertTrue(self.reserve.is_whole)
 
     def test_failed_sync_is_not_repeated(self) -> None:
-        """B43: nor is a sync repeated that fails for want of room, neither of the log nor of a new segment."""
+        """B43: a sync of the log or of a new segment that fails for lack of space is not repeated."""
         self.append()
         self.append()
         self.disk.capacity_bytes = None

@@ -152,7 +152,7 @@ class ReaderTests(LogTestCase):
 
 
 class LoadingTests(LogTestCase):
-    """What recovery loads."""
+    """The entries that recovery loads."""
 
     def test_end_of_the_log(self) -> None:
         """Of a long log its last entries are loaded, as many as fit; nothing else takes memory but terms and sizes."""

@@ -241,7 +241,7 @@ class RepairTests(LogCase):
         self.assertEqual((self.whole[4:], 0), self.read(self.damaged))
 
     def test_snapshot_of_another_log(self) -> None:
-        """B45: where the snapshot ends in another entry than the log has there, the log is void."""
+        """B45: if the last entry of the snapshot differs from the log's at that index, the log is discarded."""
         self.spoil(self.damaged, entry(4, 1).payload)
         repair = self.repair(self.damaged, snapshot(8, 3))
         repair.write()

@@ -151,7 +151,7 @@ class LogTests(SynchronousTestCase):
         self.assertEqual(sum(self.disk.syncs.values()) - before, 1)
 
     def test_much_at_once_is_several_batches(self) -> None:
-        """What exceeds the bound of a batch is synced in parts, each before the next is written."""
+        """A write above the size limit of a batch is synced in parts, each before the next is written."""
         before = sum(self.disk.syncs.values())
         self.append(1, count=10, size=300)
         self.assertGreaterEqual(sum(self.disk.syncs.values()) - before, 4)

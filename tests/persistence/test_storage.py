@@ -140,8 +140,8 @@ class StorageTests(SynchronousTestCase):
         self.assertEqual(self.storage.room_bytes(), promised)
 
     def test_room_while_a_write_is_reported(self) -> None:
-        """B50: the room is asked for away from the reactor too: a batch that is written and reported meanwhile may be
-        taken off twice, but never counts as room."""
+        """B50: free space is measured in a thread too. A batch that is written and reported meanwhile may be subtracted
+        twice, but never counts as free."""
         self.storage.write(Write(write_id=1, entries=entries(1, [b"x" * 100], 1)))
         promised = self.storage.room_bytes()
         honest = SegmentedLog.room_bytes.fget
@@ -175,7 +175,7 @@ class StorageTests(SynchronousTestCase):
         self.assertGreater(self.storage.room_bytes(), 0)
 
     def test_files_are_closed(self) -> None:
-        """A stop leaves no file open, also where the disk has failed."""
+        """A stop leaves no file open, even if the disk has failed."""
         for error in (False, True):
             files: list[MemoryFile] = []
             opened = MemoryDisk.open

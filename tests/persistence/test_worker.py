@@ -32,7 +32,7 @@ class CallsFromThreads:
 
 
 class WorkerContract:
-    """What every worker does."""
+    """The contract of all workers."""
 
     worker: Any
     run_until: Callable[[Callable[[], bool]], None]
@@ -323,7 +323,7 @@ class SyncLatencyTests(SynchronousTestCase):
         self.assertAlmostEqual(latency.recent_seconds, 0.01, places=4)
 
     def test_slow(self) -> None:
-        """What takes longer than the limit each time is not quick, however even it is."""
+        """A disk that always takes longer than the limit does not count as quick."""
         latency = fast_latency()
         for _ in range(1000):
             latency.took(0.003)
@@ -394,7 +394,7 @@ class HereTests(SynchronousTestCase):
         self.assertEqual(self.reported, [([1], None)])
 
     def test_who_cannot_wait(self) -> None:
-        """Who does not say that it can wait is not made to."""
+        """A caller waits only if it has allowed that."""
         self.assertFalse(self.submit(1, here=False))
 
     def test_unproven(self) -> None:
@@ -404,7 +404,7 @@ class HereTests(SynchronousTestCase):
             self.assertFalse(self.submit(1, here=True))
 
     def test_stall(self) -> None:
-        """Who had to wait for long does not wait again soon."""
+        """After a long wait, callers do not wait for a while."""
         self.takes = 1.0
         self.assertTrue(self.submit(1, here=True))
         self.takes = QUICK

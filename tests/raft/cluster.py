@@ -76,7 +76,7 @@ def make_node(
 
 
 class MemoryDisk:
-    """What one server's disk holds, as the contract of ``Write`` says."""
+    """The content of one server's disk, according to the contract of ``Write``."""
 
     def __init__(self) -> None:
         self.hard_state = HardState()
@@ -91,7 +91,7 @@ class MemoryDisk:
         return self.entries[position].term if 0 <= position < len(self.entries) else None
 
     def covers(self, index: int, term: int) -> bool:
-        """Tell whether the disk holds an entry, in the log or in a snapshot."""
+        """Return whether the disk holds an entry, in the log or in a snapshot."""
         return self.term_at(index) == term or (self.snapshot is not None and index <= self.snapshot.index)
 
     def write(self, write: Write) -> None:

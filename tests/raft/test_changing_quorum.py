@@ -23,7 +23,7 @@ class GraceTests(SynchronousTestCase):
     """The time in which a restarted server grants no vote, since it may have promised not to (thesis 6.4.1)."""
 
     def grants_at_once(self, members: Configuration) -> bool:
-        """Tell whether server ``b`` grants a pre-vote right after a restart."""
+        """Return whether server ``b`` grants a pre-vote right after a restart."""
         node = make_node("b", members=members, term=1, entries=log_of(1), vote_grace_ticks=ELECTION_TICKS)
         node.step(RequestVote(term=2, sender="c", to="b", last_log_index=9, last_log_term=1, pre_vote=True))
         answers = [one for one in node.take_ready().messages if isinstance(one, RequestVoteResponse)]

@@ -1,4 +1,4 @@
-"""Disks without room: who leads then, what is still appended, and what the leader spares its followers (B50)."""
+"""Full disks: their effect on leadership, appends and replication (B50)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ GIB, MIB = 1 << 30, 1 << 20
 
 
 class DiskRoomTests(SynchronousTestCase):
-    """What fits into a budget."""
+    """Entries that fit into a budget."""
 
     def setUp(self) -> None:
         self.room = DiskRoom()
@@ -228,7 +228,7 @@ class FollowerTests(SynchronousTestCase):
 
 
 class ClusterTests(SynchronousTestCase):
-    """Three servers, of which some have no room."""
+    """Three servers, some of them with full disks."""
 
     def setUp(self) -> None:
         self.cluster = Cluster("a", "b", "c", election_ticks=ELECTION_TICKS)

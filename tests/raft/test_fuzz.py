@@ -190,7 +190,7 @@ class Fuzz:
                 self.propose_change(name, configuration(*voters, learners=learners))
 
     def usurp(self, leader: str) -> None:
-        """Let a server win an election behind the back of a leader that counts on its lease, if anybody lets it.
+        """Try to elect a server without the knowledge of a leader that relies on its lease.
 
         The voters are about to change, the rival has not heard the leader for a while, and a voter restarts.
         """

@@ -50,7 +50,7 @@ def answers(node: RaftNode, to_incarnation: str) -> list[bool]:
 
 
 class JoinedTests(SynchronousTestCase):
-    """What is about an earlier server of its name is not about it."""
+    """A change that concerns an earlier server of the same name does not affect it."""
 
     def test_votes_by_incarnation(self) -> None:
         """B23: it votes only if the request has its incarnation; a founding member also if the request has none."""

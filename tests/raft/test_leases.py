@@ -48,7 +48,7 @@ class LeaseTestCase(SynchronousTestCase):
         return cluster
 
     def time(self, cluster: Cluster, now: float, *names: str) -> None:
-        """Tell some servers, or all of them, what their clocks read."""
+        """Set the clocks of some or all servers."""
         for name in names or cluster.running:
             cluster[name].time_is(now)
 
@@ -63,7 +63,7 @@ class LeaseTestCase(SynchronousTestCase):
         return RequestVote(term=term, sender="c", to=to, last_log_index=99, last_log_term=99, **more)
 
     def granted(self, cluster: Cluster, to: str, term: int, **more: bool) -> bool:
-        """Tell whether a request was answered with a vote."""
+        """Return whether a request was answered with a vote."""
         cluster.network.clear()
         cluster.do(to, lambda node: node.step(self.vote(to, term, **more)))
         cluster.finish_writes(to)
@@ -73,7 +73,7 @@ class LeaseTestCase(SynchronousTestCase):
 
 
 class LeaderTests(LeaseTestCase):
-    """What a leader may count on."""
+    """The lease of a leader."""
 
     def test_lease_from_the_moment_of_sending(self) -> None:
         """“The leader would […] assume leases from the start of the round of heartbeats” (thesis 6.4.1, B31), however
@@ -336,7 +336,7 @@ class TransferTests(LeaseTestCase):
 
 
 class FollowerTests(LeaseTestCase):
-    """What followers promise."""
+    """The promises of followers."""
 
     def test_no_vote_while_bound(self) -> None:
         """“If a server […] responded to a heartbeat, it would not vote for another within an election timeout” (thesis

@@ -79,7 +79,7 @@ class LogTests(SynchronousTestCase):
 
 
 class StableTests(SynchronousTestCase):
-    """What our own disk has."""
+    """The durable part of the log."""
 
     def write(self, log: Log, write_id: int) -> list[int]:
         written = [one.index for one in log.take_unwritten()]

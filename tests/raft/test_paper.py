@@ -1,4 +1,4 @@
-"""What the Raft paper claims, section by section; each test quotes the sentence that it holds us to."""
+"""The claims of the Raft paper, section by section; each test quotes the sentence that it checks."""
 
 from __future__ import annotations
 
@@ -291,7 +291,7 @@ class ReplicationTests(SynchronousTestCase):
         self.assertEqual(node.commit_index, 1)
 
     def test_committed_without_own_disk(self) -> None:
-        """The leader's own disk is not needed where a majority of others has the entry (thesis 10.2.1)."""
+        """The leader's own disk is not needed if a majority of others has the entry (thesis 10.2.1)."""
         node = leader(make_node())
         taken(node)
         stored(node, 1, sender="b")

@@ -18,7 +18,7 @@ def replicating(match_index: int = 10) -> PeerProgress:
 
 
 class WindowTests(SynchronousTestCase):
-    """What is under way is bounded in messages and in bytes."""
+    """Unacknowledged entries are limited in messages and in bytes."""
 
     def test_messages(self) -> None:
         """A window of two messages is full after two, and one response can acknowledge both."""
@@ -43,7 +43,7 @@ class WindowTests(SynchronousTestCase):
 
 
 class ProgressTests(SynchronousTestCase):
-    """What answers and silence do to it."""
+    """The effect of responses and of silence on a follower's progress."""
 
     def test_probe_sends_one_message(self) -> None:
         """After a probe nothing is sent until its response, or another message, arrives."""

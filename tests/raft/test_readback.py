@@ -60,7 +60,7 @@ class TermRunsTests(SynchronousTestCase):
 
 
 class CacheTests(SynchronousTestCase):
-    """What stays in memory."""
+    """The entries that stay in memory."""
 
     def test_bounded(self) -> None:
         """Whatever is appended, what is in memory of stable entries is bounded by bytes, and all terms are known."""
@@ -95,7 +95,7 @@ class CacheTests(SynchronousTestCase):
         self.assertEqual([one.index for one in log.take_unwritten()], [5])
 
     def test_truncated_in_front_of_the_cache(self) -> None:
-        """A conflict before the first entry in memory leaves none there, and the log goes on from it."""
+        """A conflict before the first entry in memory empties the cache, and the log continues from there."""
         log = Log(entries=log_of(1, 1, 1, 1), cache_bytes=1)
         log.trim(4)
         self.assertEqual(log.cached_index, 5)
@@ -272,7 +272,7 @@ class StateMachineTests(SynchronousTestCase):
     """Entries that were not loaded are applied from the disk."""
 
     def start(self, count: int, **settings: int) -> RaftNode:
-        """Start a node alone on a log of so many entries, of which the last one is in memory."""
+        """Start a single node with a log of the given length, whose last entry is in memory."""
         cluster = self.cluster = Cluster("a", members=configuration("a"), log_cache_bytes=1, **settings)
         cluster.servers["a"].disk.entries = list(log_of(*[1] * count))
         cluster.servers["a"].disk.hard_state = type(cluster.servers["a"].disk.hard_state)(term=1)
@@ -305,7 +305,7 @@ class StateMachineTests(SynchronousTestCase):
         self.assertEqual(node.last_applied, 6)
 
     def test_snapshot_meanwhile(self) -> None:
-        """What was read for a state that a snapshot has replaced is not applied to the new one."""
+        """Entries that were read for a state are not applied after a snapshot has replaced it."""
         for comes_late in (True, False):
             self.snapshot_meanwhile(comes_late=comes_late)
 
@@ -338,7 +338,7 @@ class StateMachineTests(SynchronousTestCase):
         self.assertEqual([one.index for one in node.take_ready().committed], [51, 52])
 
     def test_snapshot_of_a_conflicting_log(self) -> None:
-        """What follows a snapshot that replaced a longer log is applied from memory until our disk has it."""
+        """Entries after a snapshot that replaced a longer log are applied from memory until they are on disk."""
         node = make_node("b", term=1, entries=log_of(*[1] * 9), log_cache_bytes=1)
         meta = SnapshotMeta(index=3, term=2, configuration=configuration("a", "b", "c"), configuration_index=0)
         node.step(InstallSnapshot(term=2, sender="a", to="b", snapshot=meta))
@@ -384,7 +384,7 @@ class UncommittedTests(SynchronousTestCase):
     """A leader's bound on what is not committed yet."""
 
     def test_counts_the_same_whatever_is_cached(self) -> None:
-        """What was counted at its proposal is taken off at its commitment, so that the bound neither leaks nor lies."""
+        """The bytes counted for a proposal are subtracted at its commit, so that the total stays exact."""
         cluster = Cluster("a", "b", "c", log_cache_bytes=1, max_uncommitted_bytes=1000)
         cluster.elect("a")
         for _ in range(20):
@@ -414,7 +414,7 @@ class BoundsTests(SynchronousTestCase):
     """A follower that answers nothing costs the leader no memory."""
 
     def test_silent_follower(self) -> None:
-        """What is under way to it is bounded in messages and bytes, while the others commit without it."""
+        """Unacknowledged entries for it are limited in messages and bytes, while the others commit without it."""
         cluster = Cluster("a", "b", "c", max_inflight_messages=8, max_inflight_bytes=5000, log_cache_bytes=2000)
         cluster.elect("a")
         cluster.cut = {("c", "a")}

@@ -9,7 +9,7 @@ from tests.raft.cluster import Cluster, configuration, make_node
 
 
 class ReplayTests(SynchronousTestCase):
-    """Who campaigns, and when."""
+    """Campaigns during a replay of the log."""
 
     def test_others_first(self) -> None:
         """field-A12: when the leader is gone, a server that replays its log lets the others campaign first."""

@@ -39,7 +39,7 @@ class TurnsTests(SynchronousTestCase):
         return self.done[before:]
 
     def test_at_once(self) -> None:
-        """What takes no time is done at once, and leaves no timer behind."""
+        """Short work is done at once, and leaves no timer."""
         for name in "abc":
             self.turns.soon(self.step(name))
         self.assertEqual((self.done, self.clock.getDelayedCalls()), (["a", "b", "c"], []))
@@ -61,7 +61,7 @@ class TurnsTests(SynchronousTestCase):
         self.assertEqual(self.next_turn(), ["waits", "too"])
 
     def test_later(self) -> None:
-        """What is to be done later is never done at once, and what comes of it is for the turn behind that."""
+        """Postponed work is never done at once, and work that it adds waits for another turn."""
         self.turns.later(lambda: self.turns.later(self.step("second")))
         self.turns.later(self.step("first"))
         self.assertEqual(self.done, [])

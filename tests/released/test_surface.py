@@ -1,4 +1,4 @@
-"""What programs written for a released revision use is still there: names, arguments, commands and their options."""
+"""The names, arguments, commands and options of released revisions still exist."""
 
 from __future__ import annotations
 

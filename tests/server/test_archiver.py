@@ -49,7 +49,7 @@ class ArchivingTestCase(ReplicaTestCase):
 
     @property
     def folder(self) -> str:
-        """Where its files are."""
+        """The location of the archive's files."""
         return f"{self.replica.identity.cluster_id}/a"
 
     def names(self) -> list[str]:
@@ -94,7 +94,7 @@ class ArchivingTestCase(ReplicaTestCase):
 
 
 class TimingTests(ArchivingTestCase):
-    """What goes there, and when."""
+    """The content of the archive, and when it is written."""
 
     def test_interval(self) -> None:
         """Whatever is committed is archived within the interval, and nothing new makes no file."""

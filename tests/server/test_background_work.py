@@ -39,7 +39,7 @@ class ChoresTests(SynchronousTestCase):
         return step
 
     def test_first_step_at_once(self) -> None:
-        """What takes one step is done in the call, and leaves no turn behind."""
+        """Work of one step is done in the call, and schedules no turn."""
         self.chores.add(self.work("a", 1))
         self.assertEqual(self.done, ["a0"])
         self.assertTrue(self.chores.is_idle)

@@ -75,7 +75,7 @@ class TakeTests(BackupsTestCase):
         self.assertEqual(self.replica.snapshotter.taken, 2)
 
     def test_waits_for_a_barrier(self) -> None:
-        """A snapshot that is asked for waits until a read would be served, and is refused where a read would be."""
+        """A request for a snapshot waits, or is refused, like a read."""
         asked: list[tuple[Any, Any]] = []
         self.patch(self.backups, "_barrier", lambda consistency, done: asked.append((consistency, done)))
         taking = self.backups.take("lease")
@@ -116,7 +116,7 @@ class OpenTests(BackupsTestCase):
     """The bytes of one."""
 
     def test_newest(self) -> None:
-        """The newest one is read as it lies on the disk; where there is none yet, one is taken."""
+        """The newest snapshot is read from the disk; if there is none, one is taken."""
         backup = self.result(self.backups.open(None))
         (name,) = self.disk.names("snapshots")
         self.assertEqual(self.content(backup), self.disk.read(f"snapshots/{name}"))
@@ -127,7 +127,7 @@ class OpenTests(BackupsTestCase):
         self.assertEqual(self.result(self.backups.open("stale")).facts["revision"], 2)
 
     def test_too_many(self) -> None:
-        """So many are read at once, since each has a file open; there is room again once one is closed (field-A3)."""
+        """Concurrent downloads are limited, since each has an open file; closing one allows the next (field-A3)."""
         opened = [self.result(self.backups.open(None)) for _ in range(MAX_OPEN_BACKUPS)]
         checksum = opened[0].facts["checksum"]
         for refused in (self.backups.open(None), self.backups.open_again(checksum)):
@@ -165,7 +165,7 @@ class OpenTests(BackupsTestCase):
         self.assertIsNone(self.result(self.backups.open_again(backup.facts["checksum"])))
 
     def test_taken_back(self) -> None:
-        """What is being read is given no further once the state is known to be wrong, or it was closed."""
+        """A download ends when the state is known to be wrong, or when it is closed."""
         backup = self.result(self.backups.open(None))
         self.patch(backup, "_may_give", lambda: False)
         self.failureResultOf(backup.read(0, 10), Fenced)
@@ -173,7 +173,7 @@ class OpenTests(BackupsTestCase):
         self.failureResultOf(backup.read(0, 10), Fenced)
 
     def test_doubted_meanwhile(self) -> None:
-        """What was opened before the state was found to be wrong stays doubtful when it is right again."""
+        """A backup that was opened before the state was found wrong stays untrusted after the repair."""
         backup = self.result(self.backups.open(None))
         self.replica.quarantine.closed += 1
         self.failureResultOf(backup.read(0, 10), Fenced)
@@ -181,7 +181,7 @@ class OpenTests(BackupsTestCase):
         self.assertEqual(len(self.result(again.read(0, 10))), 10)
 
     def test_closed_after_the_stop(self) -> None:
-        """A backup that is still open when the node stops is let go of, and leaves nothing behind."""
+        """A backup that is still open when the node stops is released, and leaves nothing behind."""
         backup = self.result(self.backups.open(None))
         self.successResultOf(self.stop())
         self.failureResultOf(backup.read(0, 10), ShuttingDown)

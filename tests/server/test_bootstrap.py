@@ -45,7 +45,7 @@ class FounderTestCase(ReplicaTestCase):
 
 
 class FounderTests(FounderTestCase):
-    """What a founder makes of it."""
+    """The decisions of a founding node."""
 
     def test_incarnations_of_those_it_met(self) -> None:
         """B24: it is the one that it was when it asked, and knows who the others are that it met."""
@@ -125,7 +125,7 @@ class RecoveredLearnerTests(RecoveredTests):
 
 
 class SurveyTests(SurvivorTestCase):
-    """What a cluster of one must not be made of."""
+    """Cases in which a node must not found a cluster of one."""
 
     def test_removed(self) -> None:
         """B7: the directory of a node that was removed from its cluster is no survivor's."""
@@ -143,7 +143,7 @@ class SurveyTests(SurvivorTestCase):
 
 
 class WaitingTests(SynchronousTestCase):
-    """What a node shows that does not know yet how to begin."""
+    """The status of a node that has not yet decided whether to found or join."""
 
     def test_says_why(self) -> None:
         """It refuses everything with the reason, and with the certainty that nothing happened."""

@@ -13,7 +13,7 @@ from tests.server.trio import NAMES, TrioTestCase
 
 
 class AnswerTests(TrioTestCase):
-    """An answered write is on a majority's disks before anybody hears of it."""
+    """A write is on the disks of a majority before it is acknowledged."""
 
     def test_synced_before_it_is_answered(self) -> None:
         """In the order of syncs and answers, each answer to a write stands behind the syncs of its entry on two of the
@@ -53,8 +53,8 @@ class AnswerTests(TrioTestCase):
         self.assertIn(2, holders, "nobody waits for the slowest of the three")
 
     def test_leaders_own_disk_is_one_of_three(self) -> None:
-        """A write is answered though the leader's own disk hangs, for two others have it; and not where one of these
-        hangs too."""
+        """A write succeeds although the leader's disk hangs if two others have it, but not if one of these hangs
+        too."""
         leader = self.stabilize()
         follower = next(name for name in NAMES if name != leader)
         self.cluster.nodes[leader].stall_disk()
@@ -237,7 +237,8 @@ class DeterminismTests(TrioTestCase):
     settings = dataclasses.replace(SlowDiskTests.settings, max_snapshots=1)
 
     def test_equal(self) -> None:
-        """A node that was away until its log was gone gets a snapshot while writes go on, and ends up equal."""
+        """A node that was down until the log was compacted gets a snapshot during writes, and reaches the same
+        state."""
         leader = self.stabilize()
         away = next(name for name in NAMES if name != leader)
         self.cluster.crash(away, power_loss=False)

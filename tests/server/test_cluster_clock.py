@@ -1,4 +1,4 @@
-"""Cluster time goes on from the last entry, never back, and knows no wall clock."""
+"""Cluster time continues from the last entry, never decreases, and does not use the wall clock."""
 
 from __future__ import annotations
 

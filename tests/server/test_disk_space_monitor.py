@@ -51,7 +51,7 @@ class StandInNode:
 
 
 class StandInStorage:
-    """Has room for so many bytes of log."""
+    """Has space for a given number of bytes of log."""
 
     def __init__(self, room_bytes: int) -> None:
         self._room_bytes = room_bytes
@@ -123,7 +123,7 @@ class SpaceWatchTests(SynchronousTestCase):
         return level, budget.begun_bytes, budget.more_bytes
 
     def test_thresholds(self) -> None:
-        """Room is scarce below what is needed next, and ample again from twice that on, lest it change all the time."""
+        """Space is scarce below the next need, and ample again from twice that, so that the level does not flap."""
         for free, level in ((160, 0), (159, 1), (250, 1), (319, 1), (320, 0), (250, 0)):
             self.found = DiskSpace(free, True, 0)
             self.tick()
@@ -182,8 +182,7 @@ class SpaceWatchTests(SynchronousTestCase):
         self.assertEqual(self.last(), (Room.AMPLE, -10, 320 + GIB + 400))
 
     def test_how_much_others_write(self) -> None:
-        """B50: twice as much as a snapshot is expected to take is left to it, at least 16 MiB and at most a gibibyte;
-        that where nobody knows."""
+        """B50: a snapshot is left twice its expected size, from 16 MiB to 1 GiB; 1 GiB if the size is unknown."""
         self.snapshot_in_progress = True
         for expected, spared in ((0, 16 * MIB), (8 * MIB + 1, 16 * MIB + 2), (GIB // 2 + 1, GIB), (None, GIB)):
             self.snapshot_bytes = expected
@@ -192,8 +191,8 @@ class SpaceWatchTests(SynchronousTestCase):
             self.assertEqual(self.last(), (Room.AMPLE, 20, 320 + GIB + 500 - spared), f"{expected}")
 
     def test_others_write_on_a_large_disk(self) -> None:
-        """B50: where far more is free than others can write, nothing is taken back when a snapshot begins, however long
-        the next look takes; where half of that is used up by then, it is."""
+        """B50: if far more is free than others can write, a starting snapshot does not reduce the log's budget, however
+        long the next measurement takes; it does if half of that space is used up by then."""
         for free, is_half_used, is_cut in (
             (4 * GIB, False, False),
             (4 * GIB - 1, False, True),
@@ -217,8 +216,8 @@ class SpaceWatchTests(SynchronousTestCase):
             self.assertEqual(self.last(), (Room.AMPLE, -10, 320 + free - GIB))
 
     def test_half_used_up(self) -> None:
-        """B50: where the log has used up half of what was found it looks at once, in the same turn; not while the disk
-        is full, for then it would do so all the time."""
+        """B50: when the log has used half of the measured space, it is measured again in the same turn; not on a full
+        disk, where that would never end."""
         self.tick(1)
         self.node.wants_look = True
         self.watch.check_log_room()
@@ -234,8 +233,8 @@ class SpaceWatchTests(SynchronousTestCase):
         self.assertEqual(self.looks, looks)
 
     def test_falls_short(self) -> None:
-        """B50: where an entry waits for more than a look has found, the disk is full, though the log's next segment
-        would fit: room is made, and what is not the log's part of the reserve is there for that."""
+        """B50: if an entry needs more than the measured space, the disk counts as full although the next segment would
+        fit. Space is freed, with the help of the reserve without the log's part."""
         self.node.falls_short = True
         self.found = DiskSpace(1000, True, -1, 320)
         self.tick(1)
@@ -251,8 +250,8 @@ class SpaceWatchTests(SynchronousTestCase):
         self.assertEqual((self.reserve.is_whole, self.reserve.log_bytes), (False, 320))
 
     def test_snapshot_without_room(self) -> None:
-        """B50: where a snapshot found no room on a full disk the log's part is left to the next one, once nothing that
-        waits to be written counts on it."""
+        """B50: if a snapshot failed on a full disk, the next one gets the log's part of the reserve, as soon as no
+        pending write depends on it."""
         self.reserve.release()
         self.found = DiskSpace(0, False, 70, 320)
         self.tick()
@@ -268,8 +267,8 @@ class SpaceWatchTests(SynchronousTestCase):
         self.assertEqual((self.last(), self.reserve.log_bytes), ((Room.NONE, 60, 0), 0))
 
     def test_snapshot_without_room_behind_a_full_segment(self) -> None:
-        """B50: where less than what is kept for entries without commands is left of the segment, nothing is promised
-        of the log's part either, and it is left to the snapshot; not while more waits to be written than fits."""
+        """B50: if the rest of the segment is less than the space kept for entries without commands, the log's part of
+        the reserve is left to the snapshot, unless pending writes need it."""
         self.snapshot_lacks_room = True
         self.reserve.release()
         for log_bytes, is_left in ((-1, False), (9, True), (0, True)):
@@ -351,8 +350,8 @@ class LookTests(SynchronousTestCase):
         self.assertEqual(self.look(), DiskSpace(50, True, 70))
 
     def test_the_part_of_the_log(self) -> None:
-        """B50: a look says how much of what is set aside is the log's, and takes more for it where the others have
-        theirs."""
+        """B50: a measurement reports the log's part of the reserve, and enlarges it if other writers have their
+        share."""
         self.reserve = DiskReserve(self.disk, size_bytes=400, segment_bytes=100)
         self.assertEqual(self.look(), DiskSpace(600, True, 70, 200))
         self.take(600)

@@ -99,7 +99,7 @@ class ScriptedNode:
 
 @implementer(IStorage)
 class NotedStorage:
-    """A disk that finishes when a test says so, or at once where it is quick and waited for."""
+    """A disk that finishes when the test says so, or at once if it is quick and the caller waits."""
 
     def __init__(self, events: list[Any]) -> None:
         self._events = events
@@ -277,7 +277,7 @@ class TimeTests(DriverTestCase):
 
 
 class TurnTests(DriverTestCase):
-    """What happens in a turn, and when there is one."""
+    """The steps of a turn, and its triggers."""
 
     def test_order(self) -> None:
         """A ``Ready`` is carried out in its own order: the disk, messages that promise nothing, the state, reads."""
@@ -364,7 +364,7 @@ class TurnTests(DriverTestCase):
             self.assertIs(self.storage.may_wait, waits, role)
 
     def test_disk_that_is_waited_for(self) -> None:
-        """What a quick disk makes possible is done in the same turn, and nothing of what came before is left out."""
+        """Work that a quick sync enables is done in the same turn, and no earlier work is skipped."""
         self.node.role = Role.FOLLOWER
         self.storage.is_quick = True
         self.node.ready = [Ready(write=Write(write_id=1, entries=(ENTRY,)), messages=(BEAT,)), Ready(messages=(BEAT,))]
@@ -387,7 +387,7 @@ class TurnTests(DriverTestCase):
             self.assertEqual(self.node.ready, [])
 
     def test_disk_that_fails_meanwhile(self) -> None:
-        """Where the disk fails while it is waited for, nothing of the turn is carried out any more."""
+        """If the disk fails during the wait, the rest of the turn is not executed."""
         self.node.role = Role.FOLLOWER
         self.storage.write = lambda write, may_wait: self.storage.failed(StorageError("write", "log", "broken"))
         self.node.ready = [Ready(write=Write(write_id=1, entries=(ENTRY,)), messages=(BEAT,), committed=(ENTRY,))]
@@ -426,7 +426,7 @@ class TurnTests(DriverTestCase):
         self.assertEqual(self.events, ["gather"])
 
     def test_end_of_a_turn_that_fails(self) -> None:
-        """Likewise where the turn fails: what was answered before has to leave."""
+        """Earlier responses are also sent if the turn fails."""
         self.participant.on_gather = lambda: self.assertTrue(self.driver.at_turn_end(lambda: self.events.append("end")))
         self.applier.refusal = InvariantViolation("no")
         self.node.ready = [Ready(committed=(ENTRY,))]
@@ -450,7 +450,7 @@ class TurnTests(DriverTestCase):
         self.assertEqual(self.fatal, [])
 
     def test_wanted_within_a_turn(self) -> None:
-        """What asks for a turn while one runs gets the next one, and does not have to wait for a tick."""
+        """A turn that is requested during a turn follows it, without waiting for a tick."""
         wanted = [self.driver.wake]
         self.participant.on_gather = lambda: wanted.pop()() if wanted else None
         self.driver.wake()
@@ -458,7 +458,7 @@ class TurnTests(DriverTestCase):
         self.assertEqual(self.events, ["gather", "gather"])
 
     def test_reads_the_log_back(self) -> None:
-        """What the core asks of the disk is asked of the storage, and its answer is a turn like anything else."""
+        """Reads of the core go to the storage, and their results trigger a turn."""
         wanted = EntriesWanted(number=3, peer="b", start=5, stop=9, max_bytes=100)
         self.node.ready = [Ready(entries_wanted=(wanted,))]
         self.driver.wake()
@@ -481,7 +481,7 @@ class TurnTests(DriverTestCase):
         self.assertEqual(self.events, [("entries", 1, 1)])
 
     def test_answer_after_the_end(self) -> None:
-        """What the disk had comes too late for a driver that was stopped."""
+        """A stopped driver ignores results from the disk."""
         self.node.ready = [Ready(entries_wanted=(EntriesWanted(number=1, peer="b", start=5, stop=9, max_bytes=9),))]
         self.driver.wake()
         self.clock.advance(0)
@@ -650,7 +650,7 @@ class FailureTests(DriverTestCase):
         self.assertEqual(self.events, [])
 
     def test_who_waits_is_told(self) -> None:
-        """Whoever looks after those that wait hears of the failure, once, when it is known to all."""
+        """The listener for pending requests is notified of the failure once, after the failure was recorded."""
         told: list[BaseException | None] = []
         self.driver.on_failure(lambda: told.append(self.driver.failure))
         error = StorageError("fdatasync", "log", "input/output error")
@@ -693,7 +693,7 @@ class NewsTests(DriverTestCase):
             self.assertEqual(self.events, [])
 
     def test_bound(self) -> None:
-        """What came just after the last look waits for two of them and no longer."""
+        """A change right after a check waits for two checks at most."""
         self.turn(commit_index=1, announced_index=0)
         self.clock.advance(ANNOUNCEMENT_SECONDS / 10)
         self.turn(commit_index=2, announced_index=1)

@@ -1,4 +1,4 @@
-"""Writes where the disks are full: what is refused at the door, and what is still taken (B50)."""
+"""Writes that are refused or accepted while disks are full (B50)."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class NeedsRoomTests(SynchronousTestCase):
     """Which commands make the state larger."""
 
     def test_commands(self) -> None:
-        """What deletes or ends something needs no room, nor what keeps a lease; all else does, however wrapped."""
+        """Deletes, releases and keepalives need no space; all other commands do, however they are wrapped."""
         for frugal in FRUGAL:
             for command in (frugal, in_session(b"c", 1, frugal), in_session(b"c", 1, fenced(b"l", 1, frugal))):
                 self.assertFalse(needs_room([command]), command)
@@ -65,7 +65,7 @@ class NeedsRoomTests(SynchronousTestCase):
         self.assertFalse(needs_room([]))
 
     def test_every_command(self) -> None:
-        """No command was forgotten, and one of a later version needs room."""
+        """Every command is classified, and an unknown one needs space."""
         codes = {
             value
             for name, value in vars(commands).items()
@@ -77,14 +77,14 @@ class NeedsRoomTests(SynchronousTestCase):
 
 
 class LeaderTests(ProposalsTestCase):
-    """A leader that takes nothing that needs room."""
+    """A leader that accepts no write that needs space."""
 
     def setUp(self) -> None:
         super().setUp()
         self.node.cluster_lacks_room = True
 
     def test_refused_at_the_door(self) -> None:
-        """What needs room is refused as not applied, and no entry of the log is made for it."""
+        """A write that needs space is refused as not applied, without a log entry."""
         self.submit("x")
         self.submit("both", delete(b"a"), put(b"b", b"v"))
         self.proposals.gather()
@@ -95,7 +95,7 @@ class LeaderTests(ProposalsTestCase):
         self.assertEqual(self.proposals.pending_commands, 0)
 
     def test_what_frees_room(self) -> None:
-        """What needs none is proposed as such, also where it came in the same turn as what does."""
+        """A write that needs no space is proposed, even if one that does arrived in the same turn."""
         self.submit("x")
         self.submit("d", delete(b"d"))
         self.submit("e", in_session(b"c", 1, delete(b"e")))
@@ -106,7 +106,7 @@ class LeaderTests(ProposalsTestCase):
         self.assertEqual([self.answers[name] for name in "de"], [[(0, 0, False)], [(0, 0, False)]])
 
     def test_core_refuses(self) -> None:
-        """Where the core finds no room for what needs none either, that is an answer too."""
+        """If the core refuses even a write that needs no space, the client gets that error."""
         self.node.refusal = DiskFull()
         self.submit("d", delete(b"d"))
         self.proposals.gather()
@@ -115,7 +115,7 @@ class LeaderTests(ProposalsTestCase):
         self.assertEqual(self.node.log, [])
 
     def test_room_again(self) -> None:
-        """With room again everything is taken."""
+        """All writes are accepted when there is space again."""
         self.submit("x")
         self.proposals.gather()
         self.node.cluster_lacks_room = False
@@ -125,14 +125,14 @@ class LeaderTests(ProposalsTestCase):
 
 
 class FollowerTests(ProposalsTestCase):
-    """A follower whose leader lacks room."""
+    """A follower whose leader has a full disk."""
 
     def setUp(self) -> None:
         super().setUp()
         self.node.follow("b")
 
     def test_one_request_for_one_outcome(self) -> None:
-        """What was refused together with what needs room, and needs none itself, is sent again alone."""
+        """A write that needs no space is sent again alone if it was refused together with one that does."""
         self.submit("x")
         self.submit("d", delete(b"d"))
         self.proposals.gather()
@@ -147,7 +147,7 @@ class FollowerTests(ProposalsTestCase):
         self.assertEqual(self.answers["d"], [(0, 5, True)])
 
     def test_refused_alone(self) -> None:
-        """What is refused though it needs no room is not sent again and again."""
+        """A refused write that needs no space is not repeated endlessly."""
         self.submit("d", delete(b"d"))
         self.submit("e", delete(b"e"))
         self.proposals.gather()

@@ -175,7 +175,7 @@ class TenureExpiryTests(HousekeepingTestCase):
         self.assertEqual(self.store.ticket_count, 1)
 
     def test_many(self) -> None:
-        """What is left over when many end at once follows at once."""
+        """If more expire than one entry ends, the next entry follows at once."""
         self.apply(*[grant(100)] * 1500)
         self.look(100)
         self.carry_out()
@@ -203,7 +203,7 @@ class TenureExpiryTests(HousekeepingTestCase):
         self.assertEqual(self.store.lease_count, 1)
 
     def test_leader_only(self) -> None:
-        """B35: who does not lead proposes nothing, and who failed tries again."""
+        """B35: only a leader proposes, and it retries after a failure."""
         self.apply(grant(100))
         self.node.role = Role.FOLLOWER
         self.look(100)
@@ -260,7 +260,7 @@ class CompactionTests(HousekeepingTestCase):
         self.assertTrue(1_500_000 < self.store.history_bytes <= 3_000_000, self.store.history_bytes)
 
     def test_much_at_once(self) -> None:
-        """What is far beyond the bound does not wait for the next look; what is a little beyond it does."""
+        """A large excess over the limit is handled at once; a small one waits for the next check."""
         compaction = self.compaction(size_bytes=3_000_000)
         self.store_much(33)
         compaction.tick()

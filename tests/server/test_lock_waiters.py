@@ -122,7 +122,7 @@ class TicketsTests(SynchronousTestCase):
         self.assertIsInstance(answers[0], OutcomeUnknown)
 
     def test_node_that_lags_behind(self) -> None:
-        """Where the entry of the place in the queue has not been applied yet, its absence means nothing."""
+        """A missing place in the queue means nothing until its entry has been applied."""
         answers, _ = self.acquire(lock(b"l", ttl_ms=5_000, wait_ms=10_000))
         ((command, done),) = self.submitted
         done([(OK, 0, 0, 2)])  # the leader has applied it, we have not
@@ -200,7 +200,7 @@ class TicketsTests(SynchronousTestCase):
         self.assertEqual(self.submitted, [])
 
     def test_giving_up_what_has_ended(self) -> None:
-        """There is nothing to give up where the wait has ended meanwhile."""
+        """There is nothing to give up if the wait has ended meanwhile."""
         _, give_up = self.waiting()
         give_up()
         self.fail(NoLeader())
@@ -218,7 +218,7 @@ class TicketsTests(SynchronousTestCase):
         self.assertEqual((len(answers), self.submitted), (1, []))
 
     def test_own_clock(self) -> None:
-        """What has not ended some seconds beyond its time is ended, whatever the cluster's time is."""
+        """A wait is ended some seconds after its deadline, regardless of the cluster's time."""
         answers, _ = self.waiting()
         self.now_seconds = 10 + PATIENCE_SECONDS - 0.1
         self.lock_waiters.tick()
@@ -229,7 +229,7 @@ class TicketsTests(SynchronousTestCase):
         self.assertEqual(answers, [(LOCK_HELD, 1)])
 
     def test_own_clock_without_a_leader(self) -> None:
-        """Where that cannot be done either, the outcome is unknown."""
+        """If that fails too, the outcome is unknown."""
         answers, _ = self.waiting()
         self.now_seconds = 10 + PATIENCE_SECONDS
         self.lock_waiters.tick()
@@ -356,7 +356,7 @@ class TrioTests(TrioTestCase):
         self.assertEqual((found, len(set(found))), (sorted(found), 3))
 
     def test_leader_dies_during_the_wait(self) -> None:
-        """A wait on another node goes on over the end of the leader, and ends when the lock is free."""
+        """A wait on another node survives the end of the leader, and ends when the lock is free."""
         self.hold(ttl_ms=10_000)
         answers, _ = self.acquire(self.others[0], lock(b"l", ttl_ms=60_000, wait_ms=60_000))
         self.run_for(1)
@@ -383,7 +383,7 @@ class TrioTests(TrioTestCase):
         self.assertEqual(self.replica(self.leader).state().lock(b"l").waiting, 0)  # type: ignore[union-attr]
 
     def test_giving_up_on_a_follower(self) -> None:
-        """Who leaves gives up the place, wherever they waited."""
+        """A client that disconnects gives up its place, on any node."""
         self.hold()
         _, give_up = self.acquire(self.others[0], lock(b"l", ttl_ms=60_000, wait_ms=60_000))
         self.until(lambda: self.replica(self.leader).state().ticket_count == 2)

@@ -62,7 +62,7 @@ class EntriesSourceTests(SynchronousTestCase):
         self.failureResultOf(self.ask(EntriesRequest(anchor_index=9, anchor_term=2, first=9, stop=10)), Removed)
 
     def test_cut_while_it_is_read(self) -> None:
-        """B41: what was read of a log that has lost the anchor in the meantime is not of that log for sure."""
+        """B41: entries are not trusted if the log lost the anchor while they were read."""
         log = self.log
         honest = log.read
 

@@ -21,7 +21,7 @@ MAY_HAVE_LOST = EntriesAnswer(is_damaged=True)
 
 
 def has(index: int) -> EntriesAnswer:
-    """Return the answer of who has an entry."""
+    """Return the response of a member that has an entry."""
     return EntriesAnswer(previous_term=1, entries=(Entry(index=index, term=1, kind=EntryKind.COMMANDS, payload=b"x"),))
 
 
@@ -59,7 +59,7 @@ class FakeRepair:
 
 
 class FakeWorld:
-    """The other members: what each of them answers for each entry, nothing where it cannot be reached."""
+    """The other members, with their response for each entry; none if a member is unreachable."""
 
     def __init__(self) -> None:
         self.answers: dict[tuple[str, int], EntriesAnswer] = {}
@@ -158,7 +158,7 @@ class RepairingTests(SynchronousTestCase):
         self.assert_asking()
 
     def test_each_entry_anew(self) -> None:
-        """B41: who lacked one entry may have the next: both of the others have to lack that very one."""
+        """B41: a member without one entry may have the next, so both others must lack the same entry."""
         self.begin(3, 5)
         self.answer("b", 3, LACKS)
         self.answer("c", 3, has(3))
@@ -181,7 +181,7 @@ class RepairingTests(SynchronousTestCase):
         self.assertEqual(self.repair.written, [])
 
     def test_cannot_be_written(self) -> None:
-        """B43: where the log cannot be written the node stops."""
+        """B43: if the log cannot be written, the node stops."""
         self.begin()
         self.repair.error = StorageError("write", "log", OSError(5, "gone"))
         self.service.startService()

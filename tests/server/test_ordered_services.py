@@ -78,7 +78,7 @@ class OrderedServicesTests(SynchronousTestCase):
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 2)
 
     def test_never_started(self) -> None:
-        """What does not run is not stopped, also where a start broke off in the middle."""
+        """Only running services are stopped, also after an incomplete start."""
         self.successResultOf(self.services.stopService())
         self.assertEqual(self.events, [])
         self.parts[0].startService()
@@ -88,7 +88,7 @@ class OrderedServicesTests(SynchronousTestCase):
         self.assertEqual(self.events, ["start a", "stop a"])
 
     def test_stopped_twice(self) -> None:
-        """Who asks for a stop while one is under way waits for that, and does not upset its order."""
+        """A second stop waits for the first one, and does not change its order."""
         self.services.startService()
         stops = [self.services.stopService(), self.services.stopService()]
         self.assertEqual(self.events[3:], ["stop c"])

@@ -98,7 +98,7 @@ class ProposalsTestCase(SynchronousTestCase):
 
 
 class LeaderTests(ProposalsTestCase):
-    """What a leader does with writes."""
+    """Writes on a leader."""
 
     def test_one_entry_for_a_turn(self) -> None:
         """Everything that came in during one turn is one entry, and each caller gets its own results."""
@@ -122,8 +122,8 @@ class LeaderTests(ProposalsTestCase):
         self.assertEqual(sizes, [4, 2, 1])
 
     def test_other_entry_in_its_place(self) -> None:
-        """Where another leader's entry is applied at the index of ours, its results are not ours (B65); ours is
-        tried again, since it can never be committed."""
+        """If another leader's entry is applied at the index of our proposal, its results are not used (B65). The
+        proposal is repeated, since it can never be committed."""
         self.submit("x")
         self.proposals.gather()
         other = Entry(index=1, term=2, kind=EntryKind.NOOP, payload=b"")
@@ -208,15 +208,15 @@ class LeaderTests(ProposalsTestCase):
 
 
 class TimeTests(ProposalsTestCase):
-    """What a leader stamps on its entries."""
+    """The times in a leader's entries."""
 
     def stamps(self) -> list[int]:
         """Return the cluster times of the log."""
         return [msgpack.unpackb(entry.payload)[1] for entry in self.node.log]
 
     def test_first_turn_of_a_leadership(self) -> None:
-        """An entry that is proposed before the change of role was announced bears the cluster's time too, and not
-        how long the machine has been up: an hour of that would end every session."""
+        """An entry proposed before the new role was announced also has the cluster's time, not the machine's uptime,
+        which could end every session."""
         self.clock.advance(10_000)
         self.store.apply(1, pack_batch(7_000, 0, []))
         self.submit("x")
@@ -251,7 +251,7 @@ class BoundsTests(ProposalsTestCase):
     """Nothing waits without bound."""
 
     def test_too_many_commands(self) -> None:
-        """Past the bound on waiting commands a write is refused at once, and taken again once there is room."""
+        """Above the limit of pending commands, a write is refused at once; below it, writes are accepted again."""
         for number in range(10):
             self.submit(f"w{number}")
         self.submit("more")
@@ -269,8 +269,7 @@ class BoundsTests(ProposalsTestCase):
         self.assertIsInstance(self.answers["y"], Overloaded)
 
     def test_many_small_parts(self) -> None:
-        """What a command and each operation of a transaction takes counts besides keys and values, be they empty; and
-        no longer than the write waits."""
+        """Each command and operation counts with an overhead besides its keys and values, until the write ends."""
         self.submit("x", *[put(b"", b"")] * (4000 // COMMAND_BYTES + 1 - 6))
         self.submit("y", *[put(b"", b"")] * 6)
         self.assertIsInstance(self.answers["y"], Overloaded)
@@ -286,7 +285,7 @@ class BoundsTests(ProposalsTestCase):
         self.assertEqual(self.proposals._pending_bytes, 0)
 
     def test_no_room_for_a_session(self) -> None:
-        """A new client is refused where the sessions are all taken; one that has a session goes on."""
+        """At the limit of sessions a new client is refused; a client with a session continues."""
         self.submit("x", in_session(b"c", 1, put(b"k", b"v")))
         self.proposals.gather()
         self.commit(self.node.log[0])
@@ -378,10 +377,10 @@ class SizeTests(ProposalsTestCase):
 
 
 class RoomTests(ProposalsTestCase):
-    """What there is only so much room for."""
+    """Limits on the size of the state."""
 
     def test_leases(self) -> None:
-        """Where there are as many leases as there may be, what would make another is refused, and nothing else."""
+        """At the limit of leases, only commands that create one are refused."""
         self.store.apply(1, pack_batch(0, 0, [grant(1000), put(b"k", b"", ttl_ms=1000)]))
         self.submit("grant", grant(1000))
         self.submit("ttl", in_session(b"c", 1, put(b"k", b"", ttl_ms=1000)))
@@ -405,7 +404,7 @@ class RoomTests(ProposalsTestCase):
 
 
 class FollowerTests(ProposalsTestCase):
-    """What a follower does with writes."""
+    """Writes on a follower."""
 
     limits = dataclasses.replace(ProposalsTestCase.limits, max_pending_bytes=MIB)
 
@@ -435,8 +434,8 @@ class FollowerTests(ProposalsTestCase):
         self.assertEqual(self.answers, {"x": [(0, 7)], "y": [(0, 8)]})
 
     def test_no_room_for_a_session(self) -> None:
-        """Where the sessions are all taken, a write that needs a new one shares no request with others: the leader's
-        refusal is for all that a request holds."""
+        """At the limit of sessions, a write that needs a new one is forwarded alone, since the leader refuses whole
+        requests."""
         self.store.apply(1, pack_batch(0, 0, [in_session(b"old", 1, put(b"k", b"v"))]))
         self.submit("old", in_session(b"old", 2, put(b"k", b"v")))
         self.submit("new", in_session(b"new", 1, put(b"k", b"v")))
@@ -488,8 +487,8 @@ class FollowerTests(ProposalsTestCase):
         self.assertEqual(len(self.forwarder.sent), 1)
 
     def test_leader_that_may_have_begun(self) -> None:
-        """A forwarded write is tried again only where it certainly did not take effect, whatever class of error says
-        so: of a write that travelled in parts some may have (B63)."""
+        """A forwarded write is repeated only if its outcome is not applied, whatever the class of the error: parts of a
+        split write may have been applied (B63)."""
         self.submit("x")
         self.proposals.gather()
         error = NoLeader()
@@ -509,7 +508,7 @@ class FollowerTests(ProposalsTestCase):
         self.assertEqual([len(commands) for _, commands, _ in self.forwarder.sent], [1000, 500])
 
     def test_one_that_the_leader_does_not_take(self) -> None:
-        """Where the leader refuses a request for what is in it, only the write at fault is refused; others are sent."""
+        """If the leader refuses a request for its content, only the faulty write fails; the others are sent again."""
         for refusal in (TooLarge("too large"), BadRequest("unknown")):
             self.answers.clear()
             self.forwarder.sent.clear()
@@ -563,7 +562,7 @@ class FollowerTests(ProposalsTestCase):
 
 
 class StoppingTests(ProposalsTestCase):
-    """What becomes of writes when the node stops."""
+    """Pending writes when the node stops."""
 
     def test_finishes_what_was_taken(self) -> None:
         """A node that stops refuses new writes, and has finished once those it took are answered."""

@@ -145,7 +145,7 @@ class FollowerTests(FencedTestCase):
         self.assertEqual(quarantine.compare(asked)["digest"], "")
 
     def test_goes_on_voting(self) -> None:
-        """Its log is right: with it and one other the cluster goes on to commit."""
+        """Its log is correct, so the cluster continues to commit with it and one other node."""
         name = self.follower()
         self.block_state_transfers()
         self.corrupt(name)
@@ -175,7 +175,7 @@ class FollowerTests(FencedTestCase):
         self.assertEqual(self.read(name, b"k1")[0], b"16")
 
     def test_compared_before_it_is_served(self) -> None:
-        """What was fetched, and applied again, is served only once it has been compared."""
+        """A fetched state is served only after it has caught up and was compared."""
         name = self.follower()
         others = [other for other in self.cluster.names if other != name]
         transfers = self.block_state_transfers()
@@ -260,7 +260,7 @@ class FollowerTests(FencedTestCase):
         self.assertIn(self.replica(name).counters()["states_fetched"], (2, 3))
 
     def test_strangers(self) -> None:
-        """Who is no member, or has another data directory than the member of its name, has no say."""
+        """Digests of nodes that are not members, or have another data directory than the member, are ignored."""
         quarantine = self.replica(self.stabilize()).quarantine
         for claim in (
             {"member": "n9", "incarnation": "", "index": 16, "digest": "0"},
@@ -388,8 +388,8 @@ class CompactedTests(FencedTestCase):
     )
 
     def test_resync(self) -> None:
-        """What it fetches is a snapshot that a majority agrees with; its own ones, made of a wrong state, are gone
-        before it serves again, so that no restart brings them back (B42)."""
+        """It fetches a snapshot that a majority agrees with. Its own snapshots of the wrong state are deleted before it
+        serves again, so that no restart loads them (B42)."""
         name = self.follower()
         self.corrupt(name)
         self.write_much(80)
@@ -449,7 +449,7 @@ class TieTests(FencedTestCase):
         self.assertEqual([answer[0][0][0] for answer in answers], [0] * 3)
 
     def test_removal(self) -> None:
-        """An operator who knows which one is wrong removes it: the other is its own majority, and goes on."""
+        """After an operator removes the wrong node, the other one is a majority and continues."""
         self.test_stops_writes()
         wrong = next(iter(self.cluster.safety_checker.suspects))
         (right,) = (name for name in self.cluster.names if name != wrong)
@@ -466,7 +466,7 @@ class TieTests(FencedTestCase):
         self.assertEqual(self.write_much(1, through=right)[0][0][0][0], 0)
 
     def test_recovery(self) -> None:
-        """Or makes a cluster of one of the directory of the right one, where the other is beyond help."""
+        """An operator can also make a cluster of one from the directory of the correct node."""
         self.test_stops_writes()
         wrong = next(iter(self.cluster.safety_checker.suspects))
         (right,) = (name for name in self.cluster.names if name != wrong)
@@ -508,7 +508,7 @@ class ThirdTests(FencedTestCase):
         self.assertEqual(len(self.digests()), 1)
 
     def test_third_began_behind_the_note(self) -> None:
-        """A third that has no note where the two differ, nor ever will, is asked for one: no write would follow."""
+        """A third node without a digest at the disputed index is asked for one, since no write would trigger it."""
         leader = self.stabilize()
         wrong, third = (name for name in self.cluster.names if name != leader)
         self.block_state_transfers()

@@ -1,4 +1,4 @@
-"""What a node says, and does, if it does not reach other members."""
+"""The messages and actions of a node that cannot reach other members."""
 
 from __future__ import annotations
 

@@ -31,10 +31,10 @@ class LoggingTestCase(SynchronousTestCase):
 
 
 class ProgressTests(LoggingTestCase):
-    """What is said while something takes long."""
+    """Progress messages of long operations."""
 
     def test_a_line_every_second(self) -> None:
-        """What is short is done in silence, what is long with a line every second."""
+        """A short operation logs nothing, a long one a line every second."""
         clock = Clock()
         progress = ProgressLog("did {count} of {total}, {percent} %", seconds=clock.seconds)
         for done in range(1, 25):
@@ -89,7 +89,7 @@ class CatchingUpTests(LoggingTestCase):
         self.assertEqual(len(self.asked), 1)
 
     def test_asks_again(self) -> None:
-        """Where the read fails it asks again with the next tick."""
+        """A failed read is repeated with the next tick."""
         self.lead("b")
         self.asked.pop()(NoLeader())
         self.assertEqual((self.asked, self.catching_up.is_done), ([], False))

@@ -216,7 +216,7 @@ class ReadsTests(SynchronousTestCase):
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 1)
 
     def test_asked_again_from_an_answer(self) -> None:
-        """Who asks again when a read timed out is heard in the next turn, and is not lost among those that go."""
+        """A read that is repeated from the callback of its time-out is served in the next turn."""
 
         def again(error: Any) -> None:
             self.barrier("second")
@@ -304,7 +304,7 @@ class ReadsTests(SynchronousTestCase):
         self.assertEqual((self.answers["z"], self.reads.staleness()), (None, 0.0))
 
     def test_fresh_once_applied(self) -> None:
-        """What the leader had committed counts only once it is applied here (B32)."""
+        """The leader's commit index counts only after it is applied locally (B32)."""
         self.barrier("x")
         self.reads.gather()
         self.reads.resolved((ReadState(context=40, index=1),))

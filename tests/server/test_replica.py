@@ -160,7 +160,7 @@ class DurabilityTests(ReplicaTestCase):
         self.assertEqual(answers, [[(0, 1)]])
 
     def test_power_failure(self) -> None:
-        """What was answered before a power failure is there after it; the state was volatile, the log was not (B51)."""
+        """Acknowledged writes survive a power failure: the state is rebuilt from the log (B51)."""
         self.run_for(3)
         answers = [self.write(put(b"k%d" % number, b"v")) for number in range(20)]
         self.run_for(0.1)
@@ -199,8 +199,8 @@ class DurabilityTests(ReplicaTestCase):
         self.stop()
 
     def test_nobody_waits_for_a_failed_node(self) -> None:
-        """A node that has failed answers all who wait, at once and truly, and refuses who comes later, also those who
-        would be content with an old state: nobody knows what it holds."""
+        """A failed node ends all pending requests at once with the correct outcome. It refuses later ones, stale reads
+        included, since its state is unknown."""
         self.run_for(3)
         self.log_worker.stall()
         proposed = self.write(put(b"k", b"v"))
@@ -219,7 +219,7 @@ class DurabilityTests(ReplicaTestCase):
         self.assertEqual([len(each) for each in (proposed, gathered, late)], [1, 1, 1])
 
     def test_whatever_fails(self) -> None:
-        """What fails elsewhere in the node, such as the disk under a snapshot, silences the whole node."""
+        """A failure of another service, such as a disk error during a snapshot, stops the whole node."""
         self.run_for(3)
         self.write(put(b"k", b"v"))
         self.run_for(0.1)
@@ -398,7 +398,7 @@ class StoppingTests(ReplicaTestCase):
 
 
 class StatusTests(ReplicaTestCase):
-    """What a node says of itself."""
+    """The status of a node."""
 
     def test_ready(self) -> None:
         """A node is ready once it knows a leader and has applied what the leader has committed."""

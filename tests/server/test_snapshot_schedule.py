@@ -18,7 +18,7 @@ INTERVAL_SECONDS = 3.0
 
 
 class _Node:
-    """Who we are, and who leads."""
+    """The ids of this node and of the leader."""
 
     def __init__(self, node_id: str, leader: str | None) -> None:
         self.node_id = node_id
@@ -50,7 +50,7 @@ class RotaTests(SynchronousTestCase):
         self.assertEqual(taken, [False, False, True])
 
     def test_time_stands_still(self) -> None:
-        """Where nothing is written any more, the turns go on by the node's own clock."""
+        """Without writes, the schedule follows the node's own clock."""
         rota = self.rota("n3")
         self.assertFalse(rota.may_take(500, is_due=True))
         wait = rota.seconds_until_turn(500)

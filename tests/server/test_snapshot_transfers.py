@@ -145,7 +145,7 @@ class ReceivingTests(TransferTestCase):
         self.assertEqual(self.member.disk.names("snapshots"), self.leader.disk.names("snapshots"))
 
     def test_resumed(self) -> None:
-        """A transfer that broke goes on where it was, on the next connection."""
+        """An interrupted transfer resumes on the next connection."""
         file = self.newest()
         self.result(self.begin(file))
         self.send(file, 0, 2 * PIECE_BYTES)
@@ -173,7 +173,7 @@ class ReceivingTests(TransferTestCase):
         self.failureResultOf(self.begin(self.newest()), Conflict)
 
     def test_damaged_on_the_way(self) -> None:
-        """A file that is not what was announced is refused, and that is the sender's matter: the node goes on."""
+        """A file that differs from its announcement is refused, and the node continues."""
         file = self.newest()
         self.result(self.begin(file))
         for offset in range(0, file.size, PIECE_BYTES):
@@ -185,7 +185,7 @@ class ReceivingTests(TransferTestCase):
         self.assertEqual(self.result(self.begin(file)), 0)
 
     def test_own_disk_fails(self) -> None:
-        """A disk that fails under a snapshot that arrives stops the node, and leaves nothing to go on with (B43)."""
+        """A disk error during a transfer stops the node, and leaves no partial file (B43)."""
         file = self.newest()
         for number, (operation, sent) in enumerate((("write", 0), ("sync", file.size), ("read", file.size)), 1):
             self.assertEqual(self.result(self.begin(file)), 0)
@@ -197,8 +197,8 @@ class ReceivingTests(TransferTestCase):
             self.assertEqual((len(self.member.fatal), self.member.disk.names("snapshots")), (number, []), operation)
 
     def test_no_room(self) -> None:
-        """Where there is no room for a snapshot that arrives the transfer ends, and nothing of it is gone on with: what
-        a failed sync has left reads as if it were there (B43)."""
+        """Without space for an incoming snapshot, the transfer ends and is not resumed: after a failed sync, lost data
+        can still be read from the cache (B43)."""
         file = self.newest()
         for operation, sent in (("write", 0), ("sync", file.size)):
             self.assertEqual(self.result(self.begin(file)), 0)
@@ -211,7 +211,7 @@ class ReceivingTests(TransferTestCase):
             self.assertRaises(Conflict, self.member.sink.write, 0, b"x")
 
     def test_set_aside_badly(self) -> None:
-        """B43: what there is no room for when a connection breaks is not gone on with either."""
+        """B43: nor is a transfer resumed if space runs out when its connection breaks."""
         file = self.newest()
         self.result(self.begin(file))
         self.send(file, 0, PIECE_BYTES)

@@ -60,7 +60,7 @@ class CompactionTests(ReplicaTestCase):
         self.assertEqual(self.fatal, [])
 
     def test_given_up_in_between(self) -> None:
-        """A node that fails, or stops, leaves the rest where it is."""
+        """A node that fails or stops deletes no further files."""
         steps = self.write_much(after_a_step=lambda: self.clock.callLater(0, self.replica.snapshotter.give_up))
         self.run_for(0.1)
         self.assertIn(len(steps), (1, 2))
@@ -90,7 +90,7 @@ class TakingTests(ReplicaTestCase):
         return self.replica.snapshotter.take()
 
     def test_rotten(self) -> None:
-        """Where the newest snapshot has rotted another one is taken, of the same state if nothing happened since."""
+        """If the newest snapshot is damaged, another one is taken, even of the same state."""
         snapshotter, node = self.replica.snapshotter, self.replica.driver.node
         taking = snapshotter.take()
         self.run_for(1)
@@ -182,8 +182,8 @@ class TakingTests(ReplicaTestCase):
         self.assertIs(self.replica.driver.failure, error)
 
     def test_expected_size(self) -> None:
-        """B50: how large a snapshot is at most is known from the newest one, also from the one that a node began with,
-        and from the log since; nobody knows before there is one."""
+        """B50: the maximum size of a snapshot is estimated from the newest one, also after a start, and the log after
+        it. It is unknown before the first snapshot."""
         self.assertIs(self.replica.snapshotter.expected_bytes, None)
         taking = self.replica.snapshotter.take()
         self.run_for(1)
@@ -202,8 +202,7 @@ class TakingTests(ReplicaTestCase):
         self.assertGreater(expected, began + 1000)
 
     def test_cannot_be_written(self) -> None:
-        """A snapshot for which there is no room leaves nothing, and an alarm; the node goes on with its log, which is
-        not cut on the strength of it, until there is (B43)."""
+        """A snapshot without space leaves no file and raises an alarm; the node continues and keeps its log (B43)."""
         for operation in ("create", "write", "sync"):
             self.disk.fail_next(operation, ".snapshot.tmp", code=errno.ENOSPC)
             taking = self.replica.snapshotter.take()
@@ -219,8 +218,8 @@ class TakingTests(ReplicaTestCase):
         self.assertEqual(self.replica.counters()["snapshots_failed"], 3)
 
     def test_folder_in_doubt(self) -> None:
-        """A disk that fails while a snapshot is written stops the node, and one without room stops it where the
-        snapshot cannot be given its name: what the folder holds is not known (B43)."""
+        """A disk error during a snapshot stops the node. So does a full disk during the rename, since the content of
+        the folder is then unknown (B43)."""
         for operation, code in (
             ("write", errno.EIO),
             ("sync", errno.EIO),

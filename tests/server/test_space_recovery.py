@@ -1,4 +1,4 @@
-"""What a node removes, and keeps, when its disk is full (B50)."""
+"""The files that a node removes and keeps when its disk is full (B50)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class ReliefTests(ReplicaTestCase):
         self.assertEqual(self.node.first_index, newest + 1)
 
     def test_rotten_newest(self) -> None:
-        """B42: where the newest one has rotted since it was written the older one stays, and the log behind it."""
+        """B42: if the newest snapshot is damaged, the older one stays, with the log after it."""
         older, newest = (int(name.split("-")[0]) for name in self.snapshots())
         name = f"snapshots/{self.snapshots()[1]}"
         self.disk.flip_bit(name, len(self.disk.read(name)) // 2)
@@ -85,7 +85,7 @@ class ReliefTests(ReplicaTestCase):
         self.assertEqual(self.snapshotter.failed + self.snapshotter.taken, taken + 2)
 
     def test_no_room_for_a_snapshot(self) -> None:
-        """A snapshot that has no room makes older ones go, whether the log has room or not; the next one finds some."""
+        """A snapshot without space removes older ones, whether or not the log has space; the next one succeeds."""
         self.fill(5)
         self.disk.fail_next("write", ".snapshot.tmp", code=errno.ENOSPC)
         failing = self.snapshotter.take()

@@ -34,14 +34,14 @@ class VerdictTests(SynchronousTestCase):
         self.assertEqual(self.judge(), DigestComparison())
 
     def test_majority_agrees(self) -> None:
-        """Who holds what a majority holds is right, however far the others are."""
+        """A node with the digest of a majority is right, regardless of the progress of the others."""
         self.note(8, a="1", b="1")
         self.assertEqual(self.judge(), DigestComparison(index=8, agrees=True))
         self.note(8, c="2")
         self.assertEqual(self.judge(), DigestComparison(index=8, agrees=True))
 
     def test_outvoted(self) -> None:
-        """Who holds something else than a majority is wrong, a leader like anybody else (B38)."""
+        """A node whose digest differs from a majority's is wrong, even a leader (B38)."""
         self.note(8, a="2", b="1", c="1")
         self.assertEqual(self.judge(), DigestComparison(index=8, agrees=False))
 
@@ -89,7 +89,7 @@ class VerdictTests(SynchronousTestCase):
         self.assertEqual(self.judge(frozenset("b")), DigestComparison(index=8, agrees=False))
 
     def test_learners_have_no_vote(self) -> None:
-        """What learners hold makes neither a majority nor a tie."""
+        """Digests of learners make neither a majority nor a tie."""
         self.note(4, a="1", c="2")
         self.assertEqual(self.judge(frozenset("ab")), DigestComparison())
         self.note(8, a="1", b="2", c="2")
@@ -104,7 +104,7 @@ class VerdictTests(SynchronousTestCase):
         self.assertEqual(self.judge(VOTERS, frozenset("ade")), DigestComparison(index=8, agrees=True))
 
     def test_start_over(self) -> None:
-        """What was noted of a state that was replaced is not held against the one that replaced it (B47)."""
+        """Digests of a replaced state do not count against the new one (B47)."""
         self.note(8, a="2", b="1", c="1")
         self.notes.start_over()
         self.assertEqual(self.judge(), DigestComparison())
@@ -119,7 +119,7 @@ class VerdictTests(SynchronousTestCase):
         self.assertEqual([self.notes.digest_at("b", index) for index in (40, 48, 72)], [None, "1", "1"])
 
     def test_former_members(self) -> None:
-        """Who is no member any more is forgotten; we are not."""
+        """Digests of former members are discarded, except the node's own."""
         self.note(8, a="1", b="1", c="1")
         self.notes.keep_only({"b"})
         self.assertEqual([self.notes.digest_at(name, 8) for name in "abc"], ["1", "1", None])
@@ -129,7 +129,7 @@ class MajorityTests(SynchronousTestCase):
     """Every way in which up to five voters can hold two or three states."""
 
     def test_no_majority_is_fenced(self) -> None:
-        """Whoever belongs to a majority is never called wrong, whichever notes have arrived and in whatever order."""
+        """A node of the majority is never judged wrong, whichever digests arrive and in any order."""
         chance = random.Random("notes")
         for count in (1, 2, 3, 4, 5):
             names = "abcde"[:count]

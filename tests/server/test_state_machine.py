@@ -186,7 +186,7 @@ class RestoreTests(StateMachineTestCase):
         self.assertEqual(self.fatal, [])
 
     def test_backlog_in_slices(self) -> None:
-        """What waited for a restore is applied a little in each turn, and what comes meanwhile queues behind it."""
+        """Entries that waited for a restore are applied in slices, and later ones are queued after them."""
         self.machine.restore(meta(1))
         self.machine.apply([entry(index, b"x" * 400_000) for index in range(2, 22)])
         self.loading[0].callback(state_at(1))
@@ -233,7 +233,7 @@ class RoundTripTests(StateMachineTestCase):
     """The states of the tests above are real ones."""
 
     def test_restored_state(self) -> None:
-        """A state out of a snapshot goes on exactly where it was taken."""
+        """A restored state continues exactly at the index of its snapshot."""
         view = state_at(3).capture()
         restorer = Restorer()
         for chunk in view:

@@ -121,7 +121,7 @@ class WatchTests(TrioTestCase):
             self.assertEqual(self.watch(name, from_revision=4).error, None)
 
     def test_stops(self) -> None:
-        """Watches end where the node stops, is removed, or finds its state to be wrong; then none begins."""
+        """Watches end, and new ones are refused, when the node stops, is removed, or finds its state wrong."""
         ends: tuple[tuple[str, Any, type[RaftKVError]], ...] = (
             ("n1", lambda: self.replica("n1").interrupt(Fenced), Fenced),
             ("n2", lambda: self.replica("n2").retire(), Removed),

@@ -249,7 +249,9 @@ class BrokenRuleTests(BrokenRuleTestCase):
         """A leader that answers reads without confirming its leadership returns stale values (B28), and reports a wrong
         age."""
         self.patch(Replication, "echoed", lambda replication, read_round: True)
-        self.assert_caught("linearizability", "read misses a write", "staler than told", "staler than asked", within=60)
+        self.assert_caught(
+            "linearizability", "read misses a write", "staler than reported", "staler than asked", within=60
+        )
 
     def test_reads_before_the_first_commit(self) -> None:
         """A new leader that answers reads before its first commit returns stale values (B29)."""

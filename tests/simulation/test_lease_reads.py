@@ -69,7 +69,7 @@ class ClockTests(LeaseTestCase):
     def test_ages_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
         self.choose(bound=0.0, lease_share=0.0)
-        self.assert_caught("staler than told", "staler than asked", start=30)
+        self.assert_caught("staler than reported", "staler than asked", start=30)
 
 
 class BrokenRuleTests(LeaseTestCase):
@@ -90,7 +90,7 @@ class BrokenRuleTests(LeaseTestCase):
     def test_before_the_first_commit(self) -> None:
         """A new leader that serves lease reads before its first commit is detected (B29)."""
         self.patch(LeaderState, "_has_committed_in_term", lambda leadership: True)
-        stale = ("linearizability", "read misses a write", "staler than told", "staler than asked")
+        stale = ("linearizability", "read misses a write", "staler than reported", "staler than asked")
         self.assert_caught(*stale, "InvariantViolation", "ProposalDropped", start=1)
 
     def test_counted_from_the_answer(self) -> None:
@@ -99,7 +99,7 @@ class BrokenRuleTests(LeaseTestCase):
             StateAge, "confirmed", lambda fresh, asked: setattr(fresh, "_complete_as_of", fresh._steady_seconds())
         )
         self.choose(bound=0.0, lease_share=0.0, drift=0.0)
-        self.assert_caught("staler than told", "staler than asked", start=0)
+        self.assert_caught("staler than reported", "staler than asked", start=0)
 
 
 class KeyTimelinesTests(SynchronousTestCase):
@@ -147,7 +147,7 @@ class KeyTimelinesTests(SynchronousTestCase):
     def test_staler_than_told(self) -> None:
         """A read that missed a write from before the reported age is detected."""
         self.read(22.0, (b"one", 1), told=1.5)
-        self.assert_rule("staler than told")
+        self.assert_rule("staler than reported")
 
     def test_staler_than_asked(self) -> None:
         """A read that missed a write from before the requested age is detected, whatever the node reported."""

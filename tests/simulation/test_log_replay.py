@@ -240,7 +240,7 @@ class ReadTests(ReplayTestCase):
         asked = self.ask(Count(start=b"m", end=b""), consistency="stale")
         asked.staleness_seconds = 1.5
         self.serve(asked, store=self.old)
-        self.assert_breach("staler than told", self.check)
+        self.assert_breach("staler than reported", self.check)
 
 
 class RealTimeTests(ReplayTestCase):

@@ -97,9 +97,9 @@ class StalledDiskTests(SynchronousTestCase):
                 self.fail(f"stall {seed}: {error}")
 
     def test_stalls_0(self) -> None:
-        """A leader whose disk stalls gives way, once, and writes go on at the others; stories 0 to 5."""
+        """A leader whose disk stalls transfers leadership once, and writes continue; seeds 0 to 5."""
         self.tell(0)
 
     def test_stalls_1(self) -> None:
-        """A leader whose disk stalls gives way, once, and writes go on at the others; stories 6 to 11."""
+        """A leader whose disk stalls transfers leadership once, and writes continue; seeds 6 to 11."""
         self.tell(1)

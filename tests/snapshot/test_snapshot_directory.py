@@ -288,7 +288,7 @@ class PruningTests(SnapshotTestCase):
         self.assertEqual(self.indexes(), [5, 7])
 
     def test_rotten_newest(self) -> None:
-        """B42: where the newest one has rotted since it was written none is removed, and it is not counted on."""
+        """B42: if the newest snapshot is damaged, it is not used and none is removed."""
         infos = [self.take(index) for index in (1, 3, 5)]
         self.directory.prune(3)
         name = f"snapshots/{infos[2].name}"
@@ -299,7 +299,7 @@ class PruningTests(SnapshotTestCase):
         self.assertEqual(len(self.directory.list()), 3, "its ends check out")
 
     def test_keep_only(self) -> None:
-        """All but one go, older and newer ones, where the one can be read (B42); else all stay."""
+        """All other snapshots are removed if the chosen one is readable (B42); otherwise all stay."""
         infos = [self.take(index) for index in (1, 3, 5)]
         self.assertRaises(StorageError, self.directory.keep_only, meta_at(4))
         self.assertEqual(self.indexes(), [1, 3, 5])
@@ -409,7 +409,7 @@ class ReceivingTests(SnapshotTestCase):
             self.assertRaises(ValueError, self.receiver, **changes)
 
     def test_another_transfer(self) -> None:
-        """What an earlier transfer of another file left is removed."""
+        """The remains of an earlier transfer of another file are removed."""
         receiver = self.receiver(index=5)
         receiver.write(0, b"x")
         receiver.pause()

@@ -44,7 +44,7 @@ class PolicyTests(SynchronousTestCase):
 
 
 class TurnTests(SynchronousTestCase):
-    """Who takes one when."""
+    """The order in which nodes take snapshots."""
 
     def test_order(self) -> None:
         """The turns are ordered by name, with the leader last, and all nodes calculate the same."""

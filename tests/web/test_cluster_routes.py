@@ -63,7 +63,7 @@ class CommonHeaderTests(ApiTestCase):
     """The headers of every answer."""
 
     def test_nobody_adds_a_header(self) -> None:
-        """What another node says of itself stays in its one line, whatever it says."""
+        """Text from another node stays within its line."""
         for server in self.servers:
             server.node.now = replace(server.node.now, leader_http_addr="a:1\r\nSet-Cookie: b\x00\n\r\n<p>")
         for path in ("/v1/status", "/get?key=a", "/nope"):

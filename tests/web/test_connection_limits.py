@@ -1,4 +1,4 @@
-"""What one client may cost the others: memory, and turns of the reactor; through both servers (B70)."""
+"""Limits on the memory and reactor time that one client can use; through both servers (B70)."""
 
 from __future__ import annotations
 

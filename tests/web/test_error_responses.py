@@ -1,4 +1,4 @@
-"""What bad input and failing stores get, through both servers."""
+"""Responses to bad input and to failures of the store, through both servers."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ class PersistenceTests(ApiTestCase):
         self.assertEqual(self.statuses(self.send(b"\r\n\r\n" + GET + b"\r\n" + GET)), [404, 404])
 
     def test_headers_that_change(self) -> None:
-        """Headers belong to their own request, also where the ones before were nearly the same."""
+        """Headers belong to their own request, even if the previous ones were nearly the same."""
         first = request("PUT", "/v1/kv/a", "X-Client-Id: c", "X-Request-Seq: 1", body=b"x")
         again = request("PUT", "/v1/kv/a", "X-Client-Id: c", "X-Request-Seq: 2", body=b"x")
         answers = parse_responses(self.send(first + first + again + put(b"y") + put(b"y")))
@@ -194,7 +194,7 @@ class BodyTests(ApiTestCase):
         self.assertEqual(answers[1].json()["value"], "abcde")
 
     def test_expect_continue(self) -> None:
-        """100 Continue is sent to a client that waits for it, once, and not where the body is there already."""
+        """100 Continue is sent once to a client that waits for it, unless the body has arrived."""
         expecting = request("PUT", "/v1/kv/a", "Expect: 100-continue", "Content-Length: 1")
         self.assertEqual(self.send(expecting), b"HTTP/1.1 100 Continue\r\n\r\n")
         self.assertIn(b"200 OK", self.send(b"x"))

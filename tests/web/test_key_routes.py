@@ -121,7 +121,7 @@ class KeyResourceTests(ApiTestCase):
         self.assertEqual(self.ask_json("GET", b"/v1/kv/\xf0\x9f\x98\x80")["key"], "😀")
 
     def test_a_key_of_the_path_and_one_of_a_document_are_the_same(self) -> None:
-        """What /set wrote is read under /v1/kv/."""
+        """A key written by /set can be read under /v1/kv/."""
         self.ask_json("POST", "/set", body=b'{"key":"a/b","value":"x"}')
         self.assertEqual(self.ask_json("GET", "/v1/kv/a%2Fb")["value"], "x")
 

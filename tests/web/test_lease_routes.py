@@ -63,7 +63,7 @@ class LeaseTests(TenureTestCase):
         self.assert_refused(self.post("/v1/leases/1/keepalive", ""), 404, "lease_not_found")
 
     def test_keepalive_before_it_was_ended_for_all_to_see(self) -> None:
-        """Its time counts, not whether anybody has noticed yet (B37)."""
+        """A lease ends at its deadline, even before its expiry is committed (B37)."""
         self.grant()
         self.ask_json("PUT", "/v1/kv/a?lease=1", body=b"x")
         self.each(lambda server: setattr(server.key_value, "now_ms", 10_000))

@@ -56,7 +56,7 @@ class LockTests(LockTestCase):
             self.assertEqual((refused.json()["token"], refused.error["outcome"]), (1, "not_applied"))
 
     def test_get(self) -> None:
-        """Who holds it, for how long, and how many wait."""
+        """The holder, the duration and the number of waiters are reported."""
         free = {"name": "l", "token": None, "lease": None, "remaining": None, "held": None, "waiting": 0}
         self.assertEqual(self.ask_json("GET", "/v1/locks/l"), free)
         self.take(body='{"ttl":20}')
@@ -78,7 +78,7 @@ class LockTests(LockTestCase):
         self.take()
 
     def test_due_but_not_ended(self) -> None:
-        """A holder whose time has come holds nothing, whether or not anybody has noticed (B62)."""
+        """An expired holder holds nothing, even before its expiry is committed (B62)."""
         self.take()
         self.each(lambda server: setattr(server.key_value, "now_ms", 10_000))
         self.ask_json("PUT", "/v1/kv/a", body=b"")
@@ -159,7 +159,7 @@ class WaitTests(LockTestCase):
         self.take()
 
     def test_in_turn(self) -> None:
-        """Who asks first gets it first, as soon as it is free (B62)."""
+        """Waiters get the lock in the order of their requests, as soon as it is free (B62)."""
         self.wait()
         self.behind(lambda store: store.apply(commands.lock(b"l", ttl_ms=5000, wait_ms=60_000)))
         self.behind(lambda store: store.apply(commands.unlock(b"l", token=1)))
@@ -185,7 +185,7 @@ class WaitTests(LockTestCase):
         self.assertEqual(self.ask_json("GET", "/v1/locks/l")["waiting"], 0)
 
     def test_client_that_leaves(self) -> None:
-        """Who closes the connection gives up the place, and the next one in the queue has it."""
+        """A client that closes its connection gives up its place to the next one in the queue."""
         self.wait()
         self.each(ApiServer.hang_up)
         self.assertEqual(self.ask_json("GET", "/v1/locks/l")["waiting"], 0)
@@ -459,7 +459,7 @@ class ElectionTests(LockTestCase):
         self.assertFalse(self.exists("elections/e"))
 
     def test_proclaim(self) -> None:
-        """The one who is elected may show another value; it goes with the lock all the same."""
+        """The leader may proclaim another value, which also ends with the lock."""
         self.campaign()
         proclaimed = self.ask_json("PUT", "/v1/elections/e?token=1", body=b'{"value":"n1:8080"}')
         self.assertEqual(proclaimed, {"name": "e", "revision": 2})

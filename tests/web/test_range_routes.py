@@ -455,7 +455,7 @@ class DeleteTests(RangeTestCase):
         self.assertEqual(self.ask_json("DELETE", "/v1/kv?prefix=p/"), {"deleted": 0, "revision": 9})
 
     def test_edges(self) -> None:
-        """So does a range, and everything where the prefix is empty."""
+        """So does a range, and the empty prefix, which covers all keys."""
         self.assertEqual(self.ask_json("DELETE", "/v1/kv?start=p/2&end=p/y"), {"deleted": 3, "revision": 9})
         self.assertEqual(self.ask_json("DELETE", "/v1/kv?prefix="), {"deleted": 5, "revision": 10})
 

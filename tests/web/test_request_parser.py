@@ -91,7 +91,7 @@ class HeaderTests(SynchronousTestCase):
         self.assertFalse(parse_headers(b"Connection: keep-alive, close").says_keep_alive)
 
     def test_malformed(self) -> None:
-        """What two readers could understand in two ways is refused."""
+        """Requests that two parsers could read differently are refused."""
         for block in (
             b"NoColon",
             b": no name",

@@ -117,7 +117,7 @@ class StreamingTestCase(ApiTestCase):
 
 
 class FramingTests(StreamingTestCase):
-    """Where a body begins and ends."""
+    """The framing of a body."""
 
     def test_chunks(self) -> None:
         """The headers are sent before any piece, and each piece when it is written."""
@@ -227,7 +227,7 @@ class BackPressureTests(StreamingTestCase):
 
     @staticmethod
     def fill(body: ResponseBody) -> None:
-        """Write as long as there is room."""
+        """Write until the buffer is full."""
         while body.is_writable:
             body.write(b"x" * KIB)
 

@@ -96,7 +96,7 @@ class ResultTests(TransactionTestCase):
         self.assertEqual(answer["results"][1]["revision"], 3)
 
     def test_the_other_branch(self) -> None:
-        """Where a compare does not hold, the other list runs; what changes nothing takes no revision."""
+        """If a compare is false, the failure branch runs; a transaction without changes takes no revision."""
         answer = self.transact(
             {"op": "put", "key": "a", "value": "x"},
             compare=[{"key": "a", "target": "mod_revision", "op": "=", "value": 9}],
@@ -316,7 +316,7 @@ class BadTransactionTests(TransactionTestCase):
         self.assertEqual(self.direct.key_value.commands, [])
 
     def test_answer_that_is_too_large(self) -> None:
-        """What reads too much at once is 413, and has done nothing."""
+        """A transaction that reads too much is 413, and has no effect."""
         self.each(
             lambda server: server.key_value.apply(*(commands.put(b"v%d" % number, b"x" * 2**20) for number in range(5)))
         )

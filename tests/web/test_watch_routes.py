@@ -149,7 +149,7 @@ class EventTests(StreamTestCase):
 
 
 class ResumptionTests(StreamTestCase):
-    """Where a stream begins."""
+    """The first revision of a stream."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -201,7 +201,7 @@ class ResumptionTests(StreamTestCase):
 
 
 class RefusalTests(StreamTestCase):
-    """What cannot be watched."""
+    """Refused watches."""
 
     limits = Limits(max_watchers=2)
 
@@ -306,7 +306,7 @@ class EndTests(StreamTestCase):
         self.assertEqual(events + self.received().count(b"event: put"), 20)
 
     def test_buffer(self) -> None:
-        """How much waits for a reader is a setting; the connection has its usual room again when the stream is over."""
+        """The buffer of a stream is a setting; the connection has its usual limit again after the stream."""
         self.configure(watch_buffer_bytes=2000)
         direct = self.direct
         self.klein.transport.bufferSize = 2000  # the limit only applies to the direct path

@@ -35,7 +35,7 @@ KEPT_NOTES: Final = 64  #: digests of each member
 class DigestComparison:
     """The result of comparing our digests with those of the voters.
 
-    :ivar index: the latest index with a digest of ours and one of a majority; 0 if there is none.
+    :ivar index: the latest index with both our digest and a majority's; 0 if there is none.
     :ivar agrees: whether the two are equal.
     :ivar tied_index: the latest index at which the voters differ without a majority, if there is no majority at a later
         one; 0 if there is none.

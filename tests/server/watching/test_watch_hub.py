@@ -117,7 +117,7 @@ class EventTests(WatchTestCase):
         self.assertEqual(self.received(deletes), [(2, [b"a"])])
 
     def test_revision_comes_whole(self) -> None:
-        """B60: what a transaction, a delete of a range or the end of a lease changes comes in one call."""
+        """B60: the changes of a transaction, a range delete or the end of a lease arrive in one call."""
         world = self.world
         reader = world.watch(EVERYTHING)
         world.write(transaction([], [put(b"a", b""), put(b"b", b""), delete(b"x")], []))
@@ -201,7 +201,7 @@ class EventTests(WatchTestCase):
 
 
 class BeginningTests(WatchTestCase):
-    """Where watches begin."""
+    """The first revision of a watch."""
 
     def test_behind_a_linearizable_read(self) -> None:
         """B54: without a revision a watch begins behind everything that was committed when it was asked for, also on a
@@ -326,7 +326,7 @@ class BeginningTests(WatchTestCase):
 
 
 class SlowReaderTests(WatchTestCase):
-    """Readers without room."""
+    """Receivers with full buffers."""
 
     def test_goes_on_where_it_was(self) -> None:
         """A receiver that is full gets no events, and later the missed ones from the history."""
@@ -355,7 +355,7 @@ class SlowReaderTests(WatchTestCase):
         self.assertEqual((world.watches.overflowed, len(world.watches)), (1, 0))
 
     def test_reader_that_keeps_reading(self) -> None:
-        """Who reads now and then is not cut off, however slow."""
+        """A receiver that makes progress is not cut off, however slow it is."""
         world = self.world
         reader = world.watch(EVERYTHING, room=1)
         for _ in range(10):
@@ -520,7 +520,7 @@ class RestoreTests(WatchTestCase):
         self.assertEqual([revision for revision, _ in self.received(reader)], [1, 2])
 
     def test_compacted_in_the_snapshot(self) -> None:
-        """What was compacted before the snapshot was taken is not skipped."""
+        """Revisions that were compacted before the snapshot are not skipped silently."""
         world = self.world
         world.write(put(b"a", b"1"))
         reader = world.watch(on_key(b"b"))

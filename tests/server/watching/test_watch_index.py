@@ -1,4 +1,4 @@
-"""Who is concerned by a change, found without asking everybody."""
+"""Finding the watches for a change without checking all of them."""
 
 from __future__ import annotations
 
