@@ -68,6 +68,7 @@ class LayeringTests(SynchronousTestCase):
         "descriptors": set(),
         "bufferlimit": set(),
         "config": {"errors"},
+        "transport": {"errors", "config", "sending", "wrongport"},
         "raft": {"errors"},
         "kvstore": {"errors", "checksums"},
         "interfaces": {"errors", "raft"},
@@ -76,23 +77,24 @@ class LayeringTests(SynchronousTestCase):
         "reading": {"errors", "interfaces", "kvstore"},
         "protocols": {
             *("errors", "interfaces", "config", "raft", "kvstore", "reading", "sending", "descriptors", "wrongport"),
-            "bufferlimit",
+            *("bufferlimit", "transport"),
         },
         "membership": {"errors", "interfaces", "raft", "protocols", "config"},
         "offline": {"errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot"},
         "server": {
             *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),
-            *("offline", "protocols", "watches", "__version__"),
+            *("offline", "protocols", "transport", "watches", "__version__"),
         },
         "watches": {"errors"},
         "web": {
             *("errors", "interfaces", "kvstore", "reading", "sending", "descriptors", "watches", "wrongport"),
-            *("alarms", "bufferlimit", "config", "__version__"),
+            *("alarms", "bufferlimit", "config", "transport", "__version__"),
         },
-        "client": {"errors", "protocols", "kvstore", "reading", "__version__"},
+        "client": {"errors", "protocols", "kvstore", "reading", "transport", "__version__"},
         "bench": {"errors", "protocols", "kvstore", "client"},
         "cli": {
             *("errors", "alarms", "bench", "client", "config", "descriptors", "persistence", "offline", "__version__"),
+            "transport",
         },
         "daemon": {"errors", "config", "interfaces"},
     }

@@ -1,0 +1,70 @@
+"""What is known about the other side of a connection, apart from what it sends. Protocols decide what that allows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Any, Final
+
+USER_URI: Final = "raftkv:user:"  #: followed by the user's name, in a certificate of ``raftkv certs user``
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectionFacts:
+    """The other side of one connection. The facts do not change; a connection that loses one is closed.
+
+    :ivar host: its IP address; ``unix`` on the control socket.
+    :ivar is_control: it uses the control socket, and is the node's user or root.
+    :ivar user_names: the names in its verified certificate, such as ``uri:raftkv:user:alice`` and ``dns:ci.example``
+        (DNS names in lower case). Empty for a member's certificate, which identifies no user.
+    :ivar member_ids: the members that its verified certificate names.
+    :ivar is_any_member: it has the certificate that all members share.
+    """
+
+    host: str = "-"
+    is_tls: bool = False
+    is_control: bool = False
+    user_names: tuple[str, ...] = ()
+    member_ids: tuple[str, ...] = ()
+    is_any_member: bool = False
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the other side is on this machine."""
+        return self.is_control or is_loopback(self.host)
+
+    @property
+    def has_member_certificate(self) -> bool:
+        """Whether it has the certificate of a member."""
+        return self.is_any_member or bool(self.member_ids)
+
+    def reason_to_refuse_member(self, node_id: str) -> str:
+        """Return why the other side cannot be this member; empty if it can.
+
+        Without TLS, any node id is accepted: such a connection only exists if ``tls.mode`` allows it.
+        """
+        if not self.is_tls or self.is_any_member or node_id in self.member_ids:
+            return ""
+        found = ", ".join(self.member_ids or self.user_names)
+        got = f"that of {found[:200]!r}" if found else "none"
+        return f"expected the certificate of member {node_id[:64]!r} (tls.nodeName), got {got}"
+
+
+def facts_of(transport: Any) -> ConnectionFacts:
+    """Return the facts of any transport. They are complete when its protocol has received data, not before."""
+    facts: ConnectionFacts | None = getattr(transport, "connection_facts", None)
+    return facts or ConnectionFacts(host=host_of(transport))
+
+
+def host_of(transport: Any) -> str:
+    """Return the IP address of the other side; that of an IPv4 client also if the port listens on IPv6."""
+    host = str(getattr(transport.getPeer(), "host", "-"))
+    return host.removeprefix("::ffff:") if "." in host else host
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a host name or IP address can only be reached from this machine."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
