@@ -458,6 +458,39 @@ class EmptySectionTests(SynchronousTestCase):
         self.assertEqual(parse_config(text, "f").join, ())
 
 
+class VariableTests(SynchronousTestCase):
+    """Environment variables in values."""
+
+    def setUp(self) -> None:
+        self.patch(os, "environ", {"NODE": "kv-0", "COUNT": "7", "FLAG": "true", "ODD": "$NODE, a: b"})
+
+    def config(self, line: str) -> NodeConfig:
+        """Return a configuration with one more line in the section ``raft``."""
+        return parse_config(f"raft:\n  nodeID: ${{NODE}}\n  dataDir: /srv/$ODD\n  {line}", "f")
+
+    def test_expanded(self) -> None:
+        """Variables stand in texts, numbers, booleans, lists and mappings."""
+        self.assertEqual(self.config("").node_id, "kv-0")
+        self.assertEqual(self.config("maxSnapshots: ${COUNT}").max_snapshots, 7)
+        self.assertTrue(self.config("leaseReads: '${FLAG}'").lease_reads)
+        self.assertEqual(self.config("join: ['${NODE}.kv:1']").join, ("kv-0.kv:1",))
+        self.assertEqual(self.config("peers: {kv-0: '$NODE:$COUNT'}").peers, {"kv-0": "kv-0:7"})
+
+    def test_content_is_literal(self) -> None:
+        """The content of a variable is neither parsed as YAML nor expanded again."""
+        self.assertEqual(self.config("").data_dir, "/srv/$NODE, a: b")
+
+    def test_refused(self) -> None:
+        """An error names the line and the key, and the missing variable or the invalid content."""
+        for line, expected in (
+            ("join: ['${NO}:1']", "raft.join: found text '${NO}:1', expected the environment variable NO to have"),
+            ("maxSnapshots: $FLAG", "raft.maxSnapshots: found text 'true', expected a whole number"),
+            ("peers: {$NODE: 'a:1'}", "raft.peers: found text '$NODE', expected a name"),
+            ("join: &loop [*loop]", "raft.join.0: found a list"),
+        ):
+            self.assertIn(f"f, line 4: {expected}", str(self.assertRaises(ConfigurationError, self.config, line)))
+
+
 class PathTests(SynchronousTestCase):
     """Paths with ``~`` and environment variables."""
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,12 +10,11 @@ from typing import Any, Final
 
 from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
-from raftkv.config.yaml_document import YamlDocument
+from raftkv.config.yaml_document import YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
 
-_VARIABLE: Final = re.compile(r"\$(?:(\$)|\{([A-Za-z_][A-Za-z0-9_]*)\}|([A-Za-z_][A-Za-z0-9_]*)|(\{))")
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
-PATH_KEYS: Final = ("raft.dataDir", "raft.archiveDir")  #: settings in which variables are expanded
+PATH_KEYS: Final = ("raft.dataDir", "raft.archiveDir")  #: settings that :func:`resolve_directory` expands
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
 
 
@@ -75,7 +73,7 @@ def _check_text(text: bytes | str, name: str) -> CheckedFile:
         document = YamlDocument.compose(text, name)
     except ConfigurationError as mistake:
         return CheckedFile(config=None, mistakes=(mistake,))
-    values = document.values()
+    values = document.values(literal=PATH_KEYS)
     warnings = []
     for key in PATH_KEYS:
         if key in values:
@@ -94,25 +92,6 @@ def _check_text(text: bytes | str, name: str) -> CheckedFile:
     _check(config, document)
     mistakes = tuple(document.mistakes)
     return CheckedFile(config=None if mistakes else config, mistakes=mistakes, lines=document.lines)
-
-
-def expand_variables(text: str) -> str:
-    """Replace ``$NAME`` and ``${NAME}`` with environment variables, and ``$$`` with ``$``.
-
-    :raises ValueError: with the expected value, if a variable is unset or its name malformed.
-    """
-
-    def value(match: re.Match[str]) -> str:
-        if match[1]:
-            return "$"
-        if match[4]:
-            raise ValueError("a variable such as ${NAME}, and $${ for the characters ${")
-        name = match[2] or match[3]
-        if not os.environ.get(name):
-            raise ValueError(f"the environment variable {name} to have a value; write $$ for the character $")
-        return os.environ[name]
-
-    return _VARIABLE.sub(value, text)
 
 
 def expand_path(path: str) -> str:

@@ -6,7 +6,6 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from raftkv.config.config_file import PATH_KEYS
 from raftkv.config.settings_table import Setting
 
 
@@ -18,9 +17,7 @@ def value_text(setting: Setting, value: Any) -> str:
         return number_text(setting, value)
     if isinstance(value, Mapping | tuple):
         return json.dumps(dict(value) if isinstance(value, Mapping) else value) if value else ""
-    text = str(value)
-    if setting.key in PATH_KEYS:
-        text = text.replace("$", "$$")
+    text = str(value).replace("$", "$$")
     return json.dumps(text, ensure_ascii=False) if text else ""
 
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import codecs
 import difflib
+import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 import yaml
@@ -20,6 +21,7 @@ from raftkv.errors import ConfigurationError
 
 _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 _SECTIONS: Final = frozenset(key.rpartition(".")[0] for key in _BY_KEY if "." in key)
+_VARIABLE: Final = re.compile(r"\$(?:(\$)|\{([A-Za-z_][A-Za-z0-9_]*)\}|([A-Za-z_][A-Za-z0-9_]*)|(\{))")
 _KEYS: Final = "a colon and a space after each key, the same indentation, or quotes around the value"
 #: Messages of PyYAML, with the found and the expected text for our messages.
 _MISTAKES: Final = (
@@ -86,12 +88,15 @@ class YamlDocument:
         """
         return cls(name, _compose(text, name))
 
-    def values(self) -> dict[str, Any]:
-        """Return all valid values of the file by key, converted to the types of their settings."""
+    def values(self, *, literal: Collection[str]) -> dict[str, Any]:
+        """Return all valid values of the file by key, converted to the types of their settings.
+
+        :param literal: keys in whose values environment variables are not replaced.
+        """
         found: dict[str, Any] = {}
         for key, node in self._walk(self._root, ""):
             try:
-                found[key] = _BY_KEY[key].kind.read(node)
+                found[key] = _BY_KEY[key].kind.read(node if key in literal else _expanded(node))
             except* InvalidValue as errors:
                 default = "; remove the key for the default" if is_empty(node) and not _BY_KEY[key].required else ""
                 self._refused.add(key)
@@ -146,6 +151,43 @@ class YamlDocument:
 
     def _add(self, key: str, line: int, found: str, expected: str) -> None:
         self.mistakes.append(FileMistake(self._name, line + 1, key=key, found=found, expected=expected))
+
+
+def expand_variables(text: str) -> str:
+    """Replace ``$NAME`` and ``${NAME}`` with environment variables, and ``$$`` with ``$``.
+
+    :raises ValueError: with the expected value, if a variable is unset or its name malformed.
+    """
+
+    def value(match: re.Match[str]) -> str:
+        if match[1]:
+            return "$"
+        if match[4]:
+            raise ValueError("a variable such as ${NAME}, and $${ for the characters ${")
+        name = match[2] or match[3]
+        if not os.environ.get(name):
+            raise ValueError(f"the environment variable {name} to have a value; write $$ for the character $")
+        return os.environ[name]
+
+    return _VARIABLE.sub(value, text)
+
+
+def _expanded(node: yaml.Node) -> yaml.Node:
+    """Return a copy of a setting's value with the environment variables replaced, except in keys."""
+    if isinstance(node, yaml.SequenceNode):
+        return yaml.SequenceNode(node.tag, [_expanded_scalar(item) for item in node.value], node.start_mark)
+    if isinstance(node, yaml.MappingNode):
+        return yaml.MappingNode(node.tag, [(key, _expanded_scalar(item)) for key, item in node.value], node.start_mark)
+    return _expanded_scalar(node)
+
+
+def _expanded_scalar(node: yaml.Node) -> yaml.Node:
+    if not isinstance(node, yaml.ScalarNode):
+        return node
+    try:
+        return yaml.ScalarNode(node.tag, expand_variables(node.value), node.start_mark)
+    except ValueError as expected:
+        raise InvalidValue(node, str(expected)) from None
 
 
 def _compose(data: bytes | str, name: str) -> yaml.MappingNode:
