@@ -86,7 +86,12 @@ class LayeringTests(SynchronousTestCase):
             *("offline", "protocols", "transport", "watches", "__version__"),
         },
         "watches": {"errors"},
+        "http2": set(),
+        "etcd": {
+            *("errors", "interfaces", "kvstore", "reading", "watches", "config", "http2", "sending", "bufferlimit"),
+        },
         "web": {
+            "etcd",
             *("errors", "interfaces", "kvstore", "reading", "sending", "descriptors", "watches", "wrongport"),
             *("alarms", "bufferlimit", "config", "transport", "__version__"),
         },

@@ -1,0 +1,233 @@
+"""Turns a table of messages into protobuf classes, and into converters for the JSON of a gRPC gateway.
+
+A received message is a protobuf object, which has defaults for absent fields. A message to send is a dictionary, which
+is faster to create. The JSON functions of the protobuf library are not used: they take longer than a write to the log.
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any, Final
+
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message_factory import GetMessageClass
+
+MAX_DEPTH: Final = 100
+"""How deep messages may be nested in JSON. The protobuf library has the same limit for the binary form."""
+
+_FIELD: Final = re.compile(r"(\d+) (?:(\w+)\.)?(\w+) (\w+)(\[\])?")
+_INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+_FROM_URL_ALPHABET: Final = str.maketrans("-_", "+/", "\r\n")
+
+_Convert = Callable[[Any], Any]
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class _Field:
+    number: int
+    name: str
+    type_name: str
+    repeated: bool
+    oneof: str | None
+
+
+def _parse_fields(text: str) -> list[_Field]:
+    fields = []
+    for part in filter(None, map(str.strip, text.split(","))):
+        match = _FIELD.fullmatch(part)
+        if match is None:
+            raise ValueError(f"expected the number, name and type of a field, got {part!r}")
+        number, oneof, name, type_name, repeated = match.groups()
+        fields.append(_Field(number=int(number), name=name, type_name=type_name, repeated=bool(repeated), oneof=oneof))
+    return fields
+
+
+class _InvalidField(ValueError):
+    """A JSON value does not fit its field. The value is not repeated, since it may be large or secret."""
+
+    def __init__(self, expected: str) -> None:
+        self.expected = expected
+        self.path: list[str] = []
+
+    def __str__(self) -> str:
+        return f"{'.'.join(self.path[-8:]) or 'message'}: expected {self.expected}"
+
+
+def _read_bytes(value: Any) -> bytes:
+    if type(value) is not str:
+        raise _InvalidField("a string in base64")
+    try:
+        return a2b_base64(value, strict_mode=True)
+    except ValueError:
+        # The base64 command wraps its lines, and protobuf's JSON allows the alphabet for URLs and no padding.
+        text = value.translate(_FROM_URL_ALPHABET)
+    try:
+        return a2b_base64(text + "=" * (-len(text) % 4), strict_mode=True)
+    except ValueError:
+        raise _InvalidField("a string in base64") from None
+
+
+def _write_bytes(value: bytes) -> str:
+    return b2a_base64(value, newline=False).decode()
+
+
+def _integer_reader(lowest: int, highest: int) -> _Convert:
+    def read(value: Any) -> int:
+        # A larger float has lost digits, and could name another lease or revision.
+        exact_float = type(value) is float and value.is_integer() and abs(value) <= 2**53
+        if exact_float or (type(value) is str and _INTEGER.fullmatch(value)):
+            value = int(value)
+        if type(value) is not int or not lowest <= value <= highest:
+            raise _InvalidField(f"an integer from {lowest} to {highest}")
+        return value
+
+    return read
+
+
+def _type_reader(wanted: type, description: str) -> _Convert:
+    def read(value: Any) -> Any:
+        if type(value) is not wanted:
+            raise _InvalidField(description)
+        return value
+
+    return read
+
+
+def _enum_converters(enum: type[IntEnum]) -> tuple[_Convert, _Convert]:
+    numbers = {key: item.value for item in enum for key in (item.name, item.value, str(item.value))}
+    names = {item.value: item.name for item in enum}
+
+    def read(value: Any) -> int:
+        if type(value) not in (str, int) or value not in numbers:
+            raise _InvalidField(f"one of {', '.join(names.values())}")
+        return numbers[value]
+
+    return read, lambda number: names.get(number, number)
+
+
+# For each type: the conversion from JSON, and that to JSON.
+_SCALARS: Final[dict[str, tuple[_Convert, _Convert]]] = {
+    "bytes": (_read_bytes, _write_bytes),
+    "string": (_type_reader(str, "a string"), str),
+    "bool": (_type_reader(bool, "true or false"), bool),
+    "int64": (_integer_reader(-(2**63), 2**63 - 1), str),
+    "uint64": (_integer_reader(0, 2**64 - 1), str),
+    "uint32": (_integer_reader(0, 2**32 - 1), int),
+}
+
+
+def _for_each(convert: _Convert) -> _Convert:
+    return lambda values: list(map(convert, values))
+
+
+class MessageType:
+    """One type of message, in protobuf's binary form and in JSON.
+
+    :ivar create: the protobuf class. It takes fields as keyword arguments, and nested messages as dictionaries.
+    :ivar decode: returns the message for its binary form, or raises protobuf's ``DecodeError``.
+    """
+
+    def __init__(self, name: str, protobuf_class: Any) -> None:
+        self.name = name
+        self.create = protobuf_class
+        self.decode: Callable[[bytes], Any] = protobuf_class.FromString
+        self._readers: dict[str, tuple[str, Callable[..., Any], bool, bool]] = {}
+        self._writers: dict[str, _Convert] = {}
+        self._sent_if_empty: set[str] = set()
+
+    def encode(self, fields: Mapping[str, Any]) -> bytes:
+        """Return the binary form of a message."""
+        encoded: bytes = self.create(**fields).SerializeToString()
+        return encoded
+
+    def to_json(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the JSON object for a message: without defaults, 64-bit numbers as strings, bytes in base64."""
+        writers = self._writers
+        document = {}
+        for name, value in fields.items():
+            if value or (name in self._sent_if_empty and value is not None):
+                document[name] = writers[name](value)
+        return document
+
+    def from_json(self, document: Any) -> Any:
+        """Return the message for a JSON object. Names may be in camelCase; unknown names and ``null`` are ignored.
+
+        :raises ValueError: with the path of the field whose value is invalid.
+        """
+        return self.create(**self._read(document, 0))
+
+    def _read(self, document: Any, depth: int) -> dict[str, Any]:
+        if type(document) is not dict:
+            raise _InvalidField("an object")
+        if depth > MAX_DEPTH:
+            raise _InvalidField(f"at most {MAX_DEPTH} nested objects")
+        fields = {}
+        for key, value in document.items():
+            reader = self._readers.get(key)
+            if reader is None or value is None:
+                continue
+            name, read, nested, repeated = reader
+            try:
+                if not repeated:
+                    fields[name] = read(value, depth + 1) if nested else read(value)
+                elif type(value) is list:
+                    fields[name] = [read(item, depth + 1) if nested else read(item) for item in value]
+                else:
+                    raise _InvalidField("a list")
+            except _InvalidField as error:
+                error.path.insert(0, key)
+                raise
+        return fields
+
+    def _add_field(self, field: _Field, read: Callable[..., Any], write: _Convert, *, nested: bool) -> None:
+        camel_case = re.sub(r"_(.)", lambda match: match[1].upper(), field.name)
+        self._readers[field.name] = self._readers[camel_case] = (field.name, read, nested, field.repeated)
+        self._writers[field.name] = _for_each(write) if field.repeated else write
+        if field.oneof or (nested and not field.repeated):
+            self._sent_if_empty.add(field.name)
+
+
+def _describe(messages: Mapping[str, list[_Field]]) -> FileDescriptorProto:
+    file = FileDescriptorProto(name="messages.proto", syntax="proto3")
+    for name, fields in messages.items():
+        message = file.message_type.add(name=name)
+        oneofs = sorted({field.oneof for field in fields if field.oneof})
+        for oneof in oneofs:
+            message.oneof_decl.add(name=oneof)
+        for field in fields:
+            described = message.field.add(name=field.name, number=field.number)
+            described.label = described.LABEL_REPEATED if field.repeated else described.LABEL_OPTIONAL
+            if field.oneof:
+                described.oneof_index = oneofs.index(field.oneof)
+            if field.type_name in messages:
+                described.type, described.type_name = described.TYPE_MESSAGE, f".{field.type_name}"
+            else:
+                # An enum has the binary form of an int32.
+                scalar = field.type_name if field.type_name in _SCALARS else "int32"
+                described.type = FieldDescriptorProto.Type.Value(f"TYPE_{scalar.upper()}")
+    return file
+
+
+def message_types(table: Mapping[str, str], enums: Iterable[type[IntEnum]]) -> dict[str, MessageType]:
+    """Return the types that a table describes.
+
+    :param table: for each message its fields, separated by commas. A field is ``NUMBER NAME TYPE``. ``TYPE[]`` is a
+        repeated field, and ``GROUP.NAME`` is a member of a oneof.
+    """
+    messages = {name: _parse_fields(text) for name, text in table.items()}
+    pool = DescriptorPool()  # not the default one, in which an application may have messages of the same names
+    pool.Add(_describe(messages))
+    types = {name: MessageType(name, GetMessageClass(pool.FindMessageTypeByName(name))) for name in messages}
+    converters = _SCALARS | {enum.__name__: _enum_converters(enum) for enum in enums}
+    for name, fields in messages.items():
+        for field in fields:
+            if nested := types.get(field.type_name):
+                types[name]._add_field(field, nested._read, nested.to_json, nested=True)
+            else:
+                types[name]._add_field(field, *converters[field.type_name], nested=False)
+    return types
