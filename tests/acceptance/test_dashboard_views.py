@@ -1,0 +1,135 @@
+"""All views of the dashboard: on several screens, with the keyboard alone, and with a million keys.
+
+The screenshots stay in the folders of the tests.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import time
+from functools import cache
+from pathlib import Path
+from unittest import SkipTest
+
+from tests.functional.dashboard_user import DashboardTestCase
+
+SCREENS = {"light": (1100, 640, "light"), "dark": (1100, 640, "dark"), "phone": (360, 640, "light")}
+VIOLATIONS = "axe.run().then(({violations}) => violations.map(({id, nodes}) => [id, nodes[0].html]))"
+
+
+@cache
+def axe() -> str:
+    """Install axe-core, which checks the accessibility of pages, and return its script."""
+    if shutil.which("npm") is None:
+        raise SkipTest("npm is not installed")
+    subprocess.run(["npm", "install", "--silent", "--prefix", "axe", "axe-core@4"], check=True, timeout=300)
+    return Path("axe/node_modules/axe-core/axe.min.js").read_text()
+
+
+class ViewTests(DashboardTestCase):
+    """The views with data."""
+
+    timeout = 900
+
+    def inspect(self, name: str) -> None:
+        """Check that the view fits each screen, is accessible there, and has loaded nothing from other hosts."""
+        if not self.browser.run("'axe' in window"):
+            self.browser.run(axe())
+        for screen, (width, height, scheme) in SCREENS.items():
+            self.browser.show(width, height, scheme=scheme)
+            (self.folder / f"{name}-{screen}.png").write_bytes(self.browser.picture())
+            self.assertLessEqual(self.browser.run("document.documentElement.scrollWidth"), width, (name, screen))
+            self.assertEqual(self.browser.run(VIOLATIONS), [], (name, screen))
+        self.browser.show(*SCREENS["light"][:2])
+        origins = self.browser.run("performance.getEntriesByType('resource').map(({name}) => new URL(name).origin)")
+        self.assertEqual(set(origins), {self.browser.run("location.origin")})
+
+    def test_views(self) -> None:
+        """Each view shows the current state of a cluster, in light and dark, and on a phone."""
+        node, _, last = self.make_cluster(electionTimeout=2, heartbeatInterval=0.2, limits={"maxLeases": 5})
+        for size in (10, 20):
+            node.set("config/database", f'{{"host":"db.example","pool":{size}}}')
+        node.request("POST", "/v1/locks/migration", {"ttl": 900})
+        node.request("POST", "/v1/elections/scheduler", {"ttl": 900, "value": "worker-7"})
+        self.open(node.url)
+        self.see("All 3 members are healthy", "leads in term")
+        for number in range(2):
+            node.request("PUT", f"/v1/kv/services/web/{number}?ttl=900", b"10.0.0.5:80")
+        last.kill()
+        self.see("No answer", "leases_nearly_full")
+        self.inspect("cluster")
+        self.click("Keys", "config/", "database")
+        self.see('"pool": 20', '"pool":10')
+        self.inspect("key")
+        self.click("Edit", "after")
+        self.inspect("edit")
+        self.click("Save")
+        self.see("with lease")
+        self.click("Locks")
+        self.see("migration", "worker-7")
+        self.inspect("locks")
+        self.click("Leases")
+        self.see("5 leases")
+        self.inspect("leases")
+        self.click("Watches")
+        self.see("all keys")
+        node.set("news", "<i>fresh</i>")
+        self.see("<i>fresh</i>")
+        self.inspect("watches")
+
+    def test_keyboard(self) -> None:
+        """A key is found, edited and saved without a pointer."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        node.set("app/colour", "")
+        node.set("other", "")
+        browser = self.open(node.url)
+        self.see("healthy")
+        browser.press("2")
+        self.see("other")
+        browser.press("/")
+        browser.type("ap")
+        self.wait_until(lambda: "other" not in self.text() and "app/" in self.text(), "the search")
+        self.tab_to("app/")
+        browser.press("ArrowRight")
+        self.see("colour")
+        browser.press("ArrowDown")
+        browser.press("Enter")
+        self.see("The value is empty.")
+        browser.press("e")
+        self.wait_for("document.activeElement.id === 'value'")
+        browser.type("green")
+        self.tab_to("Save")
+        browser.press("Enter")
+        self.see("The value was saved.")
+        self.assertEqual(node.get("app/colour"), "green")
+
+    def tab_to(self, text: str) -> None:
+        """Press Tab until the element with a text has the focus."""
+        for _ in range(10):
+            self.browser.press("Tab")
+            if self.browser.run("document.activeElement.textContent.trim()") == text:
+                return
+        self.fail(f"Tab does not lead to {text!r}")
+
+    def test_million_keys(self) -> None:
+        """The page stays small with a million keys, half of them in one folder and half in a folder each."""
+        node = self.make_node(limits={"maxTransactionOperations": 5000, "requestTimeout": 60})
+        node.start()
+        self.wait_ready(node)
+        for form in ("flat/{:06}", "users/{:06}/name"):
+            for first in range(0, 500_000, 5000):
+                puts = [{"op": "put", "key": form.format(first + place), "value": "v"} for place in range(5000)]
+                self.assertEqual(node.request("POST", "/v1/txn", {"success": puts}, limit=60).status, 200)
+        browser = self.open(node.url)
+        self.see("1,000,000")
+        for target, result in (("Keys", "users/"), ("flat/", "000049"), ("Next", "000099"), ("users/", "000049/")):
+            began = time.monotonic()
+            self.click(target)
+            self.see(result)
+            print(f"\n      {target} {time.monotonic() - began:.2f} s ", end="")
+        self.assertLess(browser.run("document.querySelectorAll('*').length"), 1000)
+        self.fill("Show keys that start with", "flat/49999")
+        self.see("flat/499999")
