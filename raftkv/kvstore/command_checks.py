@@ -217,6 +217,8 @@ class CommandChecker:
         if type(namespace) is not int or namespace != 0:
             raise BadRequest(f"namespace: must be 0, found {namespace!r}")
         if code == commands.PUT:
+            if len(operation) == 4 and operation[3] is not None:  # without options, as in bulk loads
+                return self.check_key(operation[2]) + self._check_value(operation[3])
             if len(operation) > 6 or operation[4:5] not in ((), (ANY,), (EXISTS,)):
                 raise BadRequest("op: a put in a transaction cannot have a condition or a time to live")
             return self._put(operation)
@@ -376,6 +378,9 @@ def writes_of(operation: Operation, *, deletes_may_overlap: bool = False) -> Wri
 
 def _writes_of_list(operations: tuple[Command, ...], deletes_may_overlap: bool) -> Writes:
     """Return the ranges that a list of operations writes. Ranges of different operations do not overlap."""
+    keys = {operation[2]: None for operation in operations if operation[0] == PUT}
+    if len(keys) == len(operations):  # puts of different keys, as in bulk loads
+        return [(key, key + b"\x00", False) for key in keys]
     found: list[tuple[bytes, bytes, bool, int]] = []
     for number, operation in enumerate(operations):
         writes = writes_of(operation, deletes_may_overlap=deletes_may_overlap)

@@ -119,6 +119,7 @@ def _requests(limits: Limits) -> dict[str, Schema]:
     return {
         "SetKey": _request({**value, "lease": lease, "ttl": ttl}, {"key": key}, one_value, one_lease),
         "Increment": _request({"by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": ttl}, {"key": key}),
+        "GetKeys": _request({}, {"keys": {**_list(key), "maxItems": MAX_RANGE_RECORDS}}),
         "Compact": _request({}, {"revision": _integer(1)}),
         "GrantLease": _request({}, {"ttl": ttl}),
         "AcquireLock": _request(lock, None, one_lease),
@@ -209,6 +210,7 @@ def _key_responses() -> dict[str, Schema]:
         "TransactionResult": _response(
             {"succeeded": _FLAG, "revision": revision, "results": _list(_either({"type": "object"}))}
         ),
+        "Records": _response({"kvs": _list(_either(reference("Record"))), "revision": _integer()}),
         "Compacted": _response({"compact_revision": revision, "revision": revision}),
         "Lease": _response(lease_times, {"remaining": _SECONDS, "keys": _list(_TEXT), "count": count}),
         "Leases": _response({"leases": _list(reference("Lease")), "count": count, **page}),

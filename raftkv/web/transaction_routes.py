@@ -1,4 +1,4 @@
-"""Routes for transactions and compaction: ``POST /v1/txn`` and ``POST /v1/compact``.
+"""Routes for transactions, reads of several keys, and compaction: ``POST /v1/txn``, ``/v1/get`` and ``/v1/compact``.
 
 Converts JSON to a command of the state machine, and its result to JSON. Fields are checked here, where their place in
 the document is known; the limits of a whole transaction are checked with the command
@@ -11,10 +11,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from raftkv.errors import BadRequest
+from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
+from raftkv.kvstore.store import Store
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
@@ -30,7 +31,7 @@ from raftkv.web.json_documents import (
     value_field,
 )
 from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge, checked_key
-from raftkv.web.routes import RANGE, HttpRoute, RouteMethod
+from raftkv.web.routes import CONSISTENCY, RANGE, HttpRoute, RouteMethod
 from raftkv.web.store_access import StoreAccess
 
 _Fields = dict[str, Any]
@@ -50,7 +51,7 @@ _OPERATION_FIELDS: Final = {
 
 
 class TransactionRoutes:
-    """Serves transactions and compaction."""
+    """Serves transactions, reads of several keys, and compaction."""
 
     def __init__(self, store: StoreAccess, tokens: ContinueTokens) -> None:
         self._store = store
@@ -67,6 +68,14 @@ class TransactionRoutes:
             response="TransactionResult",
             is_store_write=True,
         )
+        get_keys = RouteMethod(
+            serve=self.get_keys,
+            summary="Read several keys at one revision",
+            query=CONSISTENCY,
+            body="json",
+            document="GetKeys",
+            response="Records",
+        )
         compact = RouteMethod(
             serve=self.compact,
             summary="Discard old revisions",
@@ -77,6 +86,7 @@ class TransactionRoutes:
         )
         return (
             HttpRoute(template="/v1/txn", is_direct=True, methods={b"POST": transact}),
+            HttpRoute(template="/v1/get", is_direct=True, methods={b"POST": get_keys}),
             HttpRoute(template="/v1/compact", methods={b"POST": compact}),
         )
 
@@ -84,6 +94,22 @@ class TransactionRoutes:
         check_json_type(exchange.headers)
         command = self._transaction(json_object(exchange.body, _BRANCHES), "", 1)
         self._store.write(exchange, command, partial(self._answer, command))
+
+    def get_keys(self, exchange: Exchange, parameters: Parameters) -> None:
+        check_json_type(exchange.headers)
+        names = json_object(exchange.body, ("keys",)).get("keys")
+        if type(names) is not list or len(names) > MAX_RANGE_RECORDS or not set(map(type, names)) <= {str}:
+            raise BadRequest(f"keys: expected a list of at most {MAX_RANGE_RECORDS} strings")
+        keys = [checked_key(name.encode("utf-8"), self._max_key_bytes, "keys")[0] for name in names]
+
+        def serve(state: Store) -> HttpResponse:
+            records = [state.get(key) for key in keys]
+            if sum([len(record[0]) for record in records if record]) > commands.MAX_READ_BYTES:
+                raise TooLarge(f"keys: the values have more than {commands.MAX_READ_BYTES} bytes; read fewer at once")
+            listed = [record and record_document(name, record) for name, record in zip(names, records, strict=True)]
+            return json_response({"kvs": listed, "revision": state.revision})
+
+        self._store.read(exchange, parameters, serve)
 
     def compact(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
@@ -112,7 +138,7 @@ class TransactionRoutes:
         ]
         success, failure = (
             [
-                self._operation(fields, f"{where}{branch}[{number}]", depth)
+                self._plain_put(fields) or self._operation(fields, f"{where}{branch}[{number}]", depth)
                 for number, fields in enumerate(objects_field(document, branch, where))
             ]
             for branch in ("success", "failure")
@@ -137,6 +163,15 @@ class TransactionRoutes:
         else:
             operand = value_field(fields, self._max_value_bytes, where)
         return commands.compare(target, operator, start, operand, end=end)
+
+    def _plain_put(self, fields: _Fields) -> commands.Operation | None:
+        """Return a valid put of text without options, in few steps; else ``None``. Bulk loads consist of these."""
+        key, value = fields.get("key"), fields.get("value")
+        if len(fields) == 3 and fields.get("op") == "put" and type(key) is str and type(value) is str:
+            key, value = key.encode("utf-8"), value.encode("utf-8")
+            if 0 < len(key) <= self._max_key_bytes and len(value) <= self._max_value_bytes:
+                return commands.plain_put(key, value)
+        return None
 
     def _operation(self, fields: _Fields, place: str, depth: int) -> commands.Operation:
         where = f"{place}."

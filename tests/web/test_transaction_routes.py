@@ -414,3 +414,27 @@ class IncrementTests(TransactionTestCase):
             [{"key": "a", "value": -2, "revision": 3}, {"key": "n", "value": 1, "revision": 3, "lease": 1}],
         )
         self.assert_bad({"success": [{"op": "increment", "key": "n", "ttl": 0}]}, "success[0].ttl")
+
+
+class SeveralKeysTests(TransactionTestCase):
+    """``POST /v1/get``."""
+
+    def get(self, keys: Any) -> Response:
+        """Read keys."""
+        return self.ask("POST", "/v1/get", body=json.dumps({"keys": keys}).encode())
+
+    def test_records(self) -> None:
+        """There is a record or null for each key, in order, and nothing is written to the log."""
+        answer = self.get(["b", "nothing", "a", "b"]).json()
+        self.assertEqual([record and record["value"] for record in answer["kvs"]], ["2", None, "1", "2"])
+        self.assertEqual((answer["revision"], self.direct.key_value.commands), (2, []))
+
+    def test_invalid(self) -> None:
+        """Anything but a short list of keys is refused."""
+        for keys in (None, "a", [1], [""], [["a"]], ["a"] * 1001):
+            self.assert_refused(self.get(keys), 400, "bad_request", "keys")
+
+    def test_too_large(self) -> None:
+        """The size of the response is limited."""
+        self.each(lambda server: server.key_value.apply(commands.put(b"large", bytes(5000))))
+        self.assert_refused(self.get(["large"] * 1000), 413, "too_large", "fewer")
