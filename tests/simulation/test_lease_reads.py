@@ -144,7 +144,7 @@ class KeyTimelinesTests(SynchronousTestCase):
         self.read(99.0, (b"one", 1))
         self.assertEqual(self.lines.check(self.history), 5)
 
-    def test_staler_than_told(self) -> None:
+    def test_staler_than_reported(self) -> None:
         """A read that missed a write from before the reported age is detected."""
         self.read(22.0, (b"one", 1), told=1.5)
         self.assert_rule("staler than reported")

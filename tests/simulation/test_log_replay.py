@@ -235,7 +235,7 @@ class ReadTests(ReplayTestCase):
         self.serve(self.ask(Count(start=b"m", end=b""), consistency="stale", bound=1.5), store=self.old)
         self.assert_breach("staler than asked", self.check)
 
-    def test_staler_than_told(self) -> None:
+    def test_staler_than_reported(self) -> None:
         """A read that misses an entry from before its reported age is detected."""
         asked = self.ask(Count(start=b"m", end=b""), consistency="stale")
         asked.staleness_seconds = 1.5

@@ -1,0 +1,119 @@
+"""Runs the commands of the pages about operations on real nodes.
+
+Their output has ids, sizes and times that differ in each run, so only its words are compared with the page.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+
+from tests.functional.processes import ROOT, FunctionalTestCase, Node, environment, free_port
+from tests.functional.test_manual import commands_of
+
+
+def words(line: str) -> list[str]:
+    """Return the words of a line, without numbers, ids and paths."""
+    return [word for word in line.split() if not re.search(r"[\d/]", word)]
+
+
+class OperationsPagesTests(FunctionalTestCase):
+    """Each test prepares the situation that a page describes, and runs all commands of the page in their order."""
+
+    def open_page(self, name: str) -> None:
+        """Read the commands of a page; the test fails unless it runs all of them."""
+        text = (ROOT / "docs" / name).read_text().replace("```text", "```console")
+        self.commands = list(commands_of([line.strip() for line in text.splitlines()]))
+        self.addCleanup(lambda: self.assertEqual(self.commands, []))
+
+    def run_next(self, node: Node, *, status: int = 0) -> str:
+        """Run the next command for a node, and return its output, which must have the lines that the page shows."""
+        command = self.commands.pop(0)
+        text = command.text.replace("127.0.0.1:8080", f"127.0.0.1:{node.http_port}")
+        text = text.replace("/mnt/archive", "archive").replace("/var/lib/raftkv", str(node.data_dir))
+        done = subprocess.run(
+            ["bash", "-c", f'raftkv() {{ "{sys.executable}" -m raftkv.cli "$@"; }}; {text}'],
+            cwd=self.folder,
+            env=environment({"RAFTKV_ADDRESSES": node.url}),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=100,
+            check=False,
+        )
+        self.assertEqual(done.returncode, status, f"{text}\n{done.stdout}")
+        printed = [words(line) for line in done.stdout.splitlines()]
+        for line in command.output:
+            self.assertIn(words(line), printed, f"{text}\n{line}\n{done.stdout}")
+        return done.stdout
+
+    def start_node(self, *, keys: int, **settings: object) -> Node:
+        """Start a single node, and write keys with recognizable values."""
+        node = self.make_node("node1", **settings)
+        node.start()
+        self.wait_ready(node)
+        for number in range(keys):
+            node.set(f"key{number}", f"<value {number}>" * 50)
+        return node
+
+    def test_backup(self) -> None:
+        """A backup is saved, verified and restored, with and without the archive."""
+        self.open_page("backup.md")
+        (self.folder / "archive").mkdir()
+        node = self.start_node(keys=30, archiveDir="archive")
+        self.run_next(node)
+        self.run_next(node)
+        new = self.make_node("new1", peers={f"new{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)})
+        self.assertIn("30 keys as of revision 30", self.run_next(node))
+        new.data_dir.rename(new.data_dir.with_name("first"))
+        for number in range(5):
+            node.set(f"later{number}", "value")
+        node.request("POST", "/v1/archive")
+        self.assertIn(".entries", self.run_next(node))
+        self.assertIn("33 keys as of revision 33", self.run_next(node))
+
+    def test_disaster_recovery(self) -> None:
+        """A damaged log is checked and listed."""
+        self.open_page("disaster-recovery.md")
+        node = self.start_node(keys=40, logSegmentBytes=65536)
+        node.kill()
+        segment = min((node.data_dir / "log").glob("*.segment"))
+        whole = segment.read_bytes()
+        segment.write_bytes(whole.replace(b"<value 30>", b"<VALUE 30>"))
+        self.run_next(node, status=1)
+        self.run_next(node, status=1)
+
+    def test_benchmark(self) -> None:
+        """A cluster is measured."""
+        self.open_page("benchmark.md")
+        self.assertIn("p99", self.run_next(self.start_node(keys=0)))
+
+    def test_configuration(self) -> None:
+        """The errors of a configuration file are listed."""
+        self.open_page("configuration.md")
+        node = self.make_node("node", electionTimeout=0.3, heartbeatInterval=0.1, logLevel="loud")
+        self.run_next(node, status=1)
+
+    def test_monitoring_and_membership(self) -> None:
+        """A member that is down is reported, and then removed."""
+        peers = {f"node{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        nodes = [self.make_node(name, peers=peers) for name in peers]
+        for node in nodes:
+            node.start()
+        self.wait_ready(*nodes)
+
+        def roles() -> list[str]:
+            return [member["role"] for member in nodes[0].request("GET", "/v1/cluster").json["members"]]
+
+        self.wait_until(lambda: roles() == ["voter"] * 3, "three voters")
+        nodes.pop().stop()
+        self.wait_ready(*nodes)
+        self.open_page("monitoring.md")
+        self.run_next(nodes[0], status=1)
+        self.assertEqual(self.commands, [])
+        self.open_page("membership.md")
+        while self.commands:
+            self.run_next(nodes[0])
+        self.wait_until(lambda: len(roles()) == 2, "two members")
