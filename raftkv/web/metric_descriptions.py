@@ -75,6 +75,8 @@ _TABLE: Final = (
         "if it often begins again: see the last lines of the log",
     ),
     # -- the log
+    Metric("raftkv_disk_size_bytes", "gauge", "Size of the file system of the data directory.", "nothing"),
+    Metric("raftkv_disk_free_bytes", "gauge", "Free space of that file system.", "if it is low: free disk space"),
     Metric(
         "raftkv_commit_index",
         "gauge",

@@ -147,9 +147,12 @@ class NodeMetrics(Collector):
         for name in sorted({*(alarm.name for alarm in ALARMS), *raised}):
             alarms.add_metric((name,), float(name in raised))
         yield alarms
+        machine = status.get("machine", {})
         values = {
             **status,
             **self._node.counters(),
+            "disk_size_bytes": machine.get("disk_bytes"),
+            "disk_free_bytes": machine.get("free_bytes"),
             "is_leader": leadership.is_leader,
             "has_leader": leadership.leader is not None,
             "ready": self._node.is_ready()[0],
