@@ -1,7 +1,7 @@
 """The ``raftkv`` command.
 
-The module ``NAME_command`` has the command or group ``NAME``. It is only imported if that command is used, so that a
-short command starts quickly. ``client_calls`` has the options and the client that commands share.
+``COMMANDS`` names the module of each command. It is only imported if that command is used, so that a short command
+starts quickly. ``client_calls`` has the options and the client that commands share.
 """
 
 from __future__ import annotations
@@ -11,34 +11,80 @@ import io
 import os
 import sys
 from itertools import takewhile
-from pathlib import Path
 from typing import Any
 
 import click
 
 from raftkv import __version__
+from raftkv.cli.failures import JSONFailure, failure_of
 
-_SUFFIX = "_command"
+#: By section of the help and by name: the module of a command, and its summary.
+COMMANDS = {
+    "Keys": {
+        "get": ("key_commands", "Print the value of a key, or all keys with a prefix."),
+        "set": ("key_commands", "Set a key to a value, or to the content of a file."),
+        "delete": ("key_commands", "Delete a key, or all keys with a prefix."),
+        "ls": ("key_commands", "List the keys in a folder."),
+    },
+    "Setup": {
+        "cluster": ("cluster_command", "Run a local cluster in the foreground until Ctrl-C."),
+        "run": ("run_command", "Run a node in the foreground."),
+        "config": ("config_command", "Check a configuration file, or show its settings."),
+        "completion": ("completion_command", "Print a script that completes commands and keys in a shell."),
+    },
+    "Operation": {
+        "status": ("member_commands", "Show the members, the leader, and the progress of each."),
+        "doctor": ("doctor_command", "Look for problems of the cluster and of this machine."),
+        "member": ("member_commands", "Show and change the members of a cluster."),
+        "snapshot": ("snapshot_command", "Save, check and restore backups of a cluster."),
+        "bench": ("bench_command", "Measure the throughput and latency of a cluster."),
+        "wal": ("data_dir_commands", "Inspect the log of a stopped node."),
+        "recover": ("data_dir_commands", "Make a cluster of one after the majority is lost."),
+    },
+}
+_BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in section.items()}
 _AS_JSON = f"{__name__}.as_json"  # a key of the context's ``meta``
+#: Names that other stores use, with ours.
+_SYNONYMS = {"put": "set", "del": "delete", "rm": "delete", "list": "ls", "keys": "ls", "endpoint": "status"}
 
 
-class CommandsByFile(click.Group):
-    """A group whose commands are the ``*_command.py`` modules of this package."""
+class LazyCommands(click.Group):
+    """A group with the commands of ``COMMANDS``."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in alphabetical order."""
-        found = Path(__file__).parent.glob(f"*{_SUFFIX}.py")
-        return sorted(path.stem.removesuffix(_SUFFIX).replace("_", "-") for path in found)
+        return sorted(_BY_NAME)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by section, without importing them."""
+        width = max(map(len, _BY_NAME))
+        for title, section in COMMANDS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in section.items()])
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Suggest a command if the name is unknown."""
+        name = args[0]
+        if name not in _BY_NAME and not ctx.resilient_parsing:
+            from difflib import get_close_matches
+
+            if similar := get_close_matches(_SYNONYMS.get(name, name), _BY_NAME, 1):
+                ctx.fail(f"No such command {name!r}. Did you mean {similar[0]!r}?")
+        return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command; ``None`` if there is no such command."""
-        if cmd_name not in self.list_commands(ctx):
+        if cmd_name not in _BY_NAME:
             return None
+        module_name, summary = _BY_NAME[cmd_name]
+        module = importlib.import_module(f"{__name__}.{module_name}")
         name = cmd_name.replace("-", "_")
-        module = importlib.import_module(f"{__name__}.{name}{_SUFFIX}")
         # ``set`` and the like are ``set_`` in the module, so that they do not hide Python's own.
         command = getattr(module, name, None) or getattr(module, f"{name}_")
         assert isinstance(command, click.Command)
+        command.short_help = summary
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -53,21 +99,17 @@ class CommandsByFile(click.Group):
         except Exception as error:
             raftkv_errors = sys.modules.get("raftkv.errors")
             if raftkv_errors is not None and isinstance(error, raftkv_errors.RaftKVError):
-                from raftkv.cli.failures import failure_of
-
                 shown: click.ClickException = failure_of(error)
             elif isinstance(error, click.ClickException):
                 shown = error
             else:
                 raise
             if ctx.meta[_AS_JSON]:
-                from raftkv.cli.failures import JSONFailure
-
                 shown = JSONFailure(shown)
             raise shown from None
 
 
-@click.group(cls=CommandsByFile, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+@click.group(cls=LazyCommands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.version_option(__version__, prog_name="raftkv")
 def main() -> None:
     """A replicated, linearizable key-value store.

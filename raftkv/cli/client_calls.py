@@ -14,17 +14,20 @@ Errors of the client need no handling: ``raftkv.cli`` reports them as text or JS
 
 from __future__ import annotations
 
-import math
-import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 import click
 
+from raftkv.cli.argument_parsing import Duration
+from raftkv.cli.failures import Failure
+from raftkv.cli.printing import json_line
+
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
+    from raftkv.client import Fence
     from raftkv.client.sync import KVClient
 
 P = ParamSpec("P")
@@ -33,6 +36,7 @@ P = ParamSpec("P")
 DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
 DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
+LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
 _URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:\d{1,5})?", re.ASCII)
 
@@ -63,36 +67,12 @@ def node_urls(addresses: Sequence[str]) -> tuple[str, ...]:
 
 
 def _parse_option(context: click.Context, parameter: click.Parameter, given: Sequence[str]) -> tuple[str, ...]:
-    return node_urls(given)
-
-
-class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic in click 8.2
-    """A time in seconds, or with a unit, such as ``10m``.
-
-    :param lowest: in seconds; likewise ``highest``.
-    """
-
-    name = "duration"
-    _UNITS: ClassVar = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
-
-    def __init__(self, lowest: float = 0, highest: float = math.inf) -> None:
-        self._lowest = lowest
-        self._highest = highest
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Return the number of seconds."""
-        if isinstance(value, float):
-            return value  # the default
-        found = re.fullmatch(r"(\d*\.?\d+)(ms|[smhd])?", value, re.ASCII)
-        if found is None:
-            self.fail(f"{value!r} is not a duration, such as 30 (seconds), 10m or 2h.", param, ctx)
-        seconds = float(found[1]) * self._UNITS[found[2] or "s"]
-        if not self._lowest <= seconds <= self._highest:
-            limits = (
-                f"at least {self._lowest:g}" if self._highest == math.inf else f"{self._lowest:g} to {self._highest:g}"
-            )
-            self.fail(f"{value!r} is out of range: expected {limits} seconds.", param, ctx)
-        return seconds
+    try:
+        return node_urls(given)
+    except click.UsageError as error:
+        if context.command.name == "save":  # its released exit status is 1
+            raise Failure(error.message, "usage") from None
+        raise
 
 
 address_option = click.option(
@@ -143,8 +123,6 @@ class ClusterCalls:
         try:
             return connect(self.urls, patience_seconds=self._patience_seconds)
         except NoNodeAnswers as error:
-            from raftkv.cli.failures import Failure
-
             if self._has_default:
                 where = ", ".join(url.removeprefix("http://") for url in self.urls)
                 advice = "start one, for example with 'raftkv cluster', or give the HTTP address of a node with -a"
@@ -168,8 +146,6 @@ class ClusterCalls:
     def show(self, document: Mapping[str, Any], text: str | None) -> None:
         """Print a result: a line of JSON with ``--json``, else the text; ``None`` prints nothing."""
         if self.as_json:
-            from raftkv.cli.records import json_line
-
             click.echo(json_line(document), nl=False)
         elif text is not None:
             click.echo(text)
@@ -192,17 +168,21 @@ def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> C
     return json_option(address_option(timeout_option(update_wrapper(call, function))))
 
 
-def check_text(context: click.Context, parameter: click.Parameter, given: Any) -> Any:
-    """Refuse an argument that is not UTF-8, since the shell may pass any bytes; a callback for click."""
-    for text in given if isinstance(given, tuple) else (given or "",):
-        try:
-            text.encode()
-        except UnicodeEncodeError:
-            name = parameter.get_error_hint(context)
-            raise click.ClickException(f"{name}: {os.fsencode(text)!r} is not UTF-8 text") from None
-    return given
+def _parse_lock(context: click.Context, parameter: click.Parameter, given: str | None) -> Fence | None:
+    if not given:
+        return None
+    name, _, token = given.rpartition("=")
+    if not name or not token.isdecimal():
+        raise click.BadParameter(f"expected NAME=TOKEN, such as nightly=42, found {given!r}", context, parameter)
+    from raftkv.client import Fence
+
+    return Fence(name=name, token=int(token))
 
 
-def counted(count: int, noun: str) -> str:
-    """Return a number with its noun, such as ``1 key`` or ``1,000 keys``."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+lock_option = click.option(
+    "--lock",
+    envvar=LOCK_VARIABLE,
+    metavar="NAME=TOKEN",
+    callback=_parse_lock,
+    help=f"Write only while this lock is held with this token.  [default: {LOCK_VARIABLE}, which 'raftkv lock' sets]",
+)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any, Final, Literal
 
 from raftkv.alarms import ALARMS
-from raftkv.cli.findings import Finding, ok, problem, warning
 
 Statuses = Mapping[str, Mapping[str, Any]]
 
@@ -16,6 +16,36 @@ _SLOW_LOG_WRITE_SECONDS: Final = 0.1
 _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """The result of one check.
+
+    :ivar check: what was checked, in a word or two.
+    :ivar message: the state that was found.
+    :ivar advice: what the operator can do; empty if nothing is wrong.
+    """
+
+    check: str
+    result: Literal["ok", "warning", "problem"]
+    message: str
+    advice: str = ""
+
+
+def ok(check: str, message: str) -> Finding:
+    """Return the result of a check that found nothing wrong."""
+    return Finding(check=check, result="ok", message=message)
+
+
+def warning(check: str, message: str, advice: str) -> Finding:
+    """Return the result of a check that found a risk."""
+    return Finding(check=check, result="warning", message=message, advice=advice)
+
+
+def problem(check: str, message: str, advice: str) -> Finding:
+    """Return the result of a check that found something wrong."""
+    return Finding(check=check, result="problem", message=message, advice=advice)
 
 
 def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str, Any] | None]) -> Iterator[Finding]:

@@ -36,7 +36,7 @@ Ask = Callable[[NodeConfig], dict[str, Any] | None]
 _TIMEOUT_SECONDS = 0.5
 
 
-@click.command(short_help="Run a local cluster in the foreground until Ctrl-C.")
+@click.command()
 @click.argument("configs", nargs=-1, type=click.Path(dir_okay=False))
 @click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Number of nodes, without CONFIGS.  [default: 3]")
 @click.option(

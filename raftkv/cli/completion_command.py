@@ -4,6 +4,11 @@ from __future__ import annotations
 
 import click
 
+from raftkv.cli.client_calls import ClusterCalls
+
+_MAX_KEYS = 100
+_SECONDS = 1.0
+
 #: Click's own script for bash splits words at colons, as bash does by default, so it completes no keys such as
 #: ``user:1``. This one passes the whole line, with an empty text at its end, so that the last word always exists.
 _BASH = r"""_raftkv_completion() {
@@ -28,7 +33,7 @@ complete -o nosort -F _raftkv_completion raftkv
 """
 
 
-@click.command(short_help="Print a script that completes commands and keys in a shell.")
+@click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
     """Print a script with which SHELL completes commands, options, files and keys.
@@ -46,3 +51,19 @@ def completion(shell: str) -> None:
     script = get_completion_class(shell)
     assert script is not None  # click supports the shells above
     click.echo(script(click.get_current_context().find_root().command, {}, "raftkv", "_RAFTKV_COMPLETE").source())
+
+
+def complete_key(context: click.Context, parameter: click.Parameter, typed: str) -> list[str]:
+    """Return the first keys that begin with the typed text, or none if no node answers; a callback for click."""
+    import json
+    from urllib.parse import quote
+
+    calls = ClusterCalls(context.params.get("addresses") or (), timeout_seconds=_SECONDS, patience_seconds=0)
+    target = f"/v1/kv?prefix={quote(typed, safe='')}&limit={_MAX_KEYS}&keys_only=true&consistency=stale"
+    try:
+        response = calls.connect().request("GET", target, {}, timeout_seconds=_SECONDS)
+    except click.ClickException:
+        return []
+    if response is None or response[0] != 200:
+        return []
+    return [record["key"] for record in json.loads(response[1])["kvs"] if "key" in record]

@@ -10,12 +10,12 @@ from typing import Any
 import click
 
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.findings import Finding, problem
+from raftkv.cli.cluster_checks import Finding, problem
 
 _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
 
-@click.command(short_help="Look for problems of the cluster and of this machine.")
+@click.command()
 @click.option("--config", type=click.Path(), help="Also check this machine for the node with this configuration file.")
 @cluster_command
 def doctor(calls: ClusterCalls, config: str | None) -> None:

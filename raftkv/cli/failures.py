@@ -5,20 +5,14 @@ Exit statuses are listed in ``docs/commands.md``.
 
 from __future__ import annotations
 
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from raftkv.cli.records import json_line
-from raftkv.errors import (
-    LockHeld,
-    LockNotHeld,
-    NoLeader,
-    OutcomeUnknown,
-    PreconditionFailed,
-    RaftKVError,
-    RequestTimeout,
-)
+from raftkv.cli.printing import json_line
+
+if TYPE_CHECKING:
+    from raftkv.errors import RaftKVError
 
 CONDITION_STATUS = 3  #: exit status if the condition of a write does not hold, or a lock is not free
 
@@ -67,6 +61,8 @@ class JSONFailure(click.ClickException):
 
 def failure_of(error: RaftKVError) -> Failure:
     """Return an error of the client for the user of a command."""
+    from raftkv.errors import LockHeld, LockNotHeld, PreconditionFailed
+
     fields = {name: getattr(error, name) for name in error.json_fields}
     is_condition = isinstance(error, PreconditionFailed | LockHeld | LockNotHeld)
     return Failure(
@@ -79,6 +75,8 @@ def failure_of(error: RaftKVError) -> Failure:
 
 
 def _sentence(error: RaftKVError) -> str:
+    from raftkv.errors import NoLeader, OutcomeUnknown, PreconditionFailed, RaftKVError, RequestTimeout
+
     cause = error.__cause__
     if isinstance(error, RequestTimeout) and isinstance(cause, NoLeader):
         message = f"the cluster did not answer in time: {cause}. Are most of its nodes running?"

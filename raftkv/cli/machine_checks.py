@@ -12,8 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.cluster_checks import disk_space
-from raftkv.cli.findings import Finding, ok, problem, warning
+from raftkv.cli.cluster_checks import Finding, disk_space, ok, problem, warning
 from raftkv.config import Address, NodeConfig
 from raftkv.config.file_warnings import file_warnings
 from raftkv.descriptors import descriptors_for

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import click
 
 
-@click.command(short_help="Run a node in the foreground.")
+@click.command()
 @click.argument("config", required=False, type=click.Path(dir_okay=False))
 @click.option(
     "--data-dir", type=click.Path(file_okay=False), help="Instead of CONFIG: run a cluster of one with its data here."

@@ -5,18 +5,17 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any, Final
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
+from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.backup_download import NotFetched, fetch
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES, address_option, check_text
+from raftkv.cli.client_calls import DEFAULT_ADDRESSES, address_option
+from raftkv.cli.printing import progress_bar
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
@@ -59,7 +58,7 @@ def save(file: str, consistency: str, timeout: float, as_json: bool, addresses: 
     An existing FILE is replaced only after the backup is complete, verified and synced.
     """
     query = f"?fresh=true&consistency={consistency}"
-    with _told_plainly(), BackupFile(file) as backup, _progress("saving", in_bytes=True) as progress:
+    with _told_plainly(), BackupFile(file) as backup, progress_bar("saving", in_bytes=True) as progress:
         urls = [url for text in addresses for url in text.split(",") if url] or DEFAULT_ADDRESSES
         fetched = fetch(urls, backup, query=query, patience_seconds=timeout, progress=progress)
     facts = {
@@ -88,7 +87,7 @@ def status(file: str, as_json: bool) -> None:
 
     The exit status is 0 if it is valid, and 1 if it is damaged or not a backup.
     """
-    with _told_plainly(), _progress("checking", in_bytes=False) as progress:
+    with _told_plainly(), progress_bar("checking") as progress:
         facts = backup_facts(_place(file), lambda what, done, of: progress(done, of))
     if as_json:
         _print_json(facts)
@@ -154,7 +153,7 @@ def restore_(
     if file is None and not archives:
         raise click.UsageError("expected a FILE, or an --archive with a snapshot")
     target = ReplayTarget(revision=to_revision, time_ms=None if to_time is None else _milliseconds(to_time))
-    with _told_plainly(), _progress("restoring", in_bytes=False) as progress:
+    with _told_plainly(), progress_bar("restoring") as progress:
         config = load_config(config_path)
         for warning in config.warnings:
             click.echo(f"Warning: {warning}", err=True)
@@ -264,15 +263,3 @@ def _told_plainly() -> Iterator[None]:
         ) from None
     except (ConfigurationError, StorageError, NotFetched, ValueError) as error:
         raise click.ClickException(str(error)) from None
-
-
-@contextmanager
-def _progress(what: str, *, in_bytes: bool) -> Iterator[Callable[[int, int], None]]:
-    """Show a progress bar in a terminal."""
-    if not sys.stderr.isatty():
-        yield lambda done, of: None
-        return
-    columns = (DownloadColumn(), TransferSpeedColumn()) if in_bytes else (TextColumn("{task.percentage:>3.0f} %"),)
-    with Progress(TextColumn(what), BarColumn(), *columns, console=Console(stderr=True), transient=True) as shown:
-        task = shown.add_task(what, total=None)
-        yield lambda done, of: shown.update(task, completed=done, total=of)

@@ -91,7 +91,8 @@ class OptionsTests(SynchronousTestCase):
 
     def refused(self, *arguments: str) -> str:
         """Return the error message for an invalid command line."""
-        done: Result = CliRunner().invoke(main, ["bench", *arguments])
+        with mock.patch("raftkv.cli.bench_run.BenchRun._asking", side_effect=AssertionError("not refused")):
+            done: Result = CliRunner().invoke(main, ["bench", *arguments])
         self.assertEqual(done.exit_code, 2, done.output)
         return done.stderr
 
@@ -128,7 +129,7 @@ class OptionsTests(SynchronousTestCase):
         """Invalid options are reported by name."""
         self.assertIn("--prefix must not be empty", self.refused("--prefix", ""))
         self.assertIn("UTF-8", self.refused("--prefix", "\udcff"))
-        self.assertIn("scheme", self.refused("-a", "localhost"))
+        self.assertIn("not the address of a node", self.refused("-a", "ftp://localhost"))
         self.assertIn("TLS", self.refused("--via", "http", "-a", "https://localhost"))
         self.assertIn("--connections", self.refused("--via", "client", "--connections", "2"))
         self.assertIn("cannot be combined", self.refused("--keep", "--clean"))

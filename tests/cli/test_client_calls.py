@@ -9,7 +9,8 @@ from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES, Duration
+from raftkv.cli.argument_parsing import Duration
+from raftkv.cli.client_calls import DEFAULT_ADDRESSES
 from raftkv.config import load_config
 
 CONF = Path(__file__).parents[2] / "conf"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli.findings import Finding
+from raftkv.cli.cluster_checks import Finding
 from raftkv.cli.machine_checks import check_machine
 from raftkv.config import Limits, NodeConfig
 

@@ -323,10 +323,14 @@ class SaveTests(SnapshotCommandTestCase):
     def test_next_node(self) -> None:
         """If a node cannot be reached or refuses, the next one is used."""
         self.answer()
-        done = self.run_command("save", str(self.file), "-a", "http://127.0.0.1:9", "-a", self.url)
+        refusing = socket.socket()
+        self.addCleanup(refusing.close)
+        refusing.bind(("127.0.0.1", 0))
+        down = f"127.0.0.1:{refusing.getsockname()[1]}"
+        done = self.run_command("save", str(self.file), "-a", down, "-a", self.url)
         self.assertEqual(done.exit_code, 0, done.output)
-        self.assert_refused(self.run_command("save", str(self.file), "-a", "http://127.0.0.1:9"), "127.0.0.1:9")
-        self.assert_refused(self.run_command("save", str(self.file), "-a", "ftp://h"), "not the URL of a node")
+        self.assert_refused(self.run_command("save", str(self.file), "-a", down), down)
+        self.assert_refused(self.run_command("save", str(self.file), "-a", "ftp://h"), "not the address of a node")
 
     def test_host_without_an_answer(self) -> None:
         """field-B9: a host that accepts no connection delays the command by a few seconds, not by ``--timeout``."""

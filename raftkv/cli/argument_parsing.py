@@ -1,10 +1,12 @@
-"""Commands whose arguments can begin with a dash: ``raftkv set temperature -5``, ``raftkv lock NAME make -j4``."""
+"""Arguments as people type them: durations, text, and values that begin with a dash."""
 
 from __future__ import annotations
 
 import math
+import os
 import re
 from itertools import islice
+from typing import Any, ClassVar
 
 import click
 
@@ -59,3 +61,43 @@ class ProgramArguments(DashedArguments):
     """A command whose arguments are a name and the command line of a program, with its options."""
 
     options_end_after = 1
+
+
+class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic in click 8.2
+    """A time in seconds, or with a unit, such as ``10m``.
+
+    :param lowest: in seconds; likewise ``highest``.
+    """
+
+    name = "duration"
+    _UNITS: ClassVar = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+    def __init__(self, lowest: float = 0, highest: float = math.inf) -> None:
+        self._lowest = lowest
+        self._highest = highest
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Return the number of seconds."""
+        if isinstance(value, float):
+            return value  # the default
+        found = re.fullmatch(r"(\d*\.?\d+)(ms|[smhd])?", value, re.ASCII)
+        if found is None:
+            self.fail(f"{value!r} is not a duration, such as 30 (seconds), 10m or 2h.", param, ctx)
+        seconds = float(found[1]) * self._UNITS[found[2] or "s"]
+        if not self._lowest <= seconds <= self._highest:
+            limits = (
+                f"at least {self._lowest:g}" if self._highest == math.inf else f"{self._lowest:g} to {self._highest:g}"
+            )
+            self.fail(f"{value!r} is out of range: expected {limits} seconds.", param, ctx)
+        return seconds
+
+
+def check_text(context: click.Context, parameter: click.Parameter, given: Any) -> Any:
+    """Refuse an argument that is not UTF-8, since the shell may pass any bytes; a callback for click."""
+    for text in given if isinstance(given, tuple) else (given or "",):
+        try:
+            text.encode()
+        except UnicodeEncodeError:
+            name = parameter.get_error_hint(context)
+            raise click.ClickException(f"{name}: {os.fsencode(text)!r} is not UTF-8 text") from None
+    return given

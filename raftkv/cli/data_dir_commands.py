@@ -1,18 +1,26 @@
-"""``raftkv wal check`` and ``dump``: inspect the log of a stopped node without changing it."""
+"""Commands for the data directory of a stopped node: ``raftkv wal`` inspects its log, and ``raftkv recover`` makes a
+cluster of one from it.
+"""
 
 from __future__ import annotations
 
 import json
+import os
+import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import click
 
+from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.failures import Failure
 from raftkv.errors import ConfigurationError, StorageError
+from raftkv.offline.cluster_recovery import SurvivorState, create_cluster_of_one, read_survivor
 from raftkv.offline.directory_inspection import DirectoryReport, facts, inspect, record_facts, records
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.log_record import LogRecord
+from raftkv.persistence.segmented_log import LogSettings
 
 _directory = click.argument("data_dir", type=click.Path(file_okay=False))
 _json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -76,13 +84,9 @@ def _looking_at(data_dir: str) -> Iterator[LocalDisk]:
         disk.prepare_read_only()
         yield disk
     except (ConfigurationError, StorageError) as error:
-        click.echo(f"Error: {error}", err=True)
-        raise SystemExit(2) from None
+        raise Failure(str(error), "failed", exit_code=2) from None
     finally:
         disk.release()
-
-
-# -- in words ------------------------------------------------------------------------------------------------------
 
 
 def _as_text(findings: DirectoryReport) -> str:
@@ -147,3 +151,77 @@ def _record_line(line: dict[str, Any]) -> str:
         line["payload_bytes"],
         marks,
     ).rstrip()
+
+
+@click.command()
+@click.argument("data_dir", type=click.Path(file_okay=False))
+@click.option("--force-new-cluster", is_flag=True, required=True, help="Confirm that a new cluster is to be made.")
+@click.option("--node-id", callback=check_text, required=True, help="Node that the data directory belongs to.")
+@click.option(
+    "--raft-addr",
+    callback=check_text,
+    default="",
+    help="Raft address for future members.  [default: the previous one]",
+)
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON; needs --yes.")
+def recover(data_dir: str, force_new_cluster: bool, node_id: str, raft_addr: str, yes: bool, as_json: bool) -> None:
+    """Make a cluster of one from DATA_DIR after the majority is PERMANENTLY lost.
+
+    Stop the node first, and copy the directory. Acknowledged writes that only the lost nodes had are lost. The lost
+    nodes must never run again with their old data directories: empty these, and add the nodes to the new cluster.
+    """
+    if as_json and not yes:
+        raise click.UsageError("--json requires --yes")
+    if not os.path.isdir(data_dir):  # locking would create it
+        raise click.ClickException(f"there is no directory {data_dir}")
+    disk = LocalDisk(data_dir)
+    try:
+        disk.prepare()
+        survivor = read_survivor(disk, node_id=node_id, settings=LogSettings())
+        if not as_json:
+            click.echo(_survivor_text(survivor, disk.root))
+        if not yes:
+            click.confirm("Make a new cluster of one from this directory?", abort=True)
+        new = create_cluster_of_one(
+            disk, survivor, raft_addr=raft_addr, make_id=lambda: secrets.token_hex(16), settings=LogSettings()
+        )
+    except (ConfigurationError, StorageError) as error:
+        raise click.ClickException(str(error)) from None
+    finally:
+        disk.release()
+    if as_json:
+        identity = {"cluster_id": new.cluster_id, "incarnation": new.incarnation}
+        click.echo(json.dumps({**_survivor_facts(survivor), **identity}, indent=2, sort_keys=True))
+    else:
+        click.echo(f"{node_id} is the only member of the new cluster {new.cluster_id}. Start it as before.")
+
+
+def _survivor_facts(survivor: SurvivorState) -> dict[str, Any]:
+    """Return the content of the data directory, for JSON."""
+    return {
+        "node_id": survivor.meta.node_id,
+        "old_cluster_id": survivor.meta.cluster_id,
+        "old_members": sorted(survivor.configuration.members),
+        "term": survivor.term,
+        "last_index": survivor.last_index,
+        "last_term": survivor.last_term,
+        "snapshot_index": survivor.snapshot_index,
+        "snapshot_revision": survivor.snapshot_revision,
+        "kept_entries": survivor.kept_entries,
+    }
+
+
+def _survivor_text(survivor: SurvivorState, path: str) -> str:
+    """Return the content of the data directory and the effects of the recovery, as text."""
+    found = _survivor_facts(survivor)
+    others = [name for name in found["old_members"] if name != survivor.meta.node_id]
+    return (
+        f"{path} is the data directory of {found['node_id']}, a member of cluster {found['old_cluster_id']}.\n"
+        f"  term {found['term']}, last entry {found['last_index']} of term {found['last_term']}\n"
+        f"  snapshot up to entry {found['snapshot_index']}, revision {found['snapshot_revision']}\n"
+        f"  {found['kept_entries']} entries after it, all of which are kept\n"
+        "Some of these entries may not be committed: writes without a response may take effect.\n"
+        "Acknowledged writes that only the lost nodes had are lost.\n"
+        f"The other members ({', '.join(others) or 'none'}) must never run again with their old directories."
+    )

@@ -1,0 +1,312 @@
+"""``raftkv get``, ``set``, ``delete``, ``incr`` and ``ls``.
+
+Scripts call ``get`` often, so it imports neither the client library nor its errors unless it needs them.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+import click
+
+from raftkv.cli.argument_parsing import DashedArguments, Duration, check_text
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
+from raftkv.cli.completion_command import complete_key
+from raftkv.cli.failures import Failure
+from raftkv.cli.printing import counted, json_line, one_line, record_fields
+
+if TYPE_CHECKING:
+    from raftkv.client import Fence, Page, Record
+
+_CONSISTENCIES = ("linearizable", "lease", "stale")
+_PAGE_SIZE = 1000
+_LONG = "{:>10}  {:>7}  {:>6}  "
+
+
+def _condition_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the conditions of writes of one key."""
+    exists = click.option("--if-exists", is_flag=True, help="Only if the key exists.")
+    revision = click.option(
+        "--if-revision", type=click.IntRange(0), metavar="N", help="Only if the key was last changed at revision N."
+    )
+    return revision(exists(command))
+
+
+@click.command()
+@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.option("--prefix", is_flag=True, help="Print all keys that begin with KEY, each with a tab and its value.")
+@click.option("--revision", type=click.IntRange(1), metavar="N", help="Print the value as of revision N.")
+@click.option(
+    "--consistency",
+    type=click.Choice(_CONSISTENCIES),
+    default="linearizable",
+    show_default=True,
+    help="Consistency of the read.",
+)
+@click.option("--max-stale", type=float, metavar="SECONDS", help="With stale: maximum age of the data.")
+@cluster_command
+def get(
+    calls: ClusterCalls, key: str, prefix: bool, revision: int | None, consistency: Any, max_stale: float | None
+) -> None:
+    """Print the value of KEY. The exit status is 1 if the key does not exist.
+
+    The value is printed unchanged; a line feed is added in a terminal only.
+    """
+    if prefix:
+        if max_stale is not None:
+            raise click.UsageError("--max-stale is for one KEY.")
+        with calls.client() as client:
+            pages = client.pages(prefix=key, revision=revision, consistency=consistency)
+            _Listing(as_json=calls.as_json, values=True).show(pages)
+        return
+    value = _read(calls, key, revision, consistency, max_stale)
+    if value is None:
+        at = "" if revision is None else f" at revision {revision}"
+        raise Failure(f"key {key!r} does not exist{at}", "key_not_found")
+    click.echo(value, nl=sys.stdout.isatty() and not value.endswith(b"\n"))
+
+
+def _read(
+    calls: ClusterCalls, key: str, revision: int | None, consistency: Any, max_stale: float | None
+) -> bytes | None:
+    """Return the value, or the record as JSON; ``None`` if the key does not exist."""
+    given = {"revision": revision, "consistency": consistency, "max_stale": max_stale}
+    query = "&".join(f"{name}={value}" for name, value in given.items() if value is not None)
+    accept = "application/json" if calls.as_json else "application/octet-stream"
+    path = "/v1/kv/" + quote(key, safe="").replace(".", "%2E")  # no proxy may take ".." for a relative path
+    node = calls.connect()
+    response = node.request("GET", f"{path}?{query}", {"Accept": accept}, timeout_seconds=calls.timeout_seconds / 3)
+    if response is not None and response[0] == 200:
+        return response[1]
+    if response is not None and response[0] == 404 and b'"key_not_found"' in response[1]:
+        return None
+    return _read_patiently(calls, key, revision, consistency, max_stale)
+
+
+def _read_patiently(
+    calls: ClusterCalls, key: str, revision: int | None, consistency: Any, max_stale: float | None
+) -> bytes | None:
+    """Read with the client library, which knows all errors, and when to try again."""
+    with calls.client() as client:
+        record = client.get_record(key, revision=revision, consistency=consistency, max_stale=max_stale)
+    if record is None:
+        return None
+    return json_line(record_fields(record)) if calls.as_json else record.value
+
+
+@click.command("set", cls=DashedArguments)
+@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.argument("value", required=False)
+@click.option("--file", type=click.Path(dir_okay=False), help="Read the value from this file.")
+@click.option(
+    "--ttl",
+    type=Duration(),
+    metavar="TIME",
+    help="Delete the key after this time, such as 30 (seconds) or 10m.",
+)
+@click.option("--lease", type=click.IntRange(1), metavar="ID", help="Delete the key when this lease ends.")
+@_condition_options
+@click.option("--if-absent", is_flag=True, help="Only if the key does not exist.")
+@lock_option
+@cluster_command
+def set_(
+    calls: ClusterCalls,
+    key: str,
+    value: str | None,
+    file: str | None,
+    ttl: float | None,
+    lease: int | None,
+    if_exists: bool,
+    if_absent: bool,
+    if_revision: int | None,
+    lock: Fence | None,
+) -> None:
+    """Set KEY to VALUE. Without VALUE, the value is read from standard input, byte by byte as it is.
+
+    The exit status is 3 if a condition does not hold.
+    """
+    data = _value(value, file)
+    with calls.client() as client:
+        written = client.set(
+            key,
+            data,
+            ttl=ttl,
+            lease=lease,
+            if_exists=if_exists,
+            if_absent=if_absent,
+            if_mod_revision=if_revision,
+            lock=lock,
+        )
+    document = {"key": key, "revision": written.revision}
+    if written.lease is not None:
+        document["lease"] = written.lease
+    calls.show(document, f"revision {written.revision}")
+
+
+def _value(value: str | None, file: str | None) -> bytes:
+    if value is not None and file is not None:
+        raise click.UsageError("Give either VALUE or --file, not both.")
+    if value is not None:
+        return os.fsencode(value)  # the bytes that the shell passed
+    if file is not None and file != "-":
+        try:
+            with open(file, "rb") as opened:
+                return opened.read()
+        except OSError as error:
+            raise click.ClickException(f"cannot read {file}: {error.strerror}") from None
+    if sys.stdin.isatty():
+        click.echo("Type the value, and end it with Ctrl-D at the beginning of a line.", err=True)
+    return sys.stdin.buffer.read()
+
+
+@click.command(cls=DashedArguments)
+@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, in one revision.")
+@click.option("--yes", is_flag=True, help="With --prefix and an empty KEY: delete all keys without a question.")
+@_condition_options
+@lock_option
+@cluster_command
+def delete(
+    calls: ClusterCalls,
+    key: str,
+    prefix: bool,
+    yes: bool,
+    if_exists: bool,
+    if_revision: int | None,
+    lock: Fence | None,
+) -> None:
+    """Delete KEY. It is not an error if the key does not exist.
+
+    The exit status is 3 if a condition does not hold.
+    """
+    if prefix:
+        if if_exists or if_revision is not None:
+            raise click.UsageError("--if-exists and --if-revision are for one KEY.")
+        _delete_prefix(calls, key, yes, lock)
+        return
+    with calls.client() as client:
+        result = client.delete(key, if_exists=if_exists, if_mod_revision=if_revision, lock=lock)
+    calls.show(
+        {"key": key, "deleted": result.deleted, "revision": result.revision},
+        f"{'deleted' if result.deleted else 'not there'}, revision {result.revision}",
+    )
+
+
+def _delete_prefix(calls: ClusterCalls, prefix: str, yes: bool, lock: Fence | None) -> None:
+    with calls.client() as client:
+        if not prefix and not yes:
+            keys = counted(client.count(), "key")
+            if not sys.stdin.isatty():
+                raise Failure(f"add --yes to delete all {keys} of the cluster", "not_confirmed")
+            click.confirm(f"Delete all {keys} of the cluster?", abort=True, err=True)
+        result = client.delete_prefix(prefix, lock=lock)
+    calls.show(
+        {"deleted": result.deleted, "revision": result.revision},
+        f"{counted(result.deleted, 'key')} deleted, revision {result.revision}",
+    )
+
+
+@click.command()
+@click.argument("folder", callback=check_text, shell_complete=complete_key, default="")
+@click.option("-r", "--recursive", is_flag=True, help="List all keys below, not only one level.")
+@click.option("--prefix", is_flag=True, help="List all names that begin with FOLDER, which need not end at a slash.")
+@click.option("-l", "--long", is_flag=True, help="Show the revision and version of each key, and its lease.")
+@click.option("--values", is_flag=True, help="Show the values, each in one line after its key and a tab.")
+@click.option("--reverse", is_flag=True, help="List from the last key to the first.")
+@click.option("--limit", type=click.IntRange(1), metavar="N", help="List at most N keys and folders.")
+@click.option("--count", is_flag=True, help="Print only the number of keys below.")
+@click.option("--revision", type=click.IntRange(1), metavar="N", help="List the keys as of this revision.")
+@cluster_command
+def ls(
+    calls: ClusterCalls,
+    folder: str,
+    recursive: bool,
+    prefix: bool,
+    long: bool,
+    values: bool,
+    reverse: bool,
+    limit: int | None,
+    count: bool,
+    revision: int | None,
+) -> None:
+    """List the keys in FOLDER, with their whole names. Without FOLDER, list the top level.
+
+    Slashes divide keys into folders.
+
+    With --json, each line is an object with the fields of the HTTP API; a folder has only "folder".
+    """
+    below = folder if prefix or not folder else f"{folder.rstrip('/')}/"
+    with calls.client() as client:
+        if count:
+            number = client.count(prefix=below, revision=revision)
+            calls.show({"count": number}, str(number))
+            return
+        listing = _Listing(as_json=calls.as_json, long=long, values=values, reverse=reverse)
+        pages = client.pages(
+            prefix=below,
+            delimiter=None if recursive else "/",
+            keys_only=not values,
+            reverse=reverse,
+            revision=revision,
+            page_size=min(limit or _PAGE_SIZE, _PAGE_SIZE),
+        )
+        listing.show(pages, limit)
+        if listing.is_empty and below != folder:
+            # It may be a key, or a prefix that does not end at a slash.
+            listing.show([client.page(start=folder, end=f"{folder}\0", keys_only=not values, revision=revision)])
+            if listing.is_empty and client.count(prefix=folder, revision=revision):
+                click.echo(
+                    f"There are no keys below '{below}', but some begin with '{folder}': add --prefix.", err=True
+                )
+
+
+class _Listing:
+    """Prints keys and folders.
+
+    :ivar is_empty: whether there was none yet.
+    """
+
+    def __init__(
+        self, *, as_json: bool = False, long: bool = False, values: bool = False, reverse: bool = False
+    ) -> None:
+        self.is_empty = True
+        self._as_json = as_json
+        self._is_long = long
+        self._has_values = values
+        self._is_reverse = reverse
+
+    def show(self, pages: Iterable[Page], limit: int | None = None) -> None:
+        """Print the keys and folders of pages, in the order of their names.
+
+        :param limit: their maximum number.
+        """
+        for page in pages:
+            entries: dict[str, Record | None] = {record.key: record for record in page.records}
+            names = list(entries)
+            if page.folders:
+                entries |= dict.fromkeys(page.folders)
+                names = sorted(entries, reverse=self._is_reverse)
+            if names and self.is_empty:
+                self.is_empty = False
+                if self._is_long and not self._as_json and sys.stdout.isatty():
+                    click.secho(_LONG.format("revision", "version", "lease") + "key", bold=True)
+            click.echo(b"".join(self._line(name, entries[name]) for name in names[:limit]), nl=False)
+            if limit is not None:
+                limit -= len(names)
+                if limit <= 0:
+                    return
+
+    def _line(self, name: str, record: Record | None) -> bytes:
+        if self._as_json:
+            return json_line({"folder": name} if record is None else record_fields(record, with_value=self._has_values))
+        line = one_line(name)
+        if record is not None and self._has_values:
+            line += "\t" + one_line(record.value)
+        if self._is_long:
+            numbers = ("-", "-", "-") if record is None else (record.mod_revision, record.version, record.lease or "-")
+            line = _LONG.format(*numbers) + line
+        return line.encode() + b"\n"

@@ -1,0 +1,100 @@
+"""The output of commands: tables, JSON with the fields of the HTTP API, and progress bars.
+
+Keys, values and names come from other users, so control characters in them are escaped for the terminal.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+
+if TYPE_CHECKING:
+    from raftkv.client import Record
+
+
+def record_fields(record: Record, *, with_value: bool = True) -> dict[str, Any]:
+    """Return the fields of a record. A value that is not UTF-8 is in ``value_base64``."""
+    fields: dict[str, Any] = {"key": record.key}
+    if with_value:
+        fields |= value_fields(record.value)
+    fields |= {
+        "create_revision": record.create_revision,
+        "mod_revision": record.mod_revision,
+        "version": record.version,
+    }
+    return fields | ({"lease": record.lease} if record.lease else {})
+
+
+def value_fields(value: bytes) -> dict[str, str]:
+    """Return the field for a value."""
+    from raftkv.client.operations.operation import value_fields
+
+    return value_fields(value)
+
+
+def value_of(fields: Mapping[str, Any]) -> bytes:
+    """Return the value that a document has; empty if it has none."""
+    import base64
+
+    encoded = fields.get("value_base64")
+    return fields.get("value", "").encode() if encoded is None else base64.b64decode(encoded)
+
+
+def json_line(document: object) -> bytes:
+    """Return one line of JSON."""
+    import json
+
+    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace") + b"\n"
+
+
+def one_line(text: str | bytes) -> str:
+    """Return a key or value as one line: control characters and bytes that are not UTF-8 are escaped."""
+    shown = text if isinstance(text, str) else text.decode("utf-8", "backslashreplace")
+    if shown.isprintable():
+        return shown
+    return "".join(
+        character if character.isprintable() else character.encode("unicode_escape").decode() for character in shown
+    )
+
+
+def print_table(titles: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[str] = ()) -> None:
+    """Print plain columns, which are never folded or cut, so that scripts can read them. ``None`` is a dash.
+
+    :param right: the titles of the columns with numbers, which are aligned to the right.
+    """
+    table = [titles, *(["-" if cell is None else one_line(str(cell)) for cell in row] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for number, row in enumerate(table):
+        cells = (
+            cell.rjust(width) if title in right else cell.ljust(width)
+            for title, cell, width in zip(titles, row, widths, strict=True)
+        )
+        line = "  ".join(cells).rstrip()
+        click.echo(click.style(line, bold=True) if number == 0 else line)
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun, such as ``1 key`` or ``1,000 keys``."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+@contextmanager
+def progress_bar(what: str, *, in_bytes: bool = False) -> Iterator[Callable[[int, int | None], None]]:
+    """Show a progress bar in a terminal; yield a function that takes the amount done and the total, if known."""
+    if not sys.stderr.isatty():
+        yield lambda done, total: None
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
+
+    columns = (DownloadColumn(), TransferSpeedColumn()) if in_bytes else (TextColumn("{task.percentage:>3.0f} %"),)
+    console = Console(stderr=True)
+    with Progress(
+        TextColumn(what), BarColumn(), *columns, console=console, transient=True, redirect_stdout=False
+    ) as shown:
+        task = shown.add_task(what, total=None)
+        yield lambda done, total: shown.update(task, completed=done, total=total)
