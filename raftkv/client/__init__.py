@@ -36,7 +36,18 @@ from raftkv.client.model import (
 )
 from raftkv.client.record_mapping import CacheSnapshot
 from raftkv.client.reporting import ClientCounters
-from raftkv.client.requests import Compare, Delete, DeleteRange, Get, Put, Range, Transaction, exists, missing
+from raftkv.client.requests import (
+    Compare,
+    Delete,
+    DeleteRange,
+    Get,
+    Increment,
+    Put,
+    Range,
+    Transaction,
+    exists,
+    missing,
+)
 from raftkv.client.results import (
     ClientClosed,
     Cluster,
@@ -106,6 +117,7 @@ __all__ = [
     "FutureRevision",
     "Get",
     "GrantedLease",
+    "Increment",
     "KVClient",
     "Leader",
     "LeaseInfo",

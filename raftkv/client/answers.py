@@ -5,12 +5,13 @@ A response that does not look like raftkv's API raises :class:`~raftkv.client.re
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
+
+import orjson
 
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.errors import BY_CODE, Outcome, RaftKVError
@@ -51,7 +52,7 @@ class Fields:
     def integer(self, name: str) -> int:
         """Return an integer."""
         found = self.raw.get(name)
-        if isinstance(found, int) and not isinstance(found, bool):
+        if type(found) is int:
             return found
         raise self._wrong(name, "an integer")
 
@@ -116,8 +117,8 @@ def fields_of(answer: Answer) -> Fields:
     :raises UnexpectedAnswer: it is not one.
     """
     try:
-        found = json.loads(answer.body)
-    except (ValueError, RecursionError):
+        found = orjson.loads(answer.body)
+    except ValueError:
         raise UnexpectedAnswer(answer.status, f"the body is not JSON: {_excerpt(answer.body)}") from None
     return Fields(answer, found)
 

@@ -6,7 +6,8 @@ and add a line to ``KVClient`` in ``aio/client.py``, ``deferred/client.py`` and 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from raftkv.client import operations
@@ -24,6 +25,16 @@ from raftkv.client.model import (
     TransactionResult,
     Unlocked,
 )
+from raftkv.client.programs.bulk_program import (
+    BulkProgram,
+    KeysAndValues,
+    OnProgress,
+    Pair,
+    lines_of_pages,
+    parts_of_items,
+    parts_of_keys,
+    parts_of_lines,
+)
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
@@ -31,14 +42,16 @@ from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgr
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
-from raftkv.client.results import Cluster, Consistency, Deleted, Record, Status, Written, key_bytes
-from raftkv.client.runtime import seconds_or_forever
+from raftkv.client.results import Cluster, Consistency, Deleted, Record, Status, Written, check_consistency, key_bytes
+from raftkv.client.runtime import Flag, Runtime, seconds_or_forever
+from raftkv.client.validation import lease_number
 
 
 class RangeIteration:
     """Iteration over ranges. The native client uses it too, with its own :meth:`page`."""
 
     page: Any
+    _runtime: Any
 
     def range(
         self,
@@ -141,12 +154,32 @@ class RangeIteration:
             )
         )
 
+    def export_lines(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        revision: int | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> ItemIteration[str]:
+        """Iterate over the records of a range at one revision, each as a line of JSON with its line end.
+
+        :param progress: as for :meth:`put_many`; the other parameters are those of :meth:`range`.
+        """
+        read_page = partial(self.page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
+        return lines_of_pages(read_page, self._runtime, progress)
+
 
 class Calls(RangeIteration):
     """The methods of a client."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+
+    def _runtime(self) -> Runtime:
+        return self._engine.runtime
 
     # -- one key -----------------------------------------------------------------------------------------------------
 
@@ -264,15 +297,87 @@ class Calls(RangeIteration):
         )
 
     async def increment(
-        self, key: str | bytes, by: int = 1, *, lock: FenceLike | None = None, timeout: float | None = None
+        self,
+        key: str | bytes,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
     ) -> Counter:
         """Add to the decimal number that is the key's value. A missing key counts as 0.
 
         :param by: the increment, which may be negative.
+        :param ttl: if this call creates the key, delete it after so many seconds.
         :param lock: a lock that must still be held.
         :raises raftkv.errors.Conflict: the value is not a number, or the sum exceeds 64 bits.
         """
-        return await self._engine.call(lambda: operations.increment(key, by, lock=lock), timeout_seconds=timeout)
+        return await self._engine.call(
+            lambda: operations.increment(key, by, ttl=ttl, lock=lock), timeout_seconds=timeout
+        )
+
+    # -- many keys ---------------------------------------------------------------------------------------------------
+
+    async def get_many(
+        self,
+        keys: Iterable[str | bytes],
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> list[Record | None]:
+        """Read many keys. The result has a record for each, in order; ``None`` for keys that do not exist.
+
+        Each read has the given consistency, but they are not read at the same revision.
+
+        :param progress: as for :meth:`put_many`; likewise ``timeout``.
+        """
+        check_consistency(consistency, max_stale)
+
+        def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Record | None]]:
+            make = partial(operations.get_many, [key for key, _ in pairs], consistency, max_stale)
+            return self._engine.call(make, timeout_seconds=timeout, stop=stop)
+
+        return await BulkProgram(self._runtime(), send, progress).collect(parts_of_keys(keys))
+
+    async def put_many(
+        self,
+        items: KeysAndValues,
+        *,
+        lease: LeaseLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> list[Written]:
+        """Set many keys, given as a mapping or as pairs. The result has an element for each, in order.
+
+        It is not atomic, unlike :meth:`transaction`: it fails with the first error, and other keys may have been set.
+
+        :param lease: attach all keys to this lease.
+        :param progress: called after each request, with the number of finished keys and the number of all keys.
+        :param timeout: seconds for each request; ``None``: the client's.
+        """
+        number = None if lease is None else lease_number(lease)
+        return await self._bulk_write(number, progress, timeout).collect(parts_of_items(items))
+
+    async def import_lines(
+        self, lines: Iterable[str | bytes], *, progress: OnProgress | None = None, timeout: float | None = None
+    ) -> int:
+        """Set the keys in lines of :meth:`export_lines`, without their revisions and leases; return their number.
+
+        :param lines: such as an open file, which is read as needed.
+        :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
+        :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
+        """
+        return await self._bulk_write(None, progress, timeout).stream(parts_of_lines(lines))
+
+    def _bulk_write(
+        self, lease: int | None, progress: OnProgress | None, timeout: float | None
+    ) -> BulkProgram[Written]:
+        def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
+            return self._engine.call(partial(operations.put_many, pairs, lease), timeout_seconds=timeout, stop=stop)
+
+        return BulkProgram(self._runtime(), send, progress)
 
     # -- transactions and history ------------------------------------------------------------------------------------
 

@@ -74,8 +74,8 @@ class TransactionResult:
     results: tuple[OperationResult, ...]
 
 
-#: The result of a Put, a Get (None if the key does not exist), a Delete, a DeleteRange, a Range, a nested Transaction.
-OperationResult: TypeAlias = "Written | Record | Deleted | DeletedRange | Page | TransactionResult | None"
+#: The result of a Put, Get (None if the key does not exist), Delete, Increment, DeleteRange, Range or Transaction.
+OperationResult: TypeAlias = "Written | Record | Deleted | Counter | DeletedRange | Page | TransactionResult | None"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

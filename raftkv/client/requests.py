@@ -72,6 +72,18 @@ class Delete:
     key: str | bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Increment:
+    """Add to a counter. Its result is a :class:`~raftkv.client.Counter`.
+
+    :ivar ttl: if this creates the key, delete it after so many seconds.
+    """
+
+    key: str | bytes
+    by: int = 1
+    ttl: float | None = None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteRange:
     """Delete a range. Its result is a :class:`~raftkv.client.DeletedRange`."""
@@ -107,4 +119,4 @@ class Transaction:
     failure: Sequence[TransactionOperation] = ()
 
 
-TransactionOperation: TypeAlias = "Put | Get | Delete | DeleteRange | Range | Transaction"
+TransactionOperation: TypeAlias = "Put | Get | Delete | Increment | DeleteRange | Range | Transaction"

@@ -9,7 +9,17 @@ from collections.abc import Mapping
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.client.model import LeaseLike
-from raftkv.client.requests import Compare, Delete, DeleteRange, Get, Put, Range, Transaction, TransactionOperation
+from raftkv.client.requests import (
+    Compare,
+    Delete,
+    DeleteRange,
+    Get,
+    Increment,
+    Put,
+    Range,
+    Transaction,
+    TransactionOperation,
+)
 from raftkv.client.results import key_bytes, text_bytes, value_bytes
 from raftkv.errors import BadRequest
 
@@ -40,6 +50,10 @@ class TransactionEncoder(Protocol[T]):
 
     def delete(self, key: bytes) -> T:
         """Encode a delete of a key."""
+        ...
+
+    def increment(self, key: bytes, by: int, ttl: float | None) -> T:
+        """Check ``ttl``, and encode an increment."""
         ...
 
     def delete_range(self, edges: Edges) -> T:
@@ -103,6 +117,8 @@ def _operation(operation: TransactionOperation, encoder: TransactionEncoder[T]) 
         return encoder.get(key_bytes(operation.key), _revision(operation.revision))
     if isinstance(operation, Delete):
         return encoder.delete(key_bytes(operation.key))
+    if isinstance(operation, Increment):
+        return encoder.increment(key_bytes(operation.key), checked_addend(operation.by), operation.ttl)
     if isinstance(operation, DeleteRange):
         edges = range_edges(operation.prefix, operation.start, operation.end)
         if not edges:
@@ -115,7 +131,9 @@ def _operation(operation: TransactionOperation, encoder: TransactionEncoder[T]) 
         return encoder.range(range_edges(operation.prefix, operation.start, operation.end), operation)
     if isinstance(operation, Transaction):
         return encoder.nested(encode_transaction(operation, encoder))
-    raise TypeError(f"expected Put, Get, Delete, DeleteRange, Range or Transaction, not {type(operation).__name__}")
+    raise TypeError(
+        f"expected Put, Get, Delete, Increment, DeleteRange, Range or Transaction, not {type(operation).__name__}"
+    )
 
 
 def _revision(revision: int | None) -> int | None:
@@ -142,6 +160,16 @@ def lease_number(lease: LeaseLike) -> int:
     :raises BadRequest: it is invalid.
     """
     return positive("lease", lease if isinstance(lease, int) else lease.id)
+
+
+def checked_addend(by: int) -> int:
+    """Check the number that an increment adds.
+
+    :raises BadRequest: it is not an integer of 64 bits.
+    """
+    if isinstance(by, bool) or not isinstance(by, int) or not -MAX_INTEGER - 1 <= by <= MAX_INTEGER:
+        raise BadRequest(f"by: found {by!r}, expected an integer of 64 bits")
+    return by
 
 
 def positive(name: str, number: int) -> int:

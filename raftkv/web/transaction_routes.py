@@ -9,13 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
-from raftkv.kvstore.store import Store
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
@@ -33,6 +32,9 @@ from raftkv.web.json_documents import (
 from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge, checked_key
 from raftkv.web.routes import CONSISTENCY, RANGE, HttpRoute, RouteMethod
 from raftkv.web.store_access import StoreAccess
+
+if TYPE_CHECKING:
+    from raftkv.kvstore.store import Store
 
 _Fields = dict[str, Any]
 

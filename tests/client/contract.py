@@ -185,6 +185,10 @@ class Contract:
             **({"folders": [folder.decode() for folder in page.folders]} if "delimiter" in query else {}),
         }
 
+    def _get(self, request: Request) -> Any:
+        found = [(key, self.store.get(key)) for key in map(str.encode, request.document["keys"])]
+        return {"kvs": [record and record_document(key, record) for key, record in found]}
+
     def _status(self, request: Request) -> Any:
         numbers = ("commit_index", "applied_index", "first_index", "last_index", "snapshot_index")
         return {

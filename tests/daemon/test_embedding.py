@@ -11,6 +11,7 @@ from typing import Any
 from twisted.application.service import MultiService
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.trial.unittest import TestCase
@@ -83,6 +84,7 @@ class EmbeddingTests(TestCase):
             handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)]
             return handlers, gc.get_threshold(), gc.get_freeze_count(), reactor.seconds
 
+        yield deferLater(reactor, 0)  # the reactor installs its own signal handlers when it starts
         before = state()
         node = self.make_node()
         node.startService()

@@ -204,6 +204,11 @@ class KVClient(ClientHandle):
     delete_prefix = coroutine(Calls.delete_prefix)
     delete_range = coroutine(Calls.delete_range)
 
+    get_many = coroutine(Calls.get_many)
+    put_many = coroutine(Calls.put_many)
+    export_lines = returns(Items[str], Calls.export_lines)
+    import_lines = coroutine(Calls.import_lines)
+
     lease = returns(Lease, Calls.lease)
     register = returns(Registration, Calls.register)
     grant_lease = coroutine(Calls.grant_lease)

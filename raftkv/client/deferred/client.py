@@ -261,6 +261,11 @@ class KVClient(CallsHandle):
     delete_prefix = deferred(Calls.delete_prefix)
     delete_range = deferred(Calls.delete_range)
 
+    get_many = deferred(Calls.get_many)
+    put_many = deferred(Calls.put_many)
+    export_lines = returns(Items[str], Calls.export_lines)
+    import_lines = deferred(Calls.import_lines)
+
     lease = returns(Lease, Calls.lease)
     register = returns(Registration, Calls.register)
     grant_lease = deferred(Calls.grant_lease)

@@ -48,10 +48,10 @@ class TwistedRuntime:
         self,
         reactor: Any,
         *,
-        requester: Requester | None,
-        max_connections: int,
-        connect_timeout_seconds: float,
-        tls: ssl.SSLContext | None,
+        requester: Requester | None = None,
+        max_connections: int = 1,
+        connect_timeout_seconds: float = 1.0,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self._given_reactor = reactor
         self._requester = requester

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from raftkv.client.addresses import parse_rpc_addresses
 from raftkv.client.calls import Calls, RangeIteration
 from raftkv.client.deferred.client import Items, Pages
-from raftkv.client.deferred.runtime import write_to_twisted
+from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.handles import returns
 from raftkv.client.model import (
     Counter,
@@ -41,6 +41,7 @@ from raftkv.client.native.dispatcher import (
 )
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.native.pipeline import Pipeline
+from raftkv.client.programs.bulk_program import BulkProgram, KeysAndValues, OnProgress, Pair, parts_of_lines
 from raftkv.client.programs.iteration import ItemIteration
 from raftkv.client.reactors import own_reactor, without_global
 from raftkv.client.reporting import ClientCounters, Reporter
@@ -56,7 +57,7 @@ from raftkv.client.results import (
     text_bytes,
 )
 from raftkv.client.retry import RetryPolicy, Route, time_limit
-from raftkv.client.runtime import reactor_clock
+from raftkv.client.runtime import Flag, reactor_clock
 from raftkv.client.session import SESSION_WINDOW, ClientSession
 from raftkv.client.validation import lease_number, positive, range_edges
 from raftkv.kvstore import commands
@@ -118,6 +119,7 @@ class NativeClient:
             raise ValueError(f"max_outstanding: found {max_outstanding!r}, expected at least 1")
         first = [addresses] if isinstance(addresses, str) else addresses
         self._reporter = Reporter(write_to_twisted)
+        self._runtime = partial(TwistedRuntime, without_global(reactor))  # for the waits of imports and exports
         make_pipeline = partial(
             _make_pipeline,
             parse_rpc_addresses([*first, *more_addresses]),
@@ -229,53 +231,67 @@ class NativeClient:
 
     @like(Calls.increment)
     def increment(
-        self, key: str | bytes, by: int = 1, *, lock: FenceLike | None = None, timeout: float | None = None
+        self,
+        key: str | bytes,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
     ) -> Deferred[Counter]:
-        return self._dispatcher.write(lambda: encoding.increment(key, by, lock), decoding.counter, timeout)
+        return self._dispatcher.write(lambda: encoding.increment(key, by, ttl, lock), decoding.counter, timeout)
 
     # -- many keys ---------------------------------------------------------------------------------------------------
 
+    @like(Calls.get_many)
     def get_many(
         self,
         keys: Iterable[str | bytes],
         *,
         consistency: Consistency = "linearizable",
         max_stale: float | None = None,
+        progress: OnProgress | None = None,
         timeout: float | None = None,
     ) -> Deferred[list[Record | None]]:
-        """Read many keys. The result has a record for each, in order; ``None`` for keys that do not exist.
-
-        Each read has the given consistency, but they are not read at the same revision.
-        """
         try:
             check_consistency(consistency, max_stale)
             encoded = [key_bytes(key) for key in keys]
         except Exception:
             return fail(Failure())
-        return self._dispatcher.submit_many(slices_of(encoded), consistency, decoding.record, max_stale, timeout)
+        return self._dispatcher.submit_many(
+            slices_of(encoded), consistency, decoding.record, max_stale, timeout, progress
+        )
 
+    @like(Calls.put_many)
     def put_many(
         self,
-        items: Mapping[str, str | bytes] | Iterable[tuple[str | bytes, str | bytes]],
+        items: KeysAndValues,
         *,
         lease: LeaseLike | None = None,
+        progress: OnProgress | None = None,
         timeout: float | None = None,
     ) -> Deferred[list[Written]]:
-        """Set many keys, for bulk loads. The result has an element for each, in order.
-
-        Each is a separate write. If the Deferred fails, it is with the first error, and other writes may have been
-        applied. ``timeout`` applies to each request, not to the whole load. Use :meth:`transaction` for an atomic
-        write.
-
-        :param lease: attach all keys to this lease.
-        """
         try:
             pairs = items.items() if isinstance(items, Mapping) else items
             number = None if lease is None else lease_number(lease)
             encoded = [encoding.put(key, value, lease=number) for key, value in pairs]
         except Exception:
             return fail(Failure())
-        return self._dispatcher.submit_many(slices_of_commands(encoded), None, written, timeout=timeout)
+        return self._dispatcher.submit_many(slices_of_commands(encoded), None, written, None, timeout, progress)
+
+    export_lines = returns(Items[str], RangeIteration.export_lines)
+
+    @like(Calls.import_lines)
+    def import_lines(
+        self, lines: Iterable[str | bytes], *, progress: OnProgress | None = None, timeout: float | None = None
+    ) -> Deferred[int]:
+        runtime = self._runtime()
+
+        async def send(pairs: Sequence[Pair], stop: Flag) -> list[Written]:
+            write = partial(self._dispatcher.write, partial(encoding.puts, pairs), written, timeout)
+            return [await runtime.interruptible(write, stop)] * len(pairs)
+
+        return Deferred.fromCoroutine(BulkProgram(runtime, send, progress).stream(parts_of_lines(lines)))
 
     # -- transactions and history ------------------------------------------------------------------------------------
 

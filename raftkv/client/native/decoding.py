@@ -61,7 +61,8 @@ def deleted_range(command: Command, answer: Any, _: float | None) -> DeletedRang
 
 def counter(command: Command, answer: Any, _: float | None) -> Counter:
     """Decode the result of an increment."""
-    _, revision, value = _checked(command, answer, (int, int, int))
+    has_ttl = len(command[4] if command[0] == commands.FENCED else command) == 5
+    revision, value = _checked(command, answer, (int,) * (4 if has_ttl else 3))[1:3]
     return Counter(value=value, revision=revision)
 
 
@@ -149,6 +150,8 @@ class TransactionReader:
             return self._outcome(operation, revision, result[1], result[2])
         if code == commands.DELETE_RANGE:
             return DeletedRange(deleted=result[1], revision=revision)
+        if code == commands.INCREMENT:
+            return Counter(value=result[1], revision=revision)
         if code == commands.DELETE:
             return Deleted(deleted=result[1], revision=revision)
         return Written(revision=revision)
@@ -174,6 +177,7 @@ _RESULTS: Final[dict[int, tuple[tuple[type, ...], ...]]] = {
     commands.PUT: ((),),
     commands.GET: ((tuple,), (_NONE,)),
     commands.DELETE: ((bool,),),
+    commands.INCREMENT: ((int,), (int, int)),
     commands.DELETE_RANGE: ((int,),),
     commands.RANGE: ((tuple, int, bytes), (tuple, int, _NONE)),
     commands.TXN: ((bool, tuple),),

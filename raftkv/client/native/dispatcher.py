@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from raftkv.client.native.pipeline import CallRequest, NativeRequest, Pipeline
 from raftkv.client.process import this_process
+from raftkv.client.programs.bulk_program import OnProgress
 from raftkv.client.results import Consistency, check_consistency
 from raftkv.client.retry import check_timeout
 from raftkv.client.session import ClientSession
@@ -164,6 +165,7 @@ class Dispatcher:
         decode: Decode[T],
         max_stale: float | None = None,
         timeout: float | None = None,
+        progress: OnProgress | None = None,
     ) -> Deferred[list[T]]:
         """Submit commands or keys in several requests; the result has an element for each item.
 
@@ -174,7 +176,7 @@ class Dispatcher:
             return fail(error)
         if not slices:
             return succeed([])
-        return BulkCall(slices, consistency, decode, max_stale, timeout, pipeline=self.pipeline).result
+        return BulkCall(slices, consistency, decode, max_stale, timeout, progress, pipeline=self.pipeline).result
 
     def _call(
         self,
@@ -262,6 +264,7 @@ class BulkCall:
         decode: Decode[Any],
         max_stale: float | None,
         timeout_seconds: float | None,
+        progress: OnProgress | None,
         *,
         pipeline: Pipeline,
     ) -> None:
@@ -275,6 +278,7 @@ class BulkCall:
         self._max_stale = max_stale
         self._timeout_seconds = timeout_seconds
         self._decode = decode
+        self._progress = progress
         self._pipeline = pipeline
         self._results: list[Any] = [None] * total
         self._missing = total
@@ -316,11 +320,13 @@ class BulkCall:
             self._results[place : place + len(items)] = [
                 self._decode(item, part, staleness) for item, part in zip(items, answer, strict=True)
             ]
+            self._missing -= len(items)
+            if self._progress is not None:
+                self._progress(len(self._results) - self._missing, len(self._results))
         except Exception:
             self._fail(Failure())
             return
-        self._missing -= len(items)
-        if self._missing:
+        if self._missing or self.result.called:  # `progress` may have cancelled the call
             self._submit()
             return
         self._is_over = True

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.client.model import FenceLike, LeaseLike
 from raftkv.client.operations.operation import seconds_number
 from raftkv.client.requests import Range, Transaction
 from raftkv.client.results import key_bytes, value_bytes
-from raftkv.client.validation import MAX_INTEGER, Edges, encode_transaction, lease_number, positive, range_edges
+from raftkv.client.validation import (
+    MAX_INTEGER,
+    Edges,
+    checked_addend,
+    encode_transaction,
+    lease_number,
+    positive,
+    range_edges,
+)
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS, named_range, size_of
@@ -72,6 +81,12 @@ def plain_put(key: str | bytes, value: str | bytes) -> Command:
     return made
 
 
+def puts(pairs: Sequence[tuple[bytes, bytes]]) -> Command:
+    """Encode a transaction that sets different keys, which have been checked."""
+    check_size(sum([len(key) + len(value) for key, value in pairs]))
+    return commands.transaction((), [commands.plain_put(key, value) for key, value in pairs], ())
+
+
 def check_size(size_bytes: int) -> None:
     """Refuse a command that exceeds the size of a message. A server would close the connection, with all its requests.
 
@@ -109,16 +124,14 @@ def delete_range(
     return fenced(commands.delete_range(start_key, end_key), lock)
 
 
-def increment(key: str | bytes, by: int, lock: FenceLike | None) -> Command:
+def increment(key: str | bytes, by: int, ttl: float | None, lock: FenceLike | None) -> Command:
     """Encode an increment.
 
     :raises BadRequest: ``by`` does not fit into 64 bits.
     """
-    if isinstance(by, bool) or not isinstance(by, int) or not -MAX_INTEGER - 1 <= by <= MAX_INTEGER:
-        raise BadRequest(f"by: found {by!r}, expected an integer of 64 bits")
     name = key_bytes(key)
     check_size(len(name))
-    return fenced(commands.increment(name, by), lock)
+    return fenced(_Commands().increment(name, checked_addend(by), ttl), lock)
 
 
 def transaction(whole: Transaction, lock: FenceLike | None = None) -> Command:
@@ -174,6 +187,9 @@ class _Commands:
 
     def delete(self, key: bytes) -> Operation:
         return commands.delete(key)
+
+    def increment(self, key: bytes, by: int, ttl: float | None) -> Operation:
+        return commands.increment(key, by, 0 if ttl is None else milliseconds("ttl", ttl))
 
     def delete_range(self, edges: Edges) -> Operation:
         return commands.delete_range(*_named(edges))

@@ -33,7 +33,7 @@ from raftkv.client.operations.lease_operations import (
     unlock,
 )
 from raftkv.client.operations.operation import Operation
-from raftkv.client.operations.transaction_operations import transaction
+from raftkv.client.operations.transaction_operations import get_many, put_many, transaction
 
 __all__ = [
     "Operation",
@@ -46,6 +46,7 @@ __all__ = [
     "delete_range",
     "election_info",
     "get_bytes",
+    "get_many",
     "get_record",
     "get_text",
     "grant_lease",
@@ -58,6 +59,7 @@ __all__ = [
     "locks",
     "page",
     "proclaim",
+    "put_many",
     "resign",
     "revoke_lease",
     "set_value",

@@ -21,6 +21,8 @@ from raftkv.client.operations.operation import (
     range_fields,
     read_query,
     read_record,
+    read_staleness,
+    seconds_number,
     seconds_text,
     texts,
 )
@@ -34,7 +36,7 @@ from raftkv.client.results import (
     text_bytes,
     value_bytes,
 )
-from raftkv.client.validation import MAX_INTEGER, lease_number, positive
+from raftkv.client.validation import checked_addend, lease_number, positive
 from raftkv.errors import BadRequest
 
 _JSON_ONLY: Mapping[str, str] = {"Accept": "application/json"}
@@ -121,7 +123,7 @@ def get_record(
     """
 
     def read(answer: Answer) -> Record:
-        return read_record(fields_of(answer), staleness=_read_staleness(answer))
+        return read_record(fields_of(answer), staleness=read_staleness(answer))
 
     return _get(key, consistency, max_stale, revision, accept="application/json", read=read)
 
@@ -150,26 +152,31 @@ def get_bytes(
     return _get(key, consistency, max_stale, revision, accept=RAW, read=_read_raw)
 
 
-def increment(key: str | bytes, by: int = 1, *, lock: FenceLike | None = None) -> Operation[Counter]:
+def increment(
+    key: str | bytes, by: int = 1, *, ttl: float | None = None, lock: FenceLike | None = None
+) -> Operation[Counter]:
     """Add to the decimal number that is the key's value.
 
     :raises BadRequest: ``by`` exceeds 64 bits.
     """
     encoded = key_bytes(key)
-    if isinstance(by, bool) or not isinstance(by, int) or not -MAX_INTEGER - 1 <= by <= MAX_INTEGER:
-        raise BadRequest(f"by: found {by!r}, expected an integer of 64 bits")
     return Operation(
         method="POST",
         target="/v1/increment",
         headers={**JSON_HEADERS, **fence_headers(lock)},
-        body=json_body({"key": encoded.decode("utf-8"), "by": by}),
-        read=_read_counter,
+        body=json_body(increment_fields(encoded, checked_addend(by), ttl)),
+        read=lambda answer: read_counter(fields_of(answer)),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
         key=encoded,
         lock=fence_name(lock),
     )
+
+
+def increment_fields(key: bytes, by: int, ttl: float | None) -> dict[str, object]:
+    """Return the JSON of an increment."""
+    return {"key": key.decode("utf-8"), "by": by, **({} if ttl is None else {"ttl": seconds_number("ttl", ttl)})}
 
 
 def compact(revision: int) -> Operation[int]:
@@ -234,21 +241,14 @@ def _read_written(answer: Answer) -> Written:
     return Written(revision=body.integer("revision"), lease=body.integer("lease") if body.has("lease") else None)
 
 
-def _read_counter(answer: Answer) -> Counter:
-    body = fields_of(answer)
+def read_counter(body: Fields) -> Counter:
+    """Read the result of an increment."""
     return Counter(value=body.integer("value"), revision=body.integer("revision"))
 
 
 def _read_deleted(answer: Answer) -> Deleted:
     body = fields_of(answer)
     return Deleted(deleted=body.boolean("deleted"), revision=body.integer("revision"))
-
-
-def _read_staleness(answer: Answer) -> float | None:
-    try:
-        return float(answer.headers.get("x-raft-staleness", ""))
-    except ValueError:
-        return None
 
 
 def _read_raw(answer: Answer) -> bytes:

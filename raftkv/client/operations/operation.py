@@ -194,6 +194,14 @@ def read_record(body: Fields, *, staleness: float | None = None, with_value: boo
     )
 
 
+def read_staleness(answer: Answer) -> float | None:
+    """Return the maximum age of the state that was read; ``None`` if the response does not have it."""
+    try:
+        return float(answer.headers.get("x-raft-staleness", ""))
+    except ValueError:
+        return None
+
+
 def read_value(body: Fields) -> bytes:
     """Read a value, which is text or base64."""
     name = "value_base64" if body.has("value_base64") else "value"

@@ -1,13 +1,15 @@
-"""The operation for transactions: its JSON, and the results of its parts."""
+"""The operations for transactions and for several keys: their JSON, and the results of their parts."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.client.answers import Fields, fields_of
+import orjson
+
+from raftkv.client.answers import Answer, Fields, fields_of
 from raftkv.client.model import DeletedRange, FenceLike, OperationResult, Page, TransactionResult
-from raftkv.client.operations.key_operations import read_page
+from raftkv.client.operations.key_operations import increment_fields, read_counter, read_page
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,
@@ -15,11 +17,14 @@ from raftkv.client.operations.operation import (
     fence_headers,
     fence_name,
     json_body,
+    query_string,
+    read_query,
     read_record,
+    read_staleness,
     value_fields,
 )
-from raftkv.client.requests import Delete, DeleteRange, Get, Put, Range, Transaction, TransactionOperation
-from raftkv.client.results import Deleted, Written
+from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
+from raftkv.client.results import Consistency, Deleted, Record, Written
 from raftkv.client.validation import Edges, encode_transaction
 
 
@@ -39,6 +44,44 @@ def transaction(whole: Transaction, *, lock: FenceLike | None = None) -> Operati
         sessioned=True,
         prefer_leader=True,
         lock=fence_name(lock),
+    )
+
+
+def put_many(pairs: Sequence[tuple[bytes, bytes]], lease: int | None) -> Operation[list[Written]]:
+    """Set different keys, which have been checked, in one transaction."""
+    put = _JSONEncoder().put
+    return Operation(
+        method="POST",
+        target="/v1/txn",
+        headers=JSON_HEADERS,
+        body=orjson.dumps({"success": [put(key, value, lease) for key, value in pairs]}),
+        read=lambda answer: [Written(revision=fields_of(answer).integer("revision"))] * len(pairs),
+        is_write=True,
+        sessioned=True,
+        prefer_leader=True,
+        lease=lease or 0,
+    )
+
+
+def get_many(
+    keys: Sequence[bytes], consistency: Consistency, max_stale: float | None
+) -> Operation[list[Record | None]]:
+    """Read keys, which have been checked."""
+
+    def read(answer: Answer) -> list[Record | None]:
+        body, staleness = fields_of(answer), read_staleness(answer)
+        found = body.items("kvs")
+        if len(found) != len(keys):
+            raise body.wrong("kvs", f"{len(keys)} elements")
+        return [None if record is None else read_record(record(), staleness=staleness) for record in found]
+
+    return Operation(
+        method="POST",
+        target="/v1/get" + query_string(read_query(consistency, max_stale)),
+        headers=JSON_HEADERS,
+        body=orjson.dumps({"keys": [key.decode("utf-8") for key in keys]}),
+        read=read,
+        prefer_leader=consistency != "stale",
     )
 
 
@@ -62,6 +105,9 @@ class _JSONEncoder:
 
     def delete(self, key: bytes) -> dict[str, Any]:
         return {"op": "delete", "key": key.decode("utf-8")}
+
+    def increment(self, key: bytes, by: int, ttl: float | None) -> dict[str, Any]:
+        return {"op": "increment", **increment_fields(key, by, ttl)}
 
     def delete_range(self, edges: Edges) -> dict[str, Any]:
         return {"op": "delete", **edge_fields(edges)}
@@ -117,6 +163,8 @@ def _read_result(operation: TransactionOperation, result: Callable[[], Fields] |
         return Written(revision=body.integer("revision"))
     if isinstance(operation, Delete):
         return Deleted(deleted=body.boolean("deleted"), revision=body.integer("revision"))
+    if isinstance(operation, Increment):
+        return read_counter(body)
     if isinstance(operation, DeleteRange):
         return DeletedRange(deleted=body.integer("deleted"), revision=body.integer("revision"))
     if isinstance(operation, Transaction):

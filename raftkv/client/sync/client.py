@@ -214,6 +214,11 @@ class KVClient(ClientHandle):
     delete_prefix = blocking(Calls.delete_prefix)
     delete_range = blocking(Calls.delete_range)
 
+    get_many = blocking(Calls.get_many)
+    put_many = blocking(Calls.put_many)
+    export_lines = returns(Items[str], Calls.export_lines)
+    import_lines = blocking(Calls.import_lines)
+
     lease = returns(Lease, Calls.lease)
     register = returns(Registration, Calls.register)
     grant_lease = blocking(Calls.grant_lease)

@@ -1,0 +1,272 @@
+"""Bulk work: splits many keys into parts and keeps several parts in flight; reads and writes records as JSON lines."""
+
+from __future__ import annotations
+
+import base64
+import math
+from codecs import BOM_UTF8
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+
+import orjson
+
+from raftkv.client.model import Page
+from raftkv.client.operations.operation import value_fields
+from raftkv.client.programs.iteration import ItemIteration
+from raftkv.client.results import Record, key_bytes, value_bytes
+from raftkv.client.runtime import Flag, Runtime
+from raftkv.errors import BadRequest, RequestTimeout, TooLarge
+
+T = TypeVar("T")
+
+OnProgress: TypeAlias = Callable[[int, int | None], object]  #: given the finished keys, and all keys if that is known
+Pair: TypeAlias = tuple[bytes, bytes]  #: a key and its value, which is empty for a read
+KeysAndValues: TypeAlias = Mapping[Any, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
+
+_PUTS_PER_PART: Final = 128  # the default of limits.maxTransactionOperations
+_BYTES_PER_PART: Final = 512 * 1024
+_READS_PER_PART: Final = 500
+_PARTS_IN_FLIGHT: Final = 16
+_SMALLEST_PAGE: Final = 8  # records of an export; so many of the largest values fit into a response
+_LARGEST_PAGE: Final = 2000
+_BYTES_PER_PAGE: Final = 2 * 1024 * 1024
+_RECORD_FIELDS: Final = frozenset(
+    {"key", "value", "value_base64", "create_revision", "mod_revision", "version", "lease"}
+)
+
+
+class _Part(Generic[T]):
+    """The keys of one request.
+
+    :ivar stop: cancels the request.
+    :ivar done: set when it has its results or its error.
+    """
+
+    def __init__(self, pairs: Sequence[Pair]) -> None:
+        self.pairs = pairs
+        self.keys = set(dict(pairs))
+        self.stop, self.done = Flag(), Flag()
+        self.results: list[T] = []
+        self.error: Exception | None = None
+
+
+class BulkProgram(Generic[T]):
+    """One bulk call. The user's iterable and ``progress`` run where the caller does, so they can use the client.
+
+    :param send: sends a part, until a flag is set; returns a result for each key.
+    """
+
+    def __init__(
+        self, runtime: Runtime, send: Callable[[Sequence[Pair], Flag], Awaitable[list[T]]], progress: OnProgress | None
+    ) -> None:
+        self._runtime = runtime
+        self._send = send
+        self._progress = progress
+        self._in_flight: deque[_Part[T]] = deque()
+        self._results: list[T] = []
+        self._done = 0
+        self._total: int | None = None  # None for a stream, whose results are not kept
+
+    async def collect(self, parts: Iterator[Sequence[Pair]]) -> list[T]:
+        """Take all parts, so that invalid input sends nothing; then send them, and return the results in order."""
+        taken = deque(await self._runtime.interruptible(lambda: list(parts), Flag()))
+        self._total = sum(map(len, taken))
+
+        async def take() -> Sequence[Pair]:
+            return taken.popleft() if taken else ()
+
+        await self._run(take)
+        return self._results
+
+    async def stream(self, parts: Iterator[Sequence[Pair]]) -> int:
+        """Take each part when it can be sent; return the number of keys."""
+        await self._run(lambda: self._runtime.interruptible(lambda: next(parts, ()), Flag()))
+        return self._done
+
+    async def _run(self, take: Callable[[], Awaitable[Sequence[Pair]]]) -> None:
+        in_flight = self._in_flight
+        try:
+            while True:
+                try:
+                    part: _Part[T] = _Part(await take())
+                except BadRequest:
+                    await self._finish_all()  # so that the user can continue at the malformed line
+                    raise
+                if not part.pairs:
+                    break
+                # Requests can overtake each other, so a key that is in flight has to be written first.
+                while in_flight and (
+                    len(in_flight) == _PARTS_IN_FLIGHT
+                    or in_flight[0].done.is_set
+                    or not all(part.keys.isdisjoint(other.keys) for other in in_flight)
+                ):
+                    await self._finish_first()
+                in_flight.append(part)
+                self._runtime.spawn(self._carry_out(part))
+            await self._finish_all()
+        finally:
+            for part in reversed(in_flight):  # the last one first: it may wait for the connection of an earlier one
+                part.stop.set()
+
+    async def _finish_all(self) -> None:
+        while self._in_flight:
+            await self._finish_first()
+
+    async def _finish_first(self) -> None:
+        await self._runtime.wait(self._in_flight[0].done, math.inf)
+        part = self._in_flight.popleft()
+        if part.error is not None:
+            for other in self._in_flight:  # so that they do not overwrite the caller's next writes
+                await self._runtime.wait(other.done, math.inf)
+            raise part.error
+        self._done += len(part.pairs)
+        if self._total is not None:
+            self._results += part.results
+        if self._progress is not None:
+            await self._runtime.interruptible(partial(self._progress, self._done, self._total), Flag())
+
+    async def _carry_out(self, part: _Part[T]) -> None:
+        try:
+            part.results = await self._send_or_halve(part.pairs, part.stop)
+        except Exception as error:  # raised to the caller, in the order of the parts
+            part.error = error
+        part.done.set()
+
+    async def _send_or_halve(self, pairs: Sequence[Pair], stop: Flag) -> list[T]:
+        """Send a part; in halves if it exceeds a limit of the nodes, down to the key that they refuse."""
+        try:
+            return await self._send(pairs, stop)
+        except (BadRequest, TooLarge) as error:
+            if len(pairs) == 1:
+                reason = str(error).removeprefix("success[0].")
+                raise type(error)(f"key {pairs[0][0].decode('utf-8')[:80]!r}: {reason}") from None
+        middle = len(pairs) // 2
+        return await self._send_or_halve(pairs[:middle], stop) + await self._send_or_halve(pairs[middle:], stop)
+
+
+# -- parts -------------------------------------------------------------------------------------------------------------
+
+
+def parts_of_keys(keys: Iterable[str | bytes]) -> Iterator[Sequence[Pair]]:
+    """Split the keys of a bulk read."""
+    if isinstance(keys, str | bytes):
+        raise TypeError("keys: expected a list of keys, got a single key")
+    pairs = [(key_bytes(key), b"") for key in keys]
+    for start in range(0, len(pairs), _READS_PER_PART):
+        yield pairs[start : start + _READS_PER_PART]
+
+
+def parts_of_items(items: KeysAndValues) -> Iterator[Sequence[Pair]]:
+    """Split the keys and values of a bulk write."""
+    pairs = items.items() if isinstance(items, Mapping) else items
+    yield from _transactions((key_bytes(key), value_bytes(value)) for key, value in pairs)
+
+
+def parts_of_lines(lines: Iterable[str | bytes]) -> Iterator[Sequence[Pair]]:
+    """Split the records of an import.
+
+    :raises BadRequest: a line is malformed; after the parts with all lines before it.
+    """
+    if isinstance(lines, str | bytes):
+        raise TypeError("lines: expected an open file or a list of lines, got a string")
+    yield from _transactions(_parse_lines(lines))
+
+
+def _transactions(pairs: Iterable[Pair]) -> Iterator[Sequence[Pair]]:
+    """Group puts into transactions, in which no key occurs twice."""
+    part: dict[bytes, bytes] = {}
+    size_bytes = 0
+    try:
+        for key, value in pairs:
+            size_bytes += len(key) + len(value)
+            if part and (len(part) == _PUTS_PER_PART or size_bytes > _BYTES_PER_PART or key in part):
+                yield list(part.items())
+                part, size_bytes = {}, len(key) + len(value)
+            part[key] = value
+    except BadRequest:
+        if part:
+            yield list(part.items())
+        raise
+    if part:
+        yield list(part.items())
+
+
+# -- JSON lines --------------------------------------------------------------------------------------------------------
+
+
+def _parse_lines(lines: Iterable[str | bytes]) -> Iterator[Pair]:
+    for number, line in enumerate(lines, 1):
+        # Not only in the first line: files may have been concatenated.
+        text = line.removeprefix("\ufeff") if isinstance(line, str) else line.removeprefix(BOM_UTF8)
+        if text and not text.isspace():
+            try:
+                yield _parse_record(orjson.loads(text))
+            except orjson.JSONDecodeError as error:
+                expected = "expected one JSON object on each line, in UTF-8"
+                raise BadRequest(f"line {number}, column {error.pos + 1}: {error.msg}; {expected}") from None
+            except BadRequest as error:
+                raise BadRequest(f"line {number}: {error}") from None
+
+
+def _parse_record(record: Any) -> Pair:
+    if type(record) is not dict:
+        raise BadRequest('expected an object such as {"key": "a", "value": "1"}')
+    if not _RECORD_FIELDS.issuperset(record):
+        raise BadRequest(f"unknown field {min(record.keys() - _RECORD_FIELDS)[:80]!r}; expected key and value")
+    key, value = record.get("key"), record.get("value")
+    if type(key) is not str or not key:
+        raise BadRequest("key: expected a string that is not empty")
+    if "value_base64" not in record:
+        if type(value) is not str:
+            raise BadRequest("value: expected a string")
+        return key.encode("utf-8"), value.encode("utf-8")
+    if "value" in record:
+        raise BadRequest("value: give either value or value_base64, not both")
+    try:
+        return key.encode("utf-8"), base64.b64decode(record["value_base64"], validate=True)
+    except (TypeError, ValueError):
+        raise BadRequest("value_base64: expected a string in Base64") from None
+
+
+def _line_of(record: Record) -> str:
+    document = {
+        "key": record.key,
+        **value_fields(record.value),
+        "create_revision": record.create_revision,
+        "mod_revision": record.mod_revision,
+        "version": record.version,
+    }
+    if record.lease:
+        document["lease"] = record.lease
+    return orjson.dumps(document, option=orjson.OPT_APPEND_NEWLINE).decode("utf-8")
+
+
+def lines_of_pages(
+    read_page: Callable[..., Awaitable[Page]], runtime: Callable[[], Runtime], progress: OnProgress | None
+) -> ItemIteration[str]:
+    """Return the records of a range as JSON lines. Each page is sized by the values of the previous one.
+
+    :param read_page: given ``limit`` and ``continue_from``.
+    """
+    done = 0
+    limit = _SMALLEST_PAGE
+
+    async def ask(token: str | None) -> Page:
+        nonlocal done, limit
+        try:
+            page = await read_page(limit=limit, continue_from=token)
+        except RequestTimeout:
+            if limit == _SMALLEST_PAGE:
+                raise
+            limit = _SMALLEST_PAGE  # the values may be much larger than those before
+            page = await read_page(limit=limit, continue_from=token)
+        size_bytes = 1 + sum([len(record.value) for record in page.records])
+        limit = max(_SMALLEST_PAGE, min(_LARGEST_PAGE, limit * _BYTES_PER_PAGE // size_bytes))
+        if progress is not None:
+            await runtime().interruptible(partial(progress, done + len(page.records), page.count), Flag())
+        done += len(page.records)
+        return page
+
+    return ItemIteration(ask, lambda page: map(_line_of, page.records))
