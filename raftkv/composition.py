@@ -33,6 +33,7 @@ from raftkv.daemon.service_user import FileOwner, make_data_directory, refuse_fo
 from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
+from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import Identity, INode
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.membership import Founding, Joining, join_request
@@ -212,6 +213,7 @@ def _add_node(
 
     def client_ports(identity: Identity, node: Replica | UnavailableNode, calls: Calls) -> list[Any]:
         node_changed(node)
+        etcd = EtcdApi(key_value=node, node=node, limits=config.limits, clock=reactor, random=random.SystemRandom())
         api = Api(
             key_value=node,
             node=node,
@@ -221,6 +223,7 @@ def _add_node(
             wall_seconds=time.time,
             collectors=(ProcessCollector(registry=None), log_writes),
             backups=node.backups,
+            etcd=etcd if config.etcd_api else None,
         )
         return [
             RpcService(

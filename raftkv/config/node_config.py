@@ -148,6 +148,7 @@ class NodeConfig:
     lease_reads: bool = False
     clock_drift_bound: float = 0.05
     http_access_log: bool = False
+    etcd_api: bool = True
     limits: Limits = field(default_factory=Limits)
     warnings: tuple[str, ...] = ()
 

@@ -95,6 +95,12 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Boolean(),
         doc="Log each HTTP request. This costs a fifth to a third of the HTTP throughput.",
     ),
+    Setting(
+        key="etcdApi",
+        field="etcd_api",
+        kind=Boolean(),
+        doc="Serve etcd's v3 API on the HTTP port, as gRPC and as JSON.",
+    ),
     # -- raft: the node, its cluster, its data directory, its log and its clocks
     Setting(
         key="raft.nodeID",

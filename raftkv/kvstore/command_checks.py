@@ -21,6 +21,8 @@ Writes = list[tuple[bytes, bytes, bool]]
 NUMBER_LIMIT: Final = 2**63
 MAX_RANGE_RECORDS: Final = 1_000  #: in one range of a transaction
 MAX_DEPTH: Final = 8  #: of nested transactions; less than commands.MAX_DEPTH
+#: etcd limits each list of a transaction, and a write that returns the previous record takes two operations.
+ETCD_OPERATIONS_FACTOR: Final = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,7 +175,8 @@ class CommandChecker:
 
     def _transaction(self, command: Command) -> int:
         has_etcd_rules = len(command) == 6
-        count = _Count(self.limits.max_transaction_operations, lowest_operand=-NUMBER_LIMIT if has_etcd_rules else 0)
+        max_operations = self.limits.max_transaction_operations * (ETCD_OPERATIONS_FACTOR if has_etcd_rules else 1)
+        count = _Count(max_operations, lowest_operand=-NUMBER_LIMIT if has_etcd_rules else 0)
         if has_etcd_rules:
             _check_flags(command[5], commands.ETCD_RULES)
             command = command[:5]

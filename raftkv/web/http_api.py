@@ -21,12 +21,14 @@ from werkzeug.routing import BaseConverter
 
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import MethodNotAllowed, NotFound
+from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import IBackups, IKeyValue, INode
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangeReads
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
+from raftkv.web.etcd_gateway import EtcdGateway
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import BODILESS, REASONS, CommonHeaders, Exchange, Headers, HttpResponse
 from raftkv.web.http.request_parser import body_too_large, shown
@@ -53,6 +55,7 @@ class Api:
     :ivar access_log: whether connections log each request.
     :ivar common_headers: headers of all responses.
     :ivar seconds: the reactor's clock.
+    :ivar etcd: etcd's API; ``None`` if it is switched off.
     :ivar open_bodies: streamed responses that have not ended.
     """
 
@@ -67,6 +70,7 @@ class Api:
         access_log: bool = False,
         collectors: tuple[Collector, ...] = (),
         backups: IBackups | None = None,
+        etcd: EtcdApi | None = None,
     ) -> None:
         """
         :param clock: the reactor.
@@ -74,6 +78,7 @@ class Api:
         :param collectors: additional metrics, such as those of the process.
         :param backups: the node's snapshots.
         """
+        self.etcd = etcd
         self.limits = limits
         self.access_log = access_log
         self.seconds = clock.seconds
@@ -102,6 +107,8 @@ class Api:
             *description.routes(),
         )
         description.described = routes
+        if etcd is not None:
+            routes += tuple(EtcdGateway(etcd, limits, clock).routes())
         by_template = {route.template: route for route in routes}
         self._key_route = by_template["/v1/kv/{key}"]
         self.routes = (*routes, with_slash(by_template["/v1/kv"], self._key_route))

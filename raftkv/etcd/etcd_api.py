@@ -1,0 +1,151 @@
+"""etcd's v3 API of one node, without a transport. Every call of gRPC and of the JSON gateway passes through here."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+from random import Random
+from typing import Final
+
+from twisted.internet.interfaces import IReactorTime
+
+from raftkv.config import Limits
+from raftkv.errors import Conflict
+from raftkv.etcd import cluster_service, etcd_streams, kv_service, lock_service, watch_service
+from raftkv.etcd.etcd_calls import (
+    CallContext,
+    EtcdCall,
+    EtcdMember,
+    Request,
+    RequestStream,
+    Response,
+    ResponseSink,
+    callback,
+)
+from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
+from raftkv.etcd.etcd_streams import EtcdStream
+from raftkv.interfaces import IKeyValue, INode
+from raftkv.kvstore import commands
+
+
+async def _authenticate(call: EtcdCall, request: Request) -> Response:
+    raise Conflict("authentication is not enabled")
+
+
+#: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
+_CALLS: Final[dict[str, tuple[str, Callable[[EtcdCall, Request], Awaitable[Response]]]]] = {
+    "/etcdserverpb.KV/Range": ("keys", kv_service.read_range),
+    "/etcdserverpb.KV/Put": ("keys", kv_service.put),
+    "/etcdserverpb.KV/DeleteRange": ("keys", kv_service.delete_range),
+    "/etcdserverpb.KV/Txn": ("keys", kv_service.transact),
+    "/etcdserverpb.KV/Compact": ("operate", kv_service.compact),
+    "/etcdserverpb.Lease/LeaseGrant": ("keys", kv_service.grant),
+    "/etcdserverpb.Lease/LeaseRevoke": ("keys", kv_service.revoke),
+    "/etcdserverpb.Lease/LeaseTimeToLive": ("keys", kv_service.time_to_live),
+    "/etcdserverpb.Lease/LeaseLeases": ("keys", kv_service.list_leases),
+    "/etcdserverpb.Cluster/MemberList": ("login", cluster_service.list_members),
+    "/etcdserverpb.Maintenance/Alarm": ("monitor", cluster_service.alarm),
+    "/etcdserverpb.Maintenance/Status": ("monitor", cluster_service.status),
+    "/etcdserverpb.Maintenance/Defragment": ("operate", cluster_service.defragment),
+    "/etcdserverpb.Maintenance/Hash": ("monitor", cluster_service.hash_state),
+    "/etcdserverpb.Maintenance/HashKV": ("monitor", cluster_service.hash_keys),
+    "/etcdserverpb.Maintenance/MoveLeader": ("operate", cluster_service.move_leader),
+    "/etcdserverpb.Auth/Authenticate": ("public", _authenticate),
+    "/v3lockpb.Lock/Lock": ("keys", lock_service.lock),
+    "/v3lockpb.Lock/Unlock": ("keys", lock_service.unlock),
+    "/v3electionpb.Election/Campaign": ("keys", lock_service.campaign),
+    "/v3electionpb.Election/Proclaim": ("keys", lock_service.proclaim),
+    "/v3electionpb.Election/Leader": ("keys", lock_service.leader),
+    "/v3electionpb.Election/Resign": ("keys", lock_service.resign),
+}
+_STREAMS: Final[dict[str, Callable[[EtcdStream], Awaitable[None]]]] = {
+    "/etcdserverpb.Watch/Watch": watch_service.watch,
+    "/etcdserverpb.Lease/LeaseKeepAlive": etcd_streams.keep_alive,
+    "/v3electionpb.Election/Observe": lock_service.observe,
+}
+#: What to use instead of the methods that raftkv refuses, by the beginning of their path.
+_ALTERNATIVES: Final = {
+    "/etcdserverpb.Cluster/": "raftkv member",
+    "/etcdserverpb.Maintenance/Snapshot": "raftkv snapshot save",
+    "/etcdserverpb.Auth/User": "raftkv user",
+    "/etcdserverpb.Auth/Role": "raftkv role",
+    "/etcdserverpb.Auth/Auth": "raftkv auth",
+}
+_FIRST_REVISION: Final = b"raftkv: first revision for etcd"  # name of a lock and of its session
+
+
+class EtcdApi:
+    """Admits calls and runs their handlers. Methods are named by their path in gRPC.
+
+    :param random: draws lease ids.
+    """
+
+    def __init__(
+        self, *, key_value: IKeyValue, node: INode, limits: Limits, clock: IReactorTime, random: Random
+    ) -> None:
+        self._key_value = key_value
+        self._member = EtcdMember(node=node, limits=limits, clock=clock, random=random)
+
+    def at_turn_end(self, call: Callable[[], None]) -> bool:
+        """Call a function after the responses of the current batch; return false if there is no batch."""
+        return self._key_value.at_turn_end(call)
+
+    def call(
+        self, method: str, request: Request, context: CallContext, done: Callable[[Response | EtcdError], None]
+    ) -> Callable[[], None]:
+        """Serve a unary call.
+
+        :param done: called once, possibly before this method returns. It must not raise.
+        :return: to be called if the client stops waiting; ``done`` is not called then.
+        """
+        call = EtcdCall(self._member, context, done)
+        call.run(self._serve_call(call, method, request))
+        return call.cancel
+
+    def open(self, method: str, context: CallContext, sink: ResponseSink) -> RequestStream:
+        """Begin a call with a stream of responses. It may end before this method returns."""
+        stream = EtcdStream(self._member, context, sink)
+        stream.call.run(self._serve_stream(stream, method))
+        return stream
+
+    async def _serve_call(self, call: EtcdCall, method: str, request: Request) -> Response:
+        if method not in _CALLS:
+            raise await self._refusal(call, method)
+        right, handler = _CALLS[method]
+        await self._admit(call, right)
+        return await handler(call, request)
+
+    async def _serve_stream(self, stream: EtcdStream, method: str) -> None:
+        if method not in _STREAMS:
+            raise await self._refusal(stream.call, method)
+        await self._admit(stream.call, "keys")
+        if stream.call.context.requires_leader:
+            stream.require_leader()
+        await _STREAMS[method](stream)
+
+    async def _refusal(self, call: EtcdCall, method: str) -> EtcdError:
+        await self._admit(call, "operate")
+        advice = "".join(f'; use "{command}"' for start, command in _ALTERNATIVES.items() if method.startswith(start))
+        return server_error(UNIMPLEMENTED, f"raftkv does not support {method.rpartition('/')[2][:80]}{advice}")
+
+    async def _admit(self, call: EtcdCall, right: str) -> None:
+        call.store = self._key_value
+        if not call.store.revision():
+            await self._take_first_revision(call)
+        elif call.context.requires_leader and self._member.node.leadership().leader is None:
+            await call.read()
+
+    async def _take_first_revision(self, call: EtcdCall) -> None:
+        """Let an empty store begin at revision 1, as etcd's does.
+
+        Go's locks wait for the keys created up to their own revision - 1, and 0 means no bound: a lock of revision 1
+        would wait for itself. Acquiring a lock of raftkv takes a revision without changing a key, at any feature level.
+        The fixed session lets simultaneous first calls take only one.
+        """
+        if (await call.read()).revision:
+            return
+        lock = commands.lock(_FIRST_REVISION, ttl_ms=math.ceil(self._member.limits.min_lease_ttl_seconds * 1000))
+        both = (commands.in_session(_FIRST_REVISION, 0, lock), commands.unlock(_FIRST_REVISION))
+        await callback(partial(self._key_value.write, both))
+        await call.read()  # a follower gets the result before it has applied the entry

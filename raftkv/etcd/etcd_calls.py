@@ -1,0 +1,239 @@
+"""One call of etcd's API: its interface to the transports, and the means by which a handler waits for the store.
+
+Handlers are coroutines. :class:`EtcdCall` resumes them within the callbacks of the store, without a ``Deferred``: that
+is faster, and the state must be read within the callback of its barrier.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import types
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from dataclasses import dataclass, fields
+from functools import cached_property, partial
+from random import Random
+from typing import Any, Final, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raftkv.config import Limits
+from raftkv.errors import InvariantViolation, RaftKVError, StorageError
+from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, EtcdError, etcd_error, server_error
+from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Result
+from raftkv.kvstore import Store
+from raftkv.kvstore.command_checks import CommandChecker, CommandLimits
+from raftkv.kvstore.commands import error_of_result
+from raftkv.reading.turn_budget import TurnBudget
+
+Request = Any  #: a protobuf message; the classes are created at run time
+Response = dict[str, Any]  #: the fields of a message by name
+Resume = Callable[[Any], None]  #: continues a handler with a value, or raises an exception in it
+
+_T = TypeVar("_T")
+_log: Final = Logger()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallContext:
+    """The metadata of a call.
+
+    :ivar token: as the client sent it; empty for none.
+    :ivar requires_leader: whether the call must fail on a node without a leader, even if it could be served.
+    :ivar peer: the connection.
+    """
+
+    token: bytes = b""
+    requires_leader: bool = False
+    peer: Any = None
+
+
+class ResponseSink(Protocol):
+    """The transport's side of a stream."""
+
+    def send(self, response: Response) -> bool:
+        """Send a message, and return whether the client keeps up. If not, :meth:`RequestStream.resume` follows."""
+
+    def end(self, error: EtcdError | None) -> None:
+        """End the stream; this is the last call."""
+
+
+class RequestStream(Protocol):
+    """The API's side of a stream. After the end of the stream, its methods do nothing."""
+
+    def receive(self, request: Request) -> None:
+        """Process a message of the client."""
+
+    def half_close(self) -> None:
+        """Note that the client sends no more messages."""
+
+    def resume(self) -> None:
+        """Send again, since the client has caught up."""
+
+    def close(self) -> None:
+        """Stop without calling the sink, since the client is gone."""
+
+
+class EtcdMember:
+    """What all calls to one node share.
+
+    :ivar random: draws lease ids.
+    :ivar turns: limits the work of long reads in one turn of the reactor.
+    """
+
+    def __init__(self, *, node: INode, limits: Limits, clock: IReactorTime, random: Random) -> None:
+        self.node = node
+        self.limits = limits
+        self.clock = clock
+        self.random = random
+        self.turns = TurnBudget(clock)
+        self.checker = CommandChecker(
+            CommandLimits(**{field.name: getattr(limits, field.name) for field in fields(CommandLimits)})
+        )
+
+    def id_of(self, node_id: str) -> int:
+        """Return the number by which etcd's clients know a member."""
+        return _hashed(f"{self._cluster_id}/{node_id}")
+
+    def header(self, revision: int) -> Response:
+        """Return the header of a response."""
+        return {
+            "cluster_id": self._cluster_id,
+            "member_id": self.member_id,
+            "revision": revision,
+            "raft_term": self.node.leadership().term,
+        }
+
+    @cached_property
+    def member_id(self) -> int:
+        """The number of this node."""
+        return self.id_of(self.node.leadership().node_id)
+
+    @cached_property
+    def _cluster_id(self) -> int:
+        return _hashed(self.node.status()["cluster_id"])
+
+
+def _hashed(text: str) -> int:
+    return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest())
+
+
+@types.coroutine
+def callback(start: Callable[[Resume], object]) -> Generator[Any, Any, Any]:
+    """Call a function with a callback, and return the callback's argument; raise it if it is an exception."""
+    return (yield start)
+
+
+async def result_of(deferred: Deferred[_T]) -> _T:
+    """Wait for a ``Deferred`` in a handler."""
+    result: _T = await callback(lambda resume: deferred.addCallbacks(resume, lambda failure: resume(failure.value)))
+    return result
+
+
+class EtcdCall:
+    """Runs one handler.
+
+    :param done: called with the result of the handler or its :exc:`EtcdError`, unless the call was cancelled.
+    :ivar store: the store as the caller may use it; set when the call is admitted.
+    """
+
+    __slots__ = ("_done", "_handler", "_is_cancelled", "_is_interruptible", "context", "member", "store")
+
+    store: IKeyValue
+
+    def __init__(self, member: EtcdMember, context: CallContext, done: Callable[[Any], None]) -> None:
+        self.member = member
+        self.context = context
+        self._done = done
+        self._is_cancelled = False
+        self._is_interruptible = False
+
+    def run(self, handler: Coroutine[Any, Any, Response | None]) -> None:
+        """Start the handler."""
+        self._handler = handler
+        self._resume(None)
+
+    def cancel(self) -> None:
+        """Drop the result, and end a wait in :meth:`interruptible`. Reads and writes in progress complete."""
+        self._is_cancelled = True
+        if self._is_interruptible:
+            self._resume(_cancelled())
+
+    def _resume(self, value: Any) -> None:
+        try:
+            start = self._handler.throw(value) if isinstance(value, BaseException) else self._handler.send(value)
+        except StopIteration as finished:
+            outcome = finished.value
+        except EtcdError as error:
+            outcome = error.with_traceback(None)
+        except RaftKVError as error:
+            outcome = self.translated(error)
+        except (InvariantViolation, StorageError):
+            raise  # they stop the node
+        except Exception as error:
+            _log.failure("a call of etcd's API failed", Failure(error))
+            outcome = server_error(INTERNAL, "an error of the server; its log has the details")
+        else:
+            start(self._resume)
+            return
+        if not self._is_cancelled:
+            self._done(outcome)
+
+    # -- for handlers ---------------------------------------------------------------------------------------------
+
+    def translated(self, error: RaftKVError) -> EtcdError:
+        """Return an error as this caller receives it."""
+        return etcd_error(error)
+
+    def header(self, revision: int = 0) -> Response:
+        """Return the header of a response; by default with the revision of this node's state."""
+        return self.member.header(revision or self.store.revision())
+
+    async def read(self, consistency: Consistency = "linearizable") -> Store:
+        """Wait for a read barrier, and return the state. It is valid until the handler waits again."""
+        await callback(partial(self.store.barrier, consistency))
+        return self.store.state()
+
+    async def propose(self, command: Command) -> Result:
+        """Replicate a valid command, and return its result, whatever the status."""
+        results: Sequence[Result] = await callback(partial(self.store.write, (command,)))
+        return results[0]
+
+    async def write(self, command: Command) -> Result:
+        """Check and replicate a command. Return its result, or raise the error that the result stands for."""
+        self.member.checker.check(command)
+        return successful(command, await self.propose(command))
+
+    async def pause(self) -> None:
+        """Let the reactor serve other clients between two steps of a long read."""
+        await callback(lambda resume: self.member.turns.later(partial(resume, None)))
+        if self._is_cancelled:
+            raise _cancelled()
+        await self.read("stale")  # fails if the node has stopped serving meanwhile
+
+    async def interruptible(self, start: Callable[[Resume], object]) -> Any:
+        """Wait like :func:`callback`, for an event that may never come.
+
+        :raises EtcdError: the call was cancelled; the handler must then prevent the callback.
+        """
+        if self._is_cancelled:
+            raise _cancelled()
+        self._is_interruptible = True
+        try:
+            return await callback(start)
+        finally:
+            self._is_interruptible = False
+
+
+def successful(command: Command, result: Result) -> Result:
+    """Return the result of a command, or raise the error that it stands for."""
+    error = error_of_result(command, result)
+    if error is not None:
+        raise error
+    return result
+
+
+def _cancelled() -> EtcdError:
+    return EtcdError(CANCELLED, "context canceled")

@@ -1,0 +1,151 @@
+"""The life of a stream of etcd's API: queued requests, back-pressure and its end. Also the stream of keepalives."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.interfaces import IDelayedCall
+
+from raftkv.errors import Overloaded, RaftKVError
+from raftkv.etcd import kv_service
+from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response, ResponseSink, Resume
+from raftkv.etcd.etcd_errors import EtcdError
+
+_LEADER_CHECK_SECONDS: Final = 1.0
+_REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
+_REQUESTS_IN_TURN: Final = 16  # also bounds the recursion of callbacks that are called at once
+
+
+class EtcdStream:
+    """Connects a transport to the handler of a stream, which ends when the handler does.
+
+    Implements :class:`~raftkv.etcd.etcd_calls.RequestStream`.
+
+    :ivar call: runs the handler.
+    :ivar on_resume: called when the client has caught up.
+    """
+
+    def __init__(self, member: EtcdMember, context: CallContext, sink: ResponseSink) -> None:
+        self.call = EtcdCall(member, context, self.end)
+        self.on_resume: Callable[[], None] | None = None
+        self.is_writable = True
+        self._sink: ResponseSink | None = sink
+        self._requests: deque[Request] = deque()
+        self._queued_bytes = 0
+        self._taken_in_turn = 0
+        self._is_half_closed = False
+        self._waiting: Resume | None = None
+        self._leader_check: IDelayedCall | None = None
+
+    # -- called by the transport ----------------------------------------------------------------------------------
+
+    def receive(self, request: Request) -> None:
+        if self._sink is None:
+            return
+        if self._queued_bytes > self.call.member.limits.max_body_bytes:
+            self.fail(Overloaded())
+            return
+        self._queued_bytes += request.ByteSize() + _REQUEST_BYTES
+        self._requests.append(request)
+        self.wake()
+
+    def half_close(self) -> None:
+        self._is_half_closed = True
+        self.wake()
+
+    def resume(self) -> None:
+        self.is_writable = True
+        if self.on_resume is not None:
+            self.on_resume()
+        self.wake()
+
+    def close(self) -> None:
+        self._sink = self._waiting = self.on_resume = None
+        self._requests.clear()
+        if self._leader_check is not None and self._leader_check.active():
+            self._leader_check.cancel()
+        self.call.cancel()
+
+    # -- called by the handler ------------------------------------------------------------------------------------
+
+    async def next_request(self) -> Request | None:
+        """Return the next request once the client reads its responses; ``None`` after the last one."""
+        self._taken_in_turn = self._taken_in_turn + 1 if self._requests else 0
+        if self._taken_in_turn > _REQUESTS_IN_TURN:
+            self._taken_in_turn = 0
+            await self.call.pause()
+        await self.until(lambda: self.is_writable if self._requests else self._is_half_closed)
+        if not self._requests:
+            return None
+        request = self._requests.popleft()
+        self._queued_bytes -= request.ByteSize() + _REQUEST_BYTES
+        return request
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition, which is checked after each :meth:`wake`.
+
+        :raises EtcdError: the stream has ended.
+        """
+        while self._sink is None or not condition():
+            await self.call.interruptible(self._wait)
+
+    def _wait(self, resume: Resume) -> None:
+        self._waiting = resume
+
+    def wake(self) -> None:
+        """Let the handler check the condition that it waits for."""
+        resume, self._waiting = self._waiting, None
+        if resume is not None:
+            resume(None)
+
+    def send(self, response: Response) -> None:
+        """Send a message, unless the stream has ended."""
+        if self._sink is not None and not self._sink.send(response):
+            self.is_writable = False
+
+    def fail(self, error: RaftKVError) -> None:
+        """End the stream with an error of the store."""
+        self.end(self.call.translated(error))
+
+    def end(self, error: EtcdError | None) -> None:
+        """End the stream and its handler."""
+        sink = self._sink
+        if sink is not None:
+            self.close()
+            sink.end(error)
+
+    def require_leader(self, error: RaftKVError | None = None) -> None:
+        """End the stream when this node has had no leader for as long as a read waits for one."""
+        if error is not None:
+            self.fail(error)
+        elif self._sink is not None:
+            self._leader_check = self.call.member.clock.callLater(_LEADER_CHECK_SECONDS, self._check_leader)
+
+    def _check_leader(self) -> None:
+        if self.call.member.node.leadership().leader is None:
+            self.call.store.barrier("linearizable", self.require_leader)
+        else:
+            self.require_leader()
+
+
+async def keep_alive(stream: EtcdStream) -> None:
+    """Renew leases concurrently: a client may have thousands on one stream, which cannot wait for each other."""
+    pending = 0
+
+    def renewed(outcome: Response | EtcdError) -> None:
+        nonlocal pending
+        pending -= 1
+        if isinstance(outcome, EtcdError):
+            stream.end(outcome)
+        else:
+            stream.send(outcome)
+            stream.wake()
+
+    while (request := await stream.next_request()) is not None:
+        pending += 1
+        renewal = EtcdCall(stream.call.member, stream.call.context, renewed)
+        renewal.store = stream.call.store
+        renewal.run(kv_service.keep_alive(renewal, request))
+    await stream.until(lambda: not pending)

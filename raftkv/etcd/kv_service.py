@@ -1,0 +1,151 @@
+"""etcd's KV and Lease services. Keys, revisions and leases are those of raftkv's own API."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from raftkv.errors import BadRequest, Compacted, Conflict, LeaseNotFound
+from raftkv.etcd import kv_translation
+from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, successful
+from raftkv.etcd.etcd_errors import OUT_OF_RANGE, server_error
+from raftkv.etcd.level_zero import write_at_level_zero
+from raftkv.etcd.sorted_ranges import RevisionReader
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore import commands
+from raftkv.reading.lease_listing import LISTED, listed_leases, living_lease, remaining_ms
+
+_LEASE_ID_BITS: Final = 53  # exact in the numbers of JavaScript and Lua
+_NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a TTL; with this bit it is 0 (RFC 2181)
+
+
+# -- KV ---------------------------------------------------------------------------------------------------------------
+
+
+async def read_range(call: EtcdCall, request: Request) -> Response:
+    operation = kv_translation.range_operation(request, call.member.checker)
+    state = await call.read("stale" if request.serializable else "linearizable")
+    header = call.header()
+    if operation[0] == commands.GET:
+        return kv_translation.range_response(request, (commands.GET, state.get(*operation[2:])), header)
+    return kv_translation.range_response(request, await RevisionReader(call).range(operation), header)
+
+
+async def put(call: EtcdCall, request: Request) -> Response:
+    operations = kv_translation.put_operations(request)
+    if len(operations) == 1:
+        return {"header": call.header((await call.write(operations[0]))[1])}
+    _, revision, _, results = await call.write(commands.transaction((), operations))
+    return kv_translation.put_response(request, iter(results), call.header(revision))
+
+
+async def delete_range(call: EtcdCall, request: Request) -> Response:
+    operations = kv_translation.delete_operations(request)
+    if not request.prev_kv:
+        _, revision, deleted = await call.write(operations[0])
+        return {"header": call.header(revision), "deleted": int(deleted)}
+    command = commands.transaction((), operations, flags=commands.ETCD_RULES)
+    _, revision, _, results = await _write_transaction(call, command)
+    return kv_translation.delete_response(request, iter(results), call.header(revision))
+
+
+async def transact(call: EtcdCall, request: Request) -> Response:
+    translated = kv_translation.TranslatedTransaction(request, call.member.checker)
+    if translated.writes:
+        result = await _write_transaction(call, translated.command)
+    else:
+        await call.read("stale" if translated.is_serializable else "linearizable")
+        result = await RevisionReader(call).transaction(translated.command)
+    return kv_translation.transaction_response(request, result, call.header(result[1]))
+
+
+async def _write_transaction(call: EtcdCall, command: Command) -> Result:
+    if call.store.state().feature_level == 0 and (result := await write_at_level_zero(call, command)):
+        return result
+    return await call.write(command)
+
+
+async def compact(call: EtcdCall, request: Request) -> Response:
+    """Compact the history. Unlike raftkv's API, etcd refuses a repeat with the same revision."""
+    state = await call.read()
+    if request.revision <= state.compact_revision:
+        raise Compacted(state.compact_revision)
+    await call.write(commands.compact(request.revision))
+    return {"header": call.header()}
+
+
+# -- Lease ------------------------------------------------------------------------------------------------------------
+
+
+async def grant(call: EtcdCall, request: Request) -> Response:
+    if call.member.limits.max_lease_ttl_seconds < request.TTL:
+        raise server_error(OUT_OF_RANGE, "too large lease TTL")
+    if request.ID < 0:
+        raise BadRequest(f"lease ID: expected a number from 1 to 2**63 - 1, got {request.ID}")
+    lease, ttl_seconds = await grant_lease(call, request.TTL, request.ID)
+    return {"header": call.header(), "ID": lease, "TTL": ttl_seconds}
+
+
+async def grant_lease(call: EtcdCall, ttl_seconds: int, chosen: int = 0) -> tuple[int, int]:
+    """Create a lease, and return its id and its time to live, which is raised to the minimum.
+
+    :param chosen: its id; 0 for a random one.
+    """
+    ttl_seconds = max(ttl_seconds, math.ceil(call.member.limits.min_lease_ttl_seconds))
+    while True:
+        lease = chosen or call.member.random.getrandbits(_LEASE_ID_BITS) | _NOT_A_DNS_TTL
+        command = commands.grant(ttl_seconds * 1000, lease)
+        call.member.checker.check(command)
+        result = await call.propose(command)
+        if result[0] != commands.LEASE_EXISTS:
+            return successful(command, result)[1], ttl_seconds
+        if chosen:
+            raise Conflict("lease already exists")
+
+
+async def revoke(call: EtcdCall, request: Request) -> Response:
+    result = await call.write(commands.revoke(possible_lease(request.ID)))
+    return {"header": call.header(result[1])}
+
+
+async def keep_alive(call: EtcdCall, request: Request) -> Response:
+    """Renew a lease. A lost lease is no error: its TTL is 0."""
+    try:
+        _, ttl_ms = await call.write(commands.keepalive(possible_lease(request.ID)))
+    except LeaseNotFound:
+        return {"header": call.header(), "ID": request.ID}
+    return {"header": call.header(), "ID": request.ID, "TTL": max(ttl_ms // 1000, 1)}
+
+
+async def time_to_live(call: EtcdCall, request: Request) -> Response:
+    """Describe a lease. A lost lease is no error: its TTL is -1."""
+    state = await call.read()
+    try:
+        lease = living_lease(state, request.ID)
+    except LeaseNotFound:
+        return {"header": call.header(), "ID": request.ID, "TTL": -1}
+    return {
+        "header": call.header(),
+        "ID": request.ID,
+        # The cluster time of the state is in the past, so less remains than it says.
+        "TTL": (remaining_ms(lease, state) - 1) // 1000,
+        "grantedTTL": max(lease.ttl_ms // 1000, 1),
+        "keys": state.lease_keys(request.ID, limit=lease.keys) if request.keys else [],
+    }
+
+
+async def list_leases(call: EtcdCall, request: Request) -> Response:
+    page = listed_leases(await call.read(), 0, LISTED)
+    leases = page.leases
+    while page.last is not None:
+        await call.pause()
+        page = listed_leases(call.store.state(), page.last, LISTED)
+        leases += page.leases
+    return {"header": call.header(), "leases": [{"ID": each.lease} for each in leases]}
+
+
+def possible_lease(lease: int) -> int:
+    """Return an id that a lease can have; commands give other numbers a special meaning."""
+    if lease <= 0:
+        raise LeaseNotFound(lease)
+    return lease

@@ -1,0 +1,182 @@
+"""etcd's Lock and Election services.
+
+Each contender has the key ``NAME/LEASE``, with the lease in hex, and the oldest key wins. Go's client library uses the
+same keys without these services, so both kinds of clients exclude each other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from twisted.logger import Logger
+
+from raftkv.errors import BadRequest, Compacted, RaftKVError
+from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, Resume
+from raftkv.etcd.etcd_errors import UNKNOWN, EtcdError
+from raftkv.etcd.etcd_streams import EtcdStream
+from raftkv.etcd.kv_service import grant_lease, possible_lease
+from raftkv.etcd.kv_translation import key_range, key_value
+from raftkv.etcd.sorted_ranges import Item, RevisionReader
+from raftkv.kvstore import commands
+from raftkv.kvstore.commands import TARGET_CREATE_REVISION
+from raftkv.watches import WatchEvent, WatchRequest
+
+_DEFAULT_TTL_SECONDS: Final = 60  # for a request without a lease
+_log: Final = Logger()
+
+
+async def lock(call: EtcdCall, request: Request) -> Response:
+    holder = await _acquire(call, request, b"")
+    return {"header": call.header(), "key": holder["key"]}
+
+
+async def unlock(call: EtcdCall, request: Request) -> Response:
+    if not request.key:
+        raise BadRequest("key is not provided")
+    return {"header": call.header((await call.write(commands.delete(request.key)))[1])}
+
+
+async def campaign(call: EtcdCall, request: Request) -> Response:
+    holder = await _acquire(call, request, request.value)
+    return {"header": call.header(), "leader": holder}
+
+
+async def proclaim(call: EtcdCall, request: Request) -> Response:
+    put = commands.put(request.leader.key, request.value, lease=commands.KEEP_LEASE)
+    _, revision, succeeded, _ = await call.write(commands.transaction(_is_leader(request), [put]))
+    if not succeeded:
+        raise EtcdError(UNKNOWN, "election: not leader")
+    return {"header": call.header(revision)}
+
+
+async def resign(call: EtcdCall, request: Request) -> Response:
+    result = await call.write(commands.transaction(_is_leader(request), [commands.delete(request.leader.key)]))
+    return {"header": call.header(result[1])}
+
+
+async def leader(call: EtcdCall, request: Request) -> Response:
+    await call.read()
+    header = call.header()
+    found = await _contender(call, request.name)
+    if found is None:
+        raise EtcdError(UNKNOWN, "election: no leader")
+    return {"header": header, "kv": key_value(*found)}
+
+
+async def observe(stream: EtcdStream) -> None:
+    """Send the leader of an election, and then each new leader and proclaimed value."""
+    call, request = stream.call, await stream.next_request()
+    if request is None:
+        raise BadRequest("the name of the election is not provided")
+    revision, reported = (await call.read()).revision, None
+    while True:
+        state = await call.read("stale")
+        revision = max(revision, state.compact_revision)
+        found = await _contender(call, request.name, revision=revision)
+        if found is not None and found != reported:
+            reported = found
+            stream.send({"header": call.header(revision), "kv": key_value(*found)})
+            await stream.until(lambda: stream.is_writable)
+        watched = _keys_of(request.name) if found is None else key_range(found[0], b"")
+        revision = await _NextChange(call, watched, after=revision).wait()
+
+
+async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
+    """Join the contenders, wait until all earlier ones are gone, and return a ``LeaderKey``."""
+    name = request.name
+    # Fails before anything is written if the caller may not see the other contenders.
+    (await call.read()).count(*_keys_of(name))
+    lease = possible_lease(request.lease) if request.lease else (await grant_lease(call, _DEFAULT_TTL_SECONDS))[0]
+    key = b"%b/%x" % (name, lease)
+    is_repeat = commands.compare(commands.TARGET_VALUE, commands.EQUAL, key, value)
+    get = commands.get(key)
+    result = await call.write(commands.transaction([is_repeat], [get], [commands.put(key, value, lease=lease), get]))
+    created = result[3][-1][1][TARGET_CREATE_REVISION]
+    try:
+        while True:
+            state = await call.read()
+            revision, own = state.revision, state.get(key)
+            if own is None or own[TARGET_CREATE_REVISION] != created:
+                raise EtcdError(UNKNOWN, "mutex: session is expired")
+            earlier = await _contender(call, name, before=created) if created > 1 else None
+            if earlier is None:
+                return {"name": name, "key": key, "rev": created, "lease": lease}
+            await _NextChange(call, key_range(earlier[0], b""), after=revision).wait()
+    except (EtcdError, RaftKVError):
+        await _withdraw(call, name, key, created)
+        raise
+
+
+async def _withdraw(call: EtcdCall, name: bytes, key: bytes, created: int) -> None:
+    """Delete the key of a contender that has stopped waiting, unless it has won.
+
+    The client may have repeated its request on another node, and hold the lock by the same key.
+    """
+    start, end = _keys_of(name)
+    has_won = commands.compare(TARGET_CREATE_REVISION, commands.GREATER, start, created - 1, end=end)
+    is_same = commands.compare(TARGET_CREATE_REVISION, commands.EQUAL, key, created)
+    try:
+        await call.write(commands.transaction([has_won], [], [commands.transaction([is_same], [commands.delete(key)])]))
+    except RaftKVError as error:
+        _log.debug("the key of a cancelled lock request remains until its lease ends: {reason}", reason=error)
+
+
+def _keys_of(name: bytes) -> tuple[bytes, bytes]:
+    return key_range(*commands.prefix_range(name + b"/"))
+
+
+def _is_leader(request: Request) -> list[commands.Compare]:
+    key = request.leader.key
+    if not key:
+        raise EtcdError(UNKNOWN, '"leader" field must be provided')
+    return [
+        commands.compare(TARGET_CREATE_REVISION, commands.EQUAL, key, request.leader.rev),
+        commands.compare(commands.TARGET_VERSION, commands.GREATER, key, 0),
+    ]
+
+
+async def _contender(call: EtcdCall, name: bytes, *, revision: int = 0, before: int = 0) -> Item | None:
+    """Return the oldest contender; with ``before``, the newest one that was created before that revision."""
+    operation = commands.sorted_range(
+        *_keys_of(name),
+        limit=1,
+        flags=commands.REVERSE if before else 0,
+        revision=revision,
+        sort_by=TARGET_CREATE_REVISION,
+        max_create_revision=max(before - 1, 0),
+    )
+    items: list[Item] = (await RevisionReader(call).range(operation))[1]
+    return items[0] if items else None
+
+
+class _NextChange:
+    """Waits for one change in a range. Implements :class:`raftkv.watches.WatchReceiver`."""
+
+    def __init__(self, call: EtcdCall, keys: tuple[bytes, bytes], *, after: int) -> None:
+        self._call = call
+        self._watch = call.store.watch(WatchRequest(start=keys[0], end=keys[1], from_revision=after + 1), self)
+
+    async def wait(self) -> int:
+        """Return the revision of the change, or the oldest revision if the change may have been compacted."""
+        try:
+            return int(await self._call.interruptible(self._begin))
+        finally:
+            self._watch.cancel()
+
+    def _begin(self, resume: Resume) -> None:
+        self._resume = resume
+        self._watch.begin()
+
+    def begun(self, revision: int) -> None:
+        """Keep waiting."""
+
+    def progress(self, revision: int) -> None:
+        """Keep waiting."""
+
+    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        self._resume(events[0].revision)
+        return False
+
+    def ended(self, error: RaftKVError) -> None:
+        self._resume(error.compact_revision if isinstance(error, Compacted) else error)

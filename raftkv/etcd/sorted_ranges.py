@@ -1,0 +1,137 @@
+"""Reads ranges with etcd's sorting and bounds from this node's state, in steps and at one revision."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from raftkv.config import LIMIT_KEYS
+from raftkv.errors import BadRequest
+from raftkv.etcd.etcd_calls import EtcdCall, successful
+from raftkv.interfaces import Command, Record, Result
+from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TXN, Operation
+from raftkv.kvstore.ranges import Selection
+from raftkv.reading.range_reads import STEP_RECORDS, RangeRequest, RangeSteps
+
+Item = tuple[bytes, Record]
+
+_RECORD_BYTES: Final = 128  # of a record in a response, besides key and value
+
+
+class SortedRange:
+    """Collects the result of a :func:`raftkv.kvstore.commands.sorted_range` outside the state machine.
+
+    :ivar request: the keys to read, and their order.
+    :ivar revision: 0 for the current one.
+    """
+
+    def __init__(self, operation: Operation) -> None:
+        _, _, start, end, self._limit, self._flags, *rest = operation
+        self._selection = Selection(*rest[1:])
+        self._items: list[Item] = []
+        is_reversed = bool(self._flags & REVERSE) and self._selection.sort_by == BY_KEY
+        self.request = RangeRequest(start=start, end=end, reverse=is_reversed)
+        self.revision: int = rest[0] if rest else 0
+        self.is_count_only = bool(self._flags & COUNT_ONLY)
+
+    @property
+    def wanted(self) -> int:
+        """How many records suffice for the result; 0 if that depends on the records."""
+        return self._limit + 1 if self._limit and self._selection == Selection() else 0
+
+    def add(self, items: Iterable[Item]) -> bool:
+        """Add the next records, and return whether further ones can change the result."""
+        self._items += [item for item in items if self._selection.has(item[1])]
+        if self._selection.sort_by == BY_KEY:
+            return not 0 < self._limit < len(self._items)
+        if 0 < 2 * self._limit < len(self._items):
+            self._sort()
+            del self._items[self._limit + 1 :]
+        return True
+
+    def result(self, count: int) -> Result:
+        """Return the result, given the number of keys in the range."""
+        self._sort()
+        items = self._items[: self._limit or None]
+        if self._flags & KEYS_ONLY:
+            items = [(key, (b"", *record[1:])) for key, record in items]
+        return (RANGE, items, count, len(items) < len(self._items))
+
+    def _sort(self) -> None:
+        field = self._selection.sort_by
+        if field != BY_KEY:
+            self._items.sort(key=lambda item: item[1][field], reverse=bool(self._flags & REVERSE))
+
+
+class RevisionReader:
+    """The reads of one call. Create and start it directly after the barrier.
+
+    :ivar revision: of the state at the barrier.
+    """
+
+    def __init__(self, call: EtcdCall) -> None:
+        self._call = call
+        self._bytes_left = call.member.limits.max_unread_bytes
+        self._records_in_turn = 0
+        self.revision = call.store.revision()
+
+    async def range(self, operation: Operation) -> Result:
+        """Return the result of a sorted range.
+
+        :raises Compacted: the revision was compacted, possibly between two steps.
+        """
+        found = SortedRange(operation)
+        revision = found.revision or self.revision
+        steps = RangeSteps(found.request, self._call.store.state, revision=revision, position=None)
+        count = await self._count(steps)
+        place = None
+        while count and not found.is_count_only:
+            page = steps.page(place, found.wanted)
+            self._records_in_turn += len(page.items)
+            if not found.add(page.items) or page.next is None:
+                break
+            place = page.next
+            await self._pause()
+        result = found.result(count)
+        self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in result[1]])
+        if self._bytes_left < 0:
+            raise BadRequest(f"the response exceeds {LIMIT_KEYS['max_unread_bytes']}; read the range with a limit")
+        return result
+
+    async def transaction(self, command: Command) -> Result:
+        """Return the result of a transaction that only reads."""
+        outline = _counting(command)
+        _, _, succeeded, results = successful(outline, self._call.store.state().read_transaction(outline))
+        return (OK, self.revision, succeeded, await self._with_records(command, succeeded, results))
+
+    async def _with_records(self, command: Command, succeeded: bool, results: Sequence[Result]) -> list[Result]:
+        complete = []
+        for operation, result in zip(command[3 if succeeded else 4], results, strict=True):
+            if self._records_in_turn > STEP_RECORDS:
+                await self._pause()
+            if operation[0] == RANGE:
+                result = await self.range(operation)
+            elif operation[0] == TXN:
+                result = (TXN, result[1], await self._with_records(operation, result[1], result[2]))
+            complete.append(result)
+        return complete
+
+    async def _count(self, steps: RangeSteps) -> int:
+        counting = steps.counted()
+        while True:
+            try:
+                next(counting)
+            except StopIteration as finished:
+                return int(finished.value)
+            await self._pause()
+
+    async def _pause(self) -> None:
+        self._records_in_turn = 0
+        await self._call.pause()
+
+
+def _counting(operation: Operation) -> Operation:
+    """Return an operation whose ranges only count the current keys, which is quick for any size."""
+    if operation[0] == TXN:
+        return (*operation[:3], *(tuple(map(_counting, branch)) for branch in operation[3:5]), *operation[5:])
+    return (*operation[:4], 1, COUNT_ONLY) if operation[0] == RANGE else operation

@@ -1,0 +1,197 @@
+"""etcd's Watch service: any number of watches on one stream, each of them a watch of the store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from raftkv.errors import Compacted, RaftKVError
+from raftkv.etcd import etcd_errors
+from raftkv.etcd.etcd_calls import Request, Response
+from raftkv.etcd.etcd_messages import EventType, FilterType
+from raftkv.etcd.etcd_streams import EtcdStream
+from raftkv.etcd.kv_translation import key_range, key_value
+from raftkv.watches import WatchEvent, WatchRequest
+
+_NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
+_FRAGMENT_BYTES: Final = 1024 * 1024
+_EVENT_BYTES: Final = 96  # besides keys and values
+#: Errors that refuse one watch, by the names that Go's client expects in the reason. Others end the stream.
+_CODE_NAMES: Final = {
+    etcd_errors.INVALID_ARGUMENT: "InvalidArgument",
+    etcd_errors.PERMISSION_DENIED: "PermissionDenied",
+    etcd_errors.RESOURCE_EXHAUSTED: "ResourceExhausted",
+    etcd_errors.UNAUTHENTICATED: "Unauthenticated",
+}
+
+
+async def watch(stream: EtcdStream) -> None:
+    """Serve the requests in order, since clients match the notices of created watches by their order."""
+    watches = _StreamWatches(stream)
+    stream.on_resume = watches.resume
+    try:
+        while (request := await stream.next_request()) is not None:
+            match request.WhichOneof("request_union"):
+                case "create_request":
+                    await watches.create(request.create_request)
+                case "cancel_request":
+                    watches.cancel(request.cancel_request.watch_id)
+                case "progress_request":
+                    watches.request_progress()
+        await stream.until(lambda: not watches.by_id)
+    finally:
+        for each in watches.by_id.values():
+            each.watch.cancel()
+
+
+class _StreamWatches:
+    """The watches of one stream.
+
+    :ivar paused: the ids of those that wait until the client has caught up.
+    """
+
+    def __init__(self, stream: EtcdStream) -> None:
+        self.stream = stream
+        self.by_id: dict[int, _Watcher] = {}
+        self.paused: dict[int, None] = {}
+        self._next_id = 0
+        self._unreported: set[int] = set()  # the watches that a progress request waits for
+
+    def send(self, watch_id: int, revision: int = 0, **fields: object) -> None:
+        self.stream.send({"header": self.stream.call.header(revision), "watch_id": watch_id, **fields})
+
+    def refuse(self, reason: str) -> None:
+        self.send(_NO_WATCH, created=True, canceled=True, cancel_reason=reason)
+
+    async def create(self, request: Request) -> None:
+        if request.range_end not in (b"", b"\0") and request.range_end <= request.key:
+            self.refuse("mvcc: watcher range is empty")
+        elif request.watch_id == _NO_WATCH or (request.watch_id and request.watch_id in self.by_id):
+            self.refuse("mvcc: duplicate watch ID provided on the WatchStream")
+        elif request.start_revision < 0:
+            self.refuse("mvcc: required revision has been compacted")
+        else:
+            watch_id = request.watch_id or self._new_id()
+            watcher = self.by_id[watch_id] = _Watcher(self, watch_id, request)
+            watcher.watch.begin()
+            await self.stream.until(lambda: watcher.is_created or watch_id not in self.by_id)
+
+    def _new_id(self) -> int:
+        while self._next_id in self.by_id:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    def cancel(self, watch_id: int, **fields: object) -> None:
+        if watch_id in self.by_id:
+            self.send(watch_id, canceled=True, **fields)
+            self.remove(watch_id)
+
+    def remove(self, watch_id: int) -> None:
+        self.by_id.pop(watch_id).watch.cancel()
+        self.paused.pop(watch_id, None)
+        self.note_progress(watch_id)
+        self.stream.wake()
+
+    def resume(self) -> None:
+        paused, self.paused = self.paused, {}
+        for watcher in [self.by_id[watch_id] for watch_id in paused]:
+            watcher.watch.go_on()
+
+    def request_progress(self) -> None:
+        self._unreported = {_NO_WATCH, *self.by_id}
+        for each in [*self.by_id.values()]:
+            each.watch.ask_progress()
+        self.note_progress(_NO_WATCH)
+
+    def note_progress(self, watch_id: int) -> bool:
+        """Answer a progress request after the last watch has reported; return whether it waited for this one."""
+        if watch_id not in self._unreported:
+            return False
+        self._unreported.remove(watch_id)
+        if not self._unreported:
+            sent = [each.watch.sent_revision for each in self.by_id.values() if each.is_created]
+            self.send(_NO_WATCH, max(1, min([self.stream.call.store.revision(), *sent])))
+        return True
+
+
+class _Watcher:
+    """One watch. Implements :class:`raftkv.watches.WatchReceiver`."""
+
+    def __init__(self, owner: _StreamWatches, watch_id: int, request: Request) -> None:
+        self._owner = owner
+        self._call = owner.stream.call
+        self._id = watch_id
+        self._starts_now = not request.start_revision
+        self._with_previous = request.prev_kv
+        self._notifies = request.progress_notify
+        self._may_fragment = request.fragment
+        self._events: list[WatchEvent] = []  # of an incomplete revision
+        self.is_created = False
+        start, end = key_range(request.key or b"\0", request.range_end)
+        watched = WatchRequest(
+            start=start,
+            end=end,
+            from_revision=request.start_revision or None,
+            puts=FilterType.NOPUT not in request.filters,
+            deletes=FilterType.NODELETE not in request.filters,
+        )
+        self.watch = self._call.store.watch(watched, self)
+
+    def begun(self, revision: int) -> None:
+        self.is_created = True
+        self._owner.send(self._id, revision if self._starts_now else 0, created=True)
+        self._owner.stream.wake()
+
+    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        # Fragments wait for the whole revision too: Go's client drops other messages that arrive between them.
+        self._events += events
+        if not is_whole:
+            return True
+        whole, self._events = self._events, []
+        for part in _fragments(whole) if self._may_fragment else (whole,):
+            messages = [self._message(event) for event in part]
+            self._owner.send(self._id, part[0].revision, fragment=part[-1] is not whole[-1], events=messages)
+        if not self._owner.stream.is_writable:
+            self._owner.paused[self._id] = None
+        return self._owner.stream.is_writable
+
+    def progress(self, revision: int) -> None:
+        is_requested = self._owner.note_progress(self._id)
+        # Clients resume after the reported revision, so a watch of future revisions reports none.
+        if self._notifies and not is_requested and 0 < revision <= self._call.store.revision():
+            self._owner.send(self._id, revision)
+
+    def ended(self, error: RaftKVError) -> None:
+        owner, translated = self._owner, self._call.translated(error)
+        if isinstance(error, Compacted):
+            if not self.is_created:
+                owner.send(self._id, created=True)
+            owner.cancel(self._id, compact_revision=error.compact_revision)
+        elif self.is_created or translated.code not in _CODE_NAMES:
+            owner.stream.end(translated)
+        else:
+            owner.refuse(f"rpc error: code = {_CODE_NAMES[translated.code]} desc = {translated.message}")
+            owner.remove(self._id)
+
+    def _message(self, event: WatchEvent) -> Response:
+        key, record, previous = event.change
+        message: Response
+        if record is None:
+            message = {"type": EventType.DELETE, "kv": {"key": key, "mod_revision": event.revision}}
+        else:
+            message = {"kv": key_value(key, record)}
+        if self._with_previous and previous is not None:
+            message["prev_kv"] = key_value(key, previous)
+        return message
+
+
+def _fragments(events: list[WatchEvent]) -> Iterator[list[WatchEvent]]:
+    first = size_bytes = 0
+    for position, event in enumerate(events):
+        event_bytes = event.size_bytes + 2 * len(event.change.key) + _EVENT_BYTES
+        if position > first and size_bytes + event_bytes > _FRAGMENT_BYTES:
+            yield events[first:position]
+            first, size_bytes = position, 0
+        size_bytes += event_bytes
+    yield events[first:]

@@ -1,0 +1,239 @@
+"""etcd's JSON gateway: ``GET /version`` and the routes under ``/v3/``.
+
+Only converts between HTTP and the messages of :class:`~raftkv.etcd.etcd_api.EtcdApi`, which also authorizes the calls.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from functools import partial
+from http import HTTPStatus
+from typing import Any, Final
+
+import orjson
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from raftkv.config import Limits
+from raftkv.errors import ShuttingDown, TooLarge
+from raftkv.etcd import etcd_errors
+from raftkv.etcd.cluster_service import CLUSTER_VERSION, SERVER_VERSION
+from raftkv.etcd.etcd_api import EtcdApi
+from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
+from raftkv.etcd.etcd_errors import EtcdError, etcd_error
+from raftkv.etcd.etcd_messages import MESSAGES, METHODS, EtcdMethod
+from raftkv.reading.range_reads import STEP_RECORDS
+from raftkv.reading.turn_budget import TurnBudget
+from raftkv.web.http.error_responses import fail
+from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
+from raftkv.web.http.response_body import BodySource, ChunkedSource, ResponseBody, StreamedResponse
+from raftkv.web.request_parameters import Parameters
+from raftkv.web.routes import HttpRoute, RouteMethod
+
+GATEWAY_PREFIX: Final = b"/v3/"
+
+_STATUSES: Final = {
+    etcd_errors.INVALID_ARGUMENT: 400,
+    etcd_errors.OUT_OF_RANGE: 400,
+    etcd_errors.UNAUTHENTICATED: 401,
+    etcd_errors.PERMISSION_DENIED: 403,
+    etcd_errors.NOT_FOUND: 404,
+    etcd_errors.FAILED_PRECONDITION: 412,
+    etcd_errors.RESOURCE_EXHAUSTED: 429,
+    etcd_errors.UNIMPLEMENTED: 501,
+    etcd_errors.UNAVAILABLE: 503,
+    etcd_errors.DEADLINE_EXCEEDED: 504,
+}
+_STREAM_HEADERS: Final[Headers] = (*JSON, (b"X-Accel-Buffering", b"no"))  # nginx would delay the messages
+_VALUES_PER_OPERATION: Final = 128  # more than the JSON of any transaction has, for each operation that is allowed
+_BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
+_SPACE: Final = re.compile(r"\s*")
+# Stands for the records of a long range while the rest of a response is encoded. No record has this version.
+_PLACEHOLDER: Final = {"version": -1}
+_ENCODED_PLACEHOLDER: Final = b'{"version":"-1"}'
+
+
+class EtcdGateway:
+    """Serves etcd's API as JSON."""
+
+    def __init__(self, api: EtcdApi, limits: Limits, clock: IReactorTime) -> None:
+        self._api = api
+        self._limits = limits
+        self._turns = TurnBudget(clock)
+
+    def routes(self) -> Iterator[HttpRoute]:
+        version = RouteMethod(serve=self.version, summary="The version of etcd's API")
+        yield HttpRoute(template="/version", methods={b"GET": version})
+        for method in METHODS.values():
+            post = RouteMethod(serve=partial(self.serve, method), summary=method.path, body="json")
+            for path in method.gateway_paths:
+                yield HttpRoute(template=path, is_direct=True, methods={b"POST": post})
+
+    def version(self, exchange: Exchange, parameters: Parameters) -> None:
+        exchange.answer(json_response({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}))
+
+    def serve(self, method: EtcdMethod, exchange: Exchange, parameters: Parameters) -> None:
+        try:
+            requests = self._requests(method, exchange.body)
+        except EtcdError as error:
+            exchange.answer(gateway_error(error))
+            return
+        exchange.body = b""  # free the memory: the requests have their own copy
+        headers = exchange.headers
+        context = CallContext(
+            token=headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
+            requires_leader=headers.get(b"grpc-metadata-hasleader") == b"true",
+        )
+        if method.streams_responses:
+            lines = _JsonLines(exchange, method, self._limits.watch_buffer_bytes)
+            lines.serve(self._api.open(method.path, context, lines), requests)
+        else:
+            respond = partial(self._respond, exchange, method)
+            exchange.when_abandoned(self._api.call(method.path, requests[0], context, respond))
+
+    def _requests(self, method: EtcdMethod, body: bytes) -> list[Request]:
+        """Return the messages in a body, at least one."""
+        # Converting millions of tiny values would block the node for seconds.
+        max_values = _VALUES_PER_OPERATION * self._limits.max_transaction_operations
+        if len(body) > max_values and body.count(b",") + body.count(b"{") > max_values:
+            raise etcd_error(TooLarge())
+        try:
+            try:
+                return [method.request.from_json(orjson.loads(body))]
+            except orjson.JSONDecodeError:
+                requests = [method.request.from_json(each) for each in _documents(body)]
+        except (ValueError, RecursionError) as error:
+            raise EtcdError(etcd_errors.INVALID_ARGUMENT, f"invalid request: {error}") from None
+        if len(requests) > 1 and not method.streams_requests:
+            raise EtcdError(etcd_errors.INVALID_ARGUMENT, "invalid request: expected one JSON object, got several")
+        return requests or [method.request.create()]
+
+    def _respond(self, exchange: Exchange, method: EtcdMethod, outcome: Response | EtcdError) -> None:
+        try:
+            if isinstance(outcome, EtcdError):
+                exchange.answer(gateway_error(outcome))
+                return
+            long_ranges = _take_long_ranges(outcome)
+            body = orjson.dumps(method.response.to_json(outcome), None, LINE)
+            if long_ranges:
+                source = ChunkedSource(partial(self._next_piece, _pieces(body, long_ranges)))
+                exchange.stream(StreamedResponse(200, JSON, source))
+            else:
+                exchange.answer(HttpResponse(200, JSON, body))
+        except Exception as error:
+            fail(exchange, error)  # the caller serves other requests too
+
+    def _next_piece(self, pieces: Iterator[bytes]) -> Deferred[bytes | None]:
+        turn: Deferred[None] = Deferred()
+        self._turns.later(partial(turn.callback, None))
+        return turn.addCallback(lambda _: next(pieces, None))
+
+
+def gateway_error(error: EtcdError) -> HttpResponse:
+    """Return the response of a failed unary call."""
+    document = {"error": error.message, "message": error.message, "code": error.code}
+    return json_response(document, _STATUSES.get(error.code, 500))
+
+
+def _documents(body: bytes) -> Iterator[Any]:
+    """Yield JSON documents that follow each other, with or without white space."""
+    text, position, decoder = body.removeprefix(_BYTE_ORDER_MARK).decode(), 0, json.JSONDecoder()
+    while (space := _SPACE.match(text, position)) and space.end() < len(text):
+        document, position = decoder.raw_decode(text, space.end())
+        yield document
+
+
+def _take_long_ranges(response: Response) -> list[list[Response]]:
+    """Replace the lists of records that are too long for one turn by placeholders, and return them in order."""
+    if "responses" in response:
+        parts = [part for each in response["responses"] for part in each.values()]
+        return [records for part in parts for records in _take_long_ranges(part)]
+    records = response.get("kvs", ())
+    if len(records) <= STEP_RECORDS:
+        return []
+    response["kvs"] = [_PLACEHOLDER]
+    return [records]
+
+
+def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[bytes]:
+    """Yield a body in pieces, with records instead of its placeholders."""
+    to_json = MESSAGES["KeyValue"].to_json
+    *befores, end = body.split(_ENCODED_PLACEHOLDER)
+    for before, records in zip(befores, long_ranges, strict=True):
+        for first in range(0, len(records), STEP_RECORDS):
+            encoded = orjson.dumps([to_json(each) for each in records[first : first + STEP_RECORDS]])
+            yield (b"," if first else before) + encoded[1:-1]
+    yield end
+
+
+class _JsonLines(BodySource):
+    """Sends each message of a stream as one line and one chunk: some clients split by lines, others by chunks.
+
+    Implements :class:`~raftkv.etcd.etcd_calls.ResponseSink`. The headers wait for the first message, so that an early
+    error has its HTTP status.
+    """
+
+    def __init__(self, exchange: Exchange, method: EtcdMethod, buffer_bytes: int) -> None:
+        self._exchange = exchange
+        self._to_json = method.response.to_json
+        self._buffer_bytes = buffer_bytes
+        self._stream: RequestStream | None = None
+        self._body: ResponseBody | None = None
+        self._unsent: list[bytes] = []  # until the connection provides the body
+        self._has_ended = False
+
+    def serve(self, stream: RequestStream, requests: list[Request]) -> None:
+        """Pass the requests to the stream that sends its responses here."""
+        self._stream = stream
+        self._exchange.when_abandoned(stream.close)
+        for request in requests:
+            stream.receive(request)
+        stream.half_close()
+
+    def send(self, response: Response) -> bool:
+        self._write({"result": self._to_json(response)})
+        return self._body is not None and self._body.is_writable
+
+    def end(self, error: EtcdError | None) -> None:
+        if error is not None:
+            status = HTTPStatus(_STATUSES.get(error.code, 500))
+            fields = {"grpc_code": error.code, "http_code": status.value, "message": error.message}
+            document = {"error": {**fields, "http_status": status.phrase}}
+            if self._exchange.is_answered:
+                self._write(document)
+            else:
+                self._exchange.answer(json_response(document, status.value))
+        elif not self._exchange.is_answered:
+            self._exchange.answer(HttpResponse(200, JSON, b""))
+        self._has_ended = True
+        self._flush()
+
+    def resume(self, body: ResponseBody) -> None:
+        self._body = body
+        self._flush()
+        if self._stream is not None:
+            self._stream.resume()
+
+    def gone(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+
+    def stopping(self) -> None:
+        self.gone()
+        self.end(etcd_error(ShuttingDown()))
+
+    def _write(self, document: object) -> None:
+        self._unsent.append(orjson.dumps(document, None, LINE))
+        if not self._exchange.is_answered:
+            self._exchange.stream(StreamedResponse(200, _STREAM_HEADERS, self, buffer_bytes=self._buffer_bytes))
+        self._flush()
+
+    def _flush(self) -> None:
+        if self._body is not None:
+            lines, self._unsent = self._unsent, []
+            for line in lines:
+                self._body.write(line)
+            if self._has_ended:
+                self._body.finish()
