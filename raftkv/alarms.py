@@ -102,6 +102,12 @@ ALARMS: Final = (
         advice="nothing, once the archive can be written",
         page="backup.md#point-in-time-recovery",
     ),
+    Alarm(
+        name="certificate",
+        meaning="a certificate expires within 30 days or is revoked, or changed files in tls.dir cannot be used",
+        advice="see the reason in the log, and replace the files",
+        page="security.md#certificates",
+    ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),
     _nearly_full("leases_nearly_full", "leases", "limits.maxLeases"),
     _nearly_full("lock_waiters_nearly_full", "lock requests", "limits.maxLockWaiters"),

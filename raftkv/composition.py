@@ -11,6 +11,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import ProcessCollector
@@ -21,6 +22,7 @@ from twisted.python.failure import Failure
 
 from raftkv import checksums
 from raftkv.config import Limits, NodeConfig
+from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import GarbageCollector
 from raftkv.daemon.listening_ports import BoundEndpoint
 from raftkv.daemon.lock_files import DirectoryLock, PidFile, StopStep
@@ -52,6 +54,7 @@ from raftkv.persistence.hard_state import HARD_STATE_FILE
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.persistence.worker import SyncLatency, ThreadWorker
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
+from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings, frame_limits
@@ -65,8 +68,11 @@ from raftkv.server.node_identity import has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
-from raftkv.server.startup_log import listeners, log_configuration
+from raftkv.server.startup_log import listeners, log_configuration, log_plain_text
 from raftkv.server.unavailable_node import UnavailableNode
+from raftkv.transport.control_socket import ControlSocket
+from raftkv.transport.node_tls import NodeTls
+from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
 from raftkv.web import Api, ApiSite, HttpService
 from raftkv.web.prometheus_metrics import DurationMetric
 
@@ -102,7 +108,7 @@ def compose(config: NodeConfig, reactor: Any, *, pidfile: str | None = None) -> 
     services = OrderedServices()
     compose_node(
         services,
-        config,
+        LiveConfig(config),
         reactor,
         supervisor.fatal,
         open_files=raise_limit(descriptors_for(config.limits.max_connections)),
@@ -114,7 +120,7 @@ def compose(config: NodeConfig, reactor: Any, *, pidfile: str | None = None) -> 
 
 def compose_node(
     services: OrderedServices,
-    config: NodeConfig,
+    live: LiveConfig,
     reactor: Any,
     fatal: Callable[[BaseException], None],
     *,
@@ -141,6 +147,7 @@ def compose_node(
             "google-crc32c is installed without its C library, and too slow for a node; "
             "install another library: pip install crc32c"
         )
+    config = live.current
     make_data_directory(config.data_dir)
     refuse_foreign_files(config.data_dir, _DATA_FILES)
     disk = make_disk(config.data_dir)
@@ -154,7 +161,7 @@ def compose_node(
         add_parts(services, [DirectoryLock(disk), *process_services()])
         _add_node(
             services,
-            config,
+            live,
             reactor,
             fatal,
             disk=disk,
@@ -171,7 +178,7 @@ def compose_node(
 
 def _add_node(
     services: OrderedServices,
-    config: NodeConfig,
+    live: LiveConfig,
     reactor: Any,
     fatal: Callable[[BaseException], None],
     *,
@@ -180,9 +187,20 @@ def _add_node(
     open_files: int,
     node_changed: Callable[[INode], object],
 ) -> None:
-    raft_port, rpc_port, http_port = endpoints
+    config = live.current
+    tls = NodeTls(
+        config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
+    )
+    live.subscribe_checked(tls.prepare)
+    live.subscribe(log_plain_text)
+    raft_socket, rpc_socket, http_socket = endpoints
+    raft_port = TlsListener(tls, raft_socket, "raft")
+    rpc_port = TlsListener(tls, rpc_socket, "rpc")
+    http_port = TlsListener(tls, http_socket, "http")
     quota = ConnectionQuota.of_process(open_files)
-    network = PeerNetwork(config, reactor, raft_port, max_connections=peer_connections(open_files))
+    network = PeerNetwork(
+        config, reactor, raft_port, max_connections=peer_connections(open_files), secure=partial(MemberDialer, tls)
+    )
     log_writes = DurationMetric("raftkv_log_write_duration_seconds")
     sync_latency = SyncLatency(limit_seconds=config.quick_sync_seconds, observe=log_writes.observe)
 
@@ -208,6 +226,7 @@ def _add_node(
                 max_open_files=open_files,
                 log_write_seconds=lambda: sync_latency.recent_seconds,
             ),
+            tls_status=tls.status,
             archive=_archive(config, reactor),
         )
 
@@ -225,6 +244,7 @@ def _add_node(
             backups=node.backups,
             etcd=etcd if config.etcd_api else None,
         )
+        site, control = ApiSite(reactor=reactor, api=api, quota=quota), config.control_socket_path
         return [
             RpcService(
                 identity=identity,
@@ -235,7 +255,8 @@ def _add_node(
                 settings=_rpc_settings(config.limits),
                 quota=quota,
             ),
-            HttpService(endpoint=http_port, site=ApiSite(reactor=reactor, api=api, quota=quota)),
+            HttpService(endpoint=http_port, site=site),
+            *([ControlSocket(control, site=site, reactor=reactor)] if control else []),
         ]
 
     def node_services() -> list[Any]:
@@ -270,7 +291,7 @@ def _add_node(
         stopped: Deferred[Any] = maybeDeferred(repair.disownServiceParent)
         stopped.addCallback(lambda _: add_parts(services, node_services())).addErrback(failed)
 
-    add_parts(services, [network.make_self_check(config)])
+    add_parts(services, [tls, network.make_self_check(config)])
     if config.is_alone or has_begun(disk):
         add_parts(services, node_services())
     else:

@@ -18,6 +18,7 @@ from twisted.logger import Logger, globalLogPublisher
 
 from raftkv.composition import compose_node
 from raftkv.config import NodeConfig, load_config, parse_config
+from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.listening_ports import reserve_port
 from raftkv.daemon.node_process import FatalErrorObserver
 from raftkv.persistence.disk import LocalDisk
@@ -81,7 +82,9 @@ class EmbeddedNode(OrderedServices):
         self._trigger: Any = None
         self._observer = FatalErrorObserver(lambda error: reactor.callFromThread(self._fail, error))
         open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)  # the application's, so it is not raised
-        compose_node(self, config, MonotonicReactor(reactor), self._fail, open_files=open_files, make_disk=make_disk)
+        compose_node(
+            self, LiveConfig(config), MonotonicReactor(reactor), self._fail, open_files=open_files, make_disk=make_disk
+        )
 
     @property
     def http_addr(self) -> str:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from twisted.internet import tcp
 from twisted.internet.abstract import FileDescriptor
-from twisted.internet.interfaces import ITCPTransport
+from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 
 SILENCE_SECONDS: Final = 60  #: after this time without a response, the other machine has failed
 
@@ -28,7 +28,7 @@ def set_up_socket(transport: Any) -> None:
 
     A client may wait for an hour without sending anything, and would keep its place in a queue for as long.
     """
-    if ITCPTransport.providedBy(transport):
+    if ITCPTransport.providedBy(transport) and not IUNIXTransport.providedBy(transport):
         transport.setTcpNoDelay(True)
         transport.setTcpKeepAlive(True)
         for name, value in _PROBES:
@@ -48,7 +48,7 @@ def limit_silence(transport: Any, *, is_limited: bool) -> None:
 def _set_option(transport: Any, name: str, value: int) -> None:
     option = getattr(socket, name, None)  # not every system has them
     handle = getattr(transport, "getHandle", lambda: None)()
-    if option is not None and isinstance(handle, socket.socket):
+    if option is not None and isinstance(handle, socket.socket) and handle.family != socket.AF_UNIX:
         handle.setsockopt(socket.IPPROTO_TCP, option, value)
 
 

@@ -14,7 +14,8 @@ from raftkv.config.yaml_document import YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
-PATH_KEYS: Final = ("raft.dataDir", "raft.archiveDir")  #: settings that :func:`resolve_directory` expands
+#: Settings that :func:`resolve_directory` expands.
+PATH_KEYS: Final = ("controlSocket", "tls.dir", "raft.dataDir", "raft.archiveDir")
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
 
 
@@ -135,6 +136,8 @@ def _check(config: NodeConfig, document: YamlDocument) -> None:
     _check_addresses(config, document)
     _check_cluster(config, document)
     _check_proportions(config, document)
+    if config.has_tls and not config.tls_dir:
+        document.refuse("tls.dir", f"the directory with the certificates, as tls.mode is {config.tls_mode}", "tls.dir")
 
 
 def _check_addresses(config: NodeConfig, document: YamlDocument) -> None:

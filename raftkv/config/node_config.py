@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import hashlib
 import math
+import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from types import MappingProxyType
 from typing import Final, Literal
 
@@ -19,6 +20,10 @@ GIB: Final = 1024 * MIB
 DEFAULT_SEGMENT_BYTES: Final = 64 * MIB  #: of ``raft.logSegmentBytes``
 DEFAULT_LOG_CACHE_BYTES: Final = 32 * MIB  #: of ``raft.logCacheBytes``
 LogLevel = Literal["debug", "info", "warn", "error"]
+TlsMode = Literal["", "required", "migrating", "plaintext"]  #: empty: plain text, but not by choice
+NODE_ID_PATTERN: Final = r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}"
+DEFAULT_NODE_NAME: Final = "raftkv:node:{id}"  #: of ``tls.nodeName``
+NO_SOCKET: Final = "none"  #: as ``controlSocket``
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9_])?\.?")
 _IPV6 = re.compile(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?")
 _WILDCARDS: Final = frozenset({"", "0.0.0.0", "::"})
@@ -108,6 +113,11 @@ class Limits:
     watch_stall_seconds: float = 30.0
     watch_buffer_bytes: int = 64 * KIB
 
+    def update(self, other: Limits) -> None:
+        """Take all values of other limits, at a reload."""
+        for each in fields(self):
+            object.__setattr__(self, each.name, getattr(other, each.name))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
@@ -148,6 +158,10 @@ class NodeConfig:
     lease_reads: bool = False
     clock_drift_bound: float = 0.05
     http_access_log: bool = False
+    control_socket: str = ""
+    tls_dir: str = ""
+    tls_mode: TlsMode = ""
+    tls_node_name: str = DEFAULT_NODE_NAME
     etcd_api: bool = True
     limits: Limits = field(default_factory=Limits)
     warnings: tuple[str, ...] = ()
@@ -159,6 +173,19 @@ class NodeConfig:
         object.__setattr__(self, "raft_advertised_addr", raft)
         for name, listener in (("rpc_advertised_addr", self.rpc_addr), ("http_advertised_addr", self.http_addr)):
             object.__setattr__(self, name, getattr(self, name) or str(Address(host, listener.port)))
+        if self.tls_dir and not self.tls_mode:
+            object.__setattr__(self, "tls_mode", "required")
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether the ports accept TLS."""
+        return self.tls_mode in ("required", "migrating")
+
+    @property
+    def control_socket_path(self) -> str:
+        """The path of the control socket; empty if there is none."""
+        path = self.control_socket or os.path.join(self.data_dir, "control.sock")
+        return "" if path == NO_SOCKET else path
 
     @property
     def is_alone(self) -> bool:

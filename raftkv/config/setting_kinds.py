@@ -17,10 +17,11 @@ from typing import Final, Protocol
 
 import yaml
 
-from raftkv.config.node_config import Address
+from raftkv.config.node_config import NODE_ID_PATTERN, Address
 
 _TAG: Final = "tag:yaml.org,2002:"
-_NODE_ID = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
+_NODE_ID = re.compile(NODE_ID_PATTERN)
+_CERTIFICATE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:[!-z|~]+|[A-Za-z0-9_*][A-Za-z0-9._-]*")
 _SCALARS: Final = frozenset({"str", "int", "float", "bool", "timestamp"})
 # A number with a unit; "1h30m" has two of them.
 _QUANTITY = re.compile(r"([0-9][0-9_]*\.?[0-9_]*(?:[eE][-+]?[0-9]{1,3})?|\.[0-9][0-9_]*) *([A-Za-z\u00b5%]*) *")
@@ -131,6 +132,19 @@ class NodeId:
     def read(self, node: yaml.Node) -> str:
         text = _written(node)
         if not _NODE_ID.fullmatch(text):
+            raise InvalidValue(node, self.expected)
+        return text
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateName:
+    """A subject alternative name, with a place for the node id."""
+
+    expected: str = "a DNS name or a URI, in quotes, with {id} at most once"
+
+    def read(self, node: yaml.Node) -> str:
+        text = _written(node)
+        if not _CERTIFICATE_NAME.fullmatch(text.replace("{id}", "id", 1)):
             raise InvalidValue(node, self.expected)
         return text
 

@@ -14,6 +14,7 @@ from raftkv.config.node_config import GIB, KIB, MIB, Limits, NodeConfig
 from raftkv.config.setting_kinds import (
     Addresses,
     Boolean,
+    CertificateName,
     Choice,
     Fraction,
     Integer,
@@ -51,6 +52,11 @@ class Setting:
     def is_limit(self) -> bool:
         """Whether the field belongs to :class:`Limits`."""
         return self.key.startswith("limits.")
+
+    @property
+    def is_reloadable(self) -> bool:
+        """Whether a reload applies a change, without a restart."""
+        return self.key.startswith(("tls.", "limits.", "audit.")) or self.key in ("raft.logLevel", "httpHosts")
 
     @property
     def default(self) -> object:
@@ -100,6 +106,34 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="etcd_api",
         kind=Boolean(),
         doc="Serve etcd's v3 API on the HTTP port, as gRPC and as JSON.",
+    ),
+    Setting(
+        key="controlSocket",
+        field="control_socket",
+        kind=Text("a path, or none"),
+        derived="`control.sock` in `raft.dataDir`",
+        doc="UNIX socket on which the node's user and root use the HTTP API as administrators.",
+    ),
+    # -- tls: for all three ports
+    Setting(
+        key="tls.dir",
+        field="tls_dir",
+        kind=Text("the path of a directory"),
+        derived="none: plain text",
+        doc="Directory with the node's [certificate files](security.md#certificates).",
+    ),
+    Setting(
+        key="tls.mode",
+        field="tls_mode",
+        kind=Choice(("required", "migrating", "plaintext")),
+        derived="`required` if `tls.dir` is set",
+        doc="`required`: only TLS. `migrating`: plain text, too. `plaintext`: no TLS and no warning about it.",
+    ),
+    Setting(
+        key="tls.nodeName",
+        field="tls_node_name",
+        kind=CertificateName(),
+        doc="The name that makes a certificate that of member `{id}`. Without `{id}`, one certificate serves all.",
     ),
     # -- raft: the node, its cluster, its data directory, its log and its clocks
     Setting(

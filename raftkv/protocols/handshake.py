@@ -19,6 +19,7 @@ from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.transport.connection_facts import facts_of
 from raftkv.wrongport import LONGEST_SIGN, recognise
 
 MAGIC: Final = "raftkv"
@@ -240,7 +241,8 @@ class HandshakeProtocol(MessageLineReceiver):
             address=http_addr,
         )
         self._cancel_hello_timer()
-        text = f"This is {port} of a raftkv node. HTTP is served at http://{http_addr}\n".encode()
+        scheme = "https" if facts_of(self.transport).is_tls else "http"
+        text = f"This is {port} of a raftkv node. HTTP is served at {scheme}://{http_addr}\n".encode()
         # A TLS client only reports that the server does not speak TLS.
         self.respond_and_close(
             b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n"
@@ -275,6 +277,7 @@ class HandshakeProtocol(MessageLineReceiver):
             raise ProtocolViolation(f"connections with the purpose {hello.purpose.value!r} belong to another port")
         ours = Hello(identity=self._identity, purpose=hello.purpose)
         try:
+            self._check_certificate(hello)
             version = agree(ours=ours, theirs=hello, any_cluster=self.accepts_other_cluster(hello))
             self.check_peer(hello)
         except Refused as refusal:
@@ -286,6 +289,13 @@ class HandshakeProtocol(MessageLineReceiver):
         if self._dials_for is None:
             self.send_message(encode_hello(ours))
         self.handshake_done(hello)
+
+    def _check_certificate(self, hello: Hello) -> None:
+        """Refuse a node whose certificate is not that of the member in its hello. The CA also signs those of users."""
+        if hello.purpose is not Purpose.CLIENT:
+            reason = facts_of(self.transport).reason_to_refuse_member(hello.identity.node_id)
+            if reason:
+                raise Refused(reason)
 
     def _refuse(self, reason: str) -> None:
         self._warnings.warn("refused {peer}: {reason}", peer=self.peer_name(), reason=reason)

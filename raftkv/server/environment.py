@@ -50,6 +50,7 @@ class Environment:
     :ivar feature_level: the highest one that this node announces; tests use others.
     :ivar watch: returns the storage that the driver uses: the given one, or a test's wrapper.
     :ivar machine: returns figures about the machine for the status, as a JSON object.
+    :ivar tls_status: returns the fields of the status about TLS, with their ``alarms``.
     :ivar archive: where committed entries are archived; ``None`` without an archive.
     """
 
@@ -74,4 +75,5 @@ class Environment:
     feature_level: int = ANNOUNCED_LEVEL
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
     machine: Callable[[], dict[str, Any]] = dict
+    tls_status: Callable[[], dict[str, Any]] = dict
     archive: ArchiveEnvironment | None = None

@@ -416,6 +416,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             entries=LogEntriesSource(node=raft, storage=storage, is_removed=lambda: removal.is_removed),
             recovered_snapshot=recovered.snapshot,
             machine=environment.machine,
+            tls_status=environment.tls_status,
         ),
     )
 

@@ -1,4 +1,4 @@
-"""Connections of a node to the other members and to the leader, over TCP."""
+"""Connections of a node to the other members and to the leader."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ class PeerNetwork:
 
     :param endpoint: the Raft port.
     :param max_connections: of other members to the Raft port.
+    :param secure: adds TLS to the endpoint of a member, if the node uses TLS.
     """
 
     def __init__(
@@ -45,7 +46,9 @@ class PeerNetwork:
         endpoint: IStreamServerEndpoint,
         *,
         max_connections: int,
+        secure: Callable[[IStreamClientEndpoint], IStreamClientEndpoint],
     ) -> None:
+        self._secure = secure
         self._limits = config.limits
         self._settings = PeerSettings(
             limits=FrameLimits(hello_seconds=config.limits.header_timeout_seconds),
@@ -106,7 +109,7 @@ class PeerNetwork:
                 AdvertisedAddress(setting=setting, address=address, listener=f"{bound[listener]} ({listener})")
                 for setting, (listener, address) in advertised.items()
             ],
-            connect=self._connect,
+            connect=self._connect_socket,  # sends nothing
             clock=self._reactor,
         )
 
@@ -131,6 +134,9 @@ class PeerNetwork:
         return succeed(None) if self._forwarder is None else self._forwarder.stop()
 
     def _connect(self, address: str) -> IStreamClientEndpoint:
+        return self._secure(self._connect_socket(address))
+
+    def _connect_socket(self, address: str) -> IStreamClientEndpoint:
         target = Address.parse(address)
         # An IP address needs no resolver, which would use a thread.
         for is_literal, endpoint in ((isIPAddress, TCP4ClientEndpoint), (isIPv6Address, TCP6ClientEndpoint)):

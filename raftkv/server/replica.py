@@ -85,6 +85,7 @@ class NodeParts:
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
     machine: Callable[[], dict[str, Any]]
+    tls_status: Callable[[], dict[str, Any]]
 
 
 @implementer(IKeyValue, INode)
@@ -304,7 +305,7 @@ class Replica(Service):
         return leadership
 
     def status(self) -> dict[str, Any]:
-        raft, store = self._node.status(), self.state_machine.store
+        raft, store, tls = self._node.status(), self.state_machine.store, self._parts.tls_status()
         return {
             "node_id": raft.node_id,
             "cluster_id": self.identity.cluster_id,
@@ -323,7 +324,8 @@ class Replica(Service):
             "feature_level": store.feature_level,
             "uptime": round(self._clock.seconds() - self._started, 3),
             "version": __version__,
-            "alarms": self._alarms(raft),
+            **tls,
+            "alarms": [*self._alarms(raft), *tls.get("alarms", ())],
             "unreachable": self._parts.reachability.problems(),
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),

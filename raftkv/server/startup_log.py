@@ -15,15 +15,34 @@ def listeners(config: NodeConfig) -> dict[str, Address]:
     return {"raft.bindAddr": config.raft_bind_addr, "rpcAddr": config.rpc_addr, "httpAddr": config.http_addr}
 
 
+def exposed_listeners(config: NodeConfig) -> str:
+    """Return the listeners that other machines can reach, for a message; empty if there are none."""
+    return ", ".join(f"{key} {address}" for key, address in listeners(config).items() if not address.is_loopback)
+
+
+def log_plain_text(config: NodeConfig) -> None:
+    """Warn if connections may be plain text, unless that was chosen."""
+    if config.tls_mode == "migrating":
+        _log.warn(
+            "{setting} is migrating: anyone may connect in plain text, also as a member; "
+            "remove the setting when all nodes and clients use TLS",
+            setting="tls.mode",
+        )
+    elif not config.tls_mode and exposed_listeners(config):
+        _log.warn(
+            "connections to {address} are not encrypted; set tls.dir, or tls.mode: plaintext to accept this",
+            address=exposed_listeners(config),
+        )
+
+
 def log_configuration(config: NodeConfig, *, port_limit: int, open_files: int) -> None:
     """Log the directories, and warn about settings that an operator may want to change.
 
     :param port_limit: client connections that each port can accept.
     :param open_files: file descriptors that the process may have open.
     """
-    _log.info(
-        "{node_id} serves HTTP at {address}", node_id=config.node_id, address=f"http://{config.http_advertised_addr}"
-    )
+    url = f"{'https' if config.has_tls else 'http'}://{config.http_advertised_addr}"
+    _log.info("{node_id} serves HTTP at {address}", node_id=config.node_id, address=url)
     _log.info("data directory: {path}", path=config.data_dir)
     if config.archive_dir:
         _log.info("archive directory: {path}", path=config.archive_dir)
@@ -37,12 +56,13 @@ def log_configuration(config: NodeConfig, *, port_limit: int, open_files: int) -
         )
     for warning in config.warnings:
         _log.warn("{reason}", reason=warning)
-    exposed = [f"{setting} {address}" for setting, address in listeners(config).items() if not address.is_loopback]
+    exposed = exposed_listeners(config)
     if exposed:
         _log.warn(
             "there is no authentication: anyone who can connect to {address} can read and write all data",
-            address=", ".join(exposed),
+            address=exposed,
         )
+    log_plain_text(config)
     if port_limit < config.limits.max_connections:
         _log.warn(
             "this process may open {total} files, which leaves {count} connections for the clients of each port, "

@@ -69,6 +69,12 @@ _TABLE: Final = (
         "if it grows without restarts: look for a device that resets connections between the nodes",
     ),
     Metric(
+        "raftkv_certificate_expires_seconds",
+        "gauge",
+        "Unix time at which a certificate of the node or its CA expires; only with TLS.",
+        "renew it before then",
+    ),
+    Metric(
         "raftkv_uptime_seconds",
         "gauge",
         "Time since the start of the node.",

@@ -20,7 +20,9 @@ class FrameTests(SynchronousTestCase):
         """A node that forwards writes and the port accept messages with the longest transaction and its results."""
         config = parse_config("raft:\n  nodeID: n\n  dataDir: d\nlimits:\n  maxTransactionOperations: 5000\n", "f")
         nothing: Any = None
-        forwarder = PeerNetwork(config, Clock(), nothing, max_connections=1).make_forwarder(client_identity())
+        forwarder = PeerNetwork(config, Clock(), nothing, max_connections=1, secure=lambda plain: plain).make_forwarder(
+            client_identity()
+        )
         limits = composition._rpc_settings(config.limits).frames
         self.assertEqual((limits.max_array_length, forwarder._limits.max_array_length), (5000, 5000))
         self.assertEqual(limits.hello_seconds, config.limits.header_timeout_seconds)

@@ -11,11 +11,13 @@ import random
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -24,9 +26,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
+from raftkv.config import SETTINGS
+from raftkv.transport.certificate_authority import CertificateFolder
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 TWISTD = [sys.executable, "-c", "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"]
 RAFTKV = [sys.executable, "-m", "raftkv.cli"]
+_TOP_LEVEL = {setting.key.partition(".")[0] for setting in SETTINGS}
 
 # Below the range that outgoing connections draw theirs from, so that no dialling node can take a chosen port first.
 # Those from 21000 to 21999 are for tests that need certain ports.
@@ -89,11 +95,22 @@ class Response:
             return None
 
 
+def _exchange(
+    connection: http.client.HTTPConnection, method: str, path: str, body: Any, headers: Mapping[str, str]
+) -> Response:
+    with contextlib.closing(connection):
+        connection.request(method, path, json.dumps(body).encode() if isinstance(body, dict) else body, headers)
+        answer = connection.getresponse()
+        return Response(answer.status, {k.lower(): v for k, v in answer.getheaders()}, answer.read())
+
+
 class Node:
     """One node: its files, its ports, and its process if it runs.
 
     :ivar name: its node id.
     :ivar path: of its configuration.
+    :ivar tls: the context of its requests; ``None`` for plain HTTP.
+    :ivar headers: of all its requests, such as credentials.
     :ivar wrapper: a command that starts the process given by its last arguments.
     """
 
@@ -107,6 +124,8 @@ class Node:
         self.settings = settings
         self.path.write_text(yaml.safe_dump(dict(settings)))
         self.process: subprocess.Popen[bytes] | None = None
+        self.tls: ssl.SSLContext | None = None
+        self.headers: dict[str, str] = {}
         self.wrapper: tuple[str, ...] = ()
         self.options: tuple[str, ...] = ("-n",)  # of twistd
         self.command: tuple[str, ...] = ()  # in place of twistd with the options
@@ -114,7 +133,7 @@ class Node:
     @property
     def url(self) -> str:
         """URL of its HTTP server."""
-        return f"http://127.0.0.1:{self.http_port}"
+        return f"{'https' if self.tls else 'http'}://127.0.0.1:{self.http_port}"
 
     @property
     def rpc_port(self) -> int:
@@ -125,6 +144,11 @@ class Node:
     def raft_port(self) -> int:
         """Port of its Raft traffic."""
         return int(self.settings["raft"]["bindAddr"].rpartition(":")[2])
+
+    def configure(self, **settings: Any) -> None:
+        """Replace top-level keys of the configuration file; ``None`` removes one."""
+        self.settings = {key: value for key, value in {**self.settings, **settings}.items() if value is not None}
+        self.path.write_text(yaml.safe_dump(self.settings))
 
     def start(self, *, first_path: str | None = None) -> None:
         """Start the process in the foreground."""
@@ -177,13 +201,18 @@ class Node:
         :raises OSError: if there is no response in time.
         """
         connection = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=limit)
-        try:
-            data = json.dumps(body).encode() if isinstance(body, dict) else body
-            connection.request(method, path, data, dict(headers or {}))
-            answer = connection.getresponse()
-            return Response(answer.status, {k.lower(): v for k, v in answer.getheaders()}, answer.read())
-        finally:
-            connection.close()
+        if self.tls is not None:
+            connection = http.client.HTTPSConnection("127.0.0.1", self.http_port, timeout=limit, context=self.tls)
+        return _exchange(connection, method, path, body, {**self.headers, **(headers or {})})
+
+    def control(self, method: str, path: str, body: Any = None) -> Response:
+        """Make an HTTP request through the control socket."""
+        connection = http.client.HTTPConnection("localhost")
+        with socket.socket(socket.AF_UNIX) as connection.sock:
+            connection.sock.settimeout(20)
+            with contextlib.chdir(self.data_dir):  # the whole path is too long for a socket
+                connection.sock.connect("control.sock")
+            return _exchange(connection, method, path, body, {})
 
     def set(self, key: str, value: str) -> Response:
         """Set a key through this node."""
@@ -217,12 +246,16 @@ class FunctionalTestCase(TestCase):
         self.folder = Path(self.mktemp()).resolve()
         self.folder.mkdir(parents=True)
         self.nodes: list[Node] = []
+        self.certs = CertificateFolder(self.folder / "certs", now=datetime.now(UTC))
         self.addCleanup(self._kill_all)
 
-    def make_node(self, name: str = "n1", *, peers: Mapping[str, str] | None = None, **more: Any) -> Node:
+    def make_node(
+        self, name: str = "n1", *, peers: Mapping[str, str] | None = None, tls: bool = False, **more: Any
+    ) -> Node:
         """Return a node with its own ports, which is not started.
 
         :param peers: ``raft.peers``; none for a single node.
+        :param tls: whether it requires TLS, with a certificate from ``certs``.
         :param more: settings of the ``raft`` section, or whole top-level keys.
         """
         raft_port = peers[name] if peers else f"127.0.0.1:{free_port()}"
@@ -242,10 +275,19 @@ class FunctionalTestCase(TestCase):
         if peers:
             raft["peers"] = dict(peers)
         for key, value in more.items():
-            (settings if key in ("rpcAddr", "httpAddr", "limits", "history", "httpAccessLog") else raft)[key] = value
+            (settings if key in _TOP_LEVEL else raft)[key] = value
         node = Node(self.folder, name, settings, http_port)
         self.nodes.append(node)
+        if tls:
+            self.use_tls(node)
         return node
+
+    def use_tls(self, node: Node, **settings: str) -> None:
+        """Give a node a certificate, and put it into its configuration file with more settings of ``tls``."""
+        self.certs.create_authority()
+        self.certs.add_node(node.name, [])
+        node.configure(tls={"dir": f"certs/{node.name}", **settings})
+        node.tls = ssl.create_default_context(cafile=self.certs.authority_path)
 
     def make_cluster(self, size: int = 3, **more: Any) -> list[Node]:
         """Start a cluster, and return its nodes when all are ready and one of them leads."""

@@ -1,0 +1,70 @@
+"""The configuration that is in force, and its reload from the file. Services apply the changes themselves."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from raftkv.config.config_file import PATH_KEYS, load_config
+from raftkv.config.node_config import NO_SOCKET, NodeConfig
+from raftkv.config.settings_table import SETTINGS, Setting
+
+
+class LiveConfig:
+    """The configuration of a running node.
+
+    :param path: of the file; ``None`` if there is none, so that a reload changes no setting.
+    :param fixed: keys that need a restart in this process, although they are reloadable.
+    :ivar current: the configuration in force, with absolute paths. Its ``limits`` are always the same object.
+    """
+
+    def __init__(self, config: NodeConfig, path: str | None = None, *, fixed: tuple[str, ...] = ()) -> None:
+        self._directory = os.getcwd()  # twistd may change it later
+        self._path = path and os.path.abspath(path)
+        self._fixed = fixed
+        self._steps: list[Callable[[NodeConfig], Callable[[], object]]] = []
+        self.current = self._with_absolute_paths(config)
+
+    def subscribe(self, apply: Callable[[NodeConfig], object]) -> None:
+        """Call a function with the configuration after each reload."""
+        self._steps.append(lambda config: lambda: apply(config))
+
+    def subscribe_checked(self, prepare: Callable[[NodeConfig], Callable[[], object]]) -> None:
+        """Call a function before each reload changes anything, and the function that it returns afterwards.
+
+        :param prepare: may refuse the reload with :exc:`~raftkv.errors.ConfigurationError`.
+        """
+        self._steps.append(prepare)
+
+    def reload(self) -> dict[str, list[str]]:
+        """Read the file again, and return the changed keys as ``applied`` and ``restart``.
+
+        :raises raftkv.errors.ConfigurationError: the configuration is invalid; nothing has changed.
+        """
+        read = self._with_absolute_paths(load_config(self._path)) if self._path else self.current
+        changed = [each for each in SETTINGS if _value(read, each) != _value(self.current, each)]
+        applied = [each for each in changed if each.is_reloadable and each.key not in self._fixed]
+        config = replace(self.current, **{each.field: _value(read, each) for each in applied if not each.is_limit})
+        prepared = [prepare(config) for prepare in self._steps]
+        self.current = config
+        config.limits.update(read.limits)
+        for apply in prepared:
+            apply()
+        return {
+            "applied": [each.key for each in applied],
+            "restart": [each.key for each in changed if each not in applied],
+        }
+
+    def _with_absolute_paths(self, config: NodeConfig) -> NodeConfig:
+        paths: dict[str, Any] = {}
+        for each in SETTINGS:
+            path = _value(config, each)
+            if each.key in PATH_KEYS and path and (each.key, path) != ("controlSocket", NO_SOCKET):
+                paths[each.field] = os.path.normpath(os.path.join(self._directory, path))
+        return replace(config, **paths)
+
+
+def _value(config: NodeConfig, setting: Setting) -> Any:
+    return getattr(config.limits if setting.is_limit else config, setting.field)

@@ -1,0 +1,264 @@
+"""A certificate authority in a folder: creates, renews and revokes the certificates of nodes and users."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftkv.config.node_config import DEFAULT_NODE_NAME, NODE_ID_PATTERN
+from raftkv.errors import ConfigurationError
+from raftkv.transport.certificate_files import (
+    AUTHORITY_FILE,
+    NODE_FILE,
+    REVOCATION_FILE,
+    member_name,
+    names_of,
+    read_certificates,
+    read_key,
+    read_revocation_lists,
+    revoked_serials,
+    serial_of,
+)
+from raftkv.transport.connection_facts import USER_URI
+
+RENEWAL_DAYS: Final = 60
+_AUTHORITY_LIFE: Final = timedelta(days=3652)
+_LIFE: Final = timedelta(days=365)
+_CLOCK_SKEW: Final = timedelta(hours=1)  # a new certificate is also valid on a machine whose clock is behind
+_USERS: Final = "users"
+_ISSUED_FILE: Final = "issued.pem"  # all certificates, so that a revocation includes those before a renewal
+_USER_NAME: Final = re.compile(r"(?!\.+$)[a-z0-9._-]{1,64}")
+_HOST_NAME: Final = re.compile(r"(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
+_LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")  # for commands and health checks on the node's machine
+
+
+class CertificateFolder:
+    """The folder of ``raftkv certs``. Methods raise :exc:`~raftkv.errors.ConfigurationError` and :exc:`OSError`.
+
+    :param now: the present time, with a time zone.
+    """
+
+    def __init__(self, path: Path, *, now: datetime) -> None:
+        self.path = path
+        self.authority_path = path / AUTHORITY_FILE
+        self.revocation_path = path / REVOCATION_FILE
+        self._now = now
+
+    def node_path(self, node_id: str) -> Path:
+        """Return the path of a node's certificate; its folder is the node's ``tls.dir``."""
+        if not re.fullmatch(NODE_ID_PATTERN, node_id) or node_id == _USERS:
+            raise ConfigurationError(
+                f"expected a node id of letters, digits, '.', '_' and '-' other than {_USERS!r}, got {node_id!r}"
+            )
+        return self.path / node_id / NODE_FILE
+
+    def user_path(self, name: str) -> Path:
+        """Return the path of a user's certificate."""
+        if not _USER_NAME.fullmatch(name):
+            raise ConfigurationError(f"expected a user name of 1 to 64 characters of a-z 0-9 . _ -, got {name!r}")
+        return self.path / _USERS / f"{name}.crt"
+
+    def certificate_paths(self) -> list[Path]:
+        """Return the certificates of all nodes and users."""
+        return sorted({*self.path.glob(f"*/{NODE_FILE}"), *self.path.glob(f"{_USERS}/*.crt")})
+
+    def is_revoked(self, certificate: x509.Certificate) -> bool:
+        """Return whether the folder's revocation list has a certificate."""
+        return serial_of(certificate) in revoked_serials(read_revocation_lists(self.revocation_path))
+
+    def create_authority(self) -> bool:
+        """Create the CA unless it exists; return whether it is new."""
+        if self.authority_path.exists():
+            return False
+        key = _create_key(self.authority_path)
+        # Revocation lists name their issuer, so each CA needs its own name.
+        identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()[:8]
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftkv CA {identifier}")])
+        certificate = self._builder(name, key.public_key(), is_authority=True).issuer_name(name).sign(key, SHA256())
+        _write(self.authority_path, certificate.public_bytes(Encoding.PEM))
+        return True
+
+    def add_node(self, node_id: str, hosts: Iterable[str], *, node_name: str = DEFAULT_NODE_NAME) -> bool:
+        """Create the folder of a node unless it has a certificate; return whether it is new.
+
+        :param hosts: names and IP addresses by which clients reach the node; those of the loopback interface are added.
+        :param node_name: the setting ``tls.nodeName``.
+        """
+        path = self.node_path(node_id)
+        names = [member_name(node_name, node_id), *map(host_name, (*hosts, *_LOCAL_HOSTS))]
+        if not self._add(path, _subject("node", node_id), list(dict.fromkeys(names))):
+            return False
+        for shared in (self.authority_path, self.revocation_path):
+            if shared.exists():
+                _write(path.with_name(shared.name), shared.read_bytes())
+        return True
+
+    def add_user(self, name: str) -> bool:
+        """Create the certificate of a user unless it exists; return whether it is new."""
+        return self._add(self.user_path(name), _subject("user", name), [f"uri:{USER_URI}{name}"])
+
+    def renew(self, *, within_days: int = RENEWAL_DAYS) -> list[Path]:
+        """Renew this CA's certificates that expire soon and are not revoked, and return them. They keep their keys."""
+        authority, _ = self._authority()
+        renewed = []
+        for path in self.certificate_paths():
+            old = read_certificates(path)[0]
+            is_due = old.not_valid_after_utc <= self._now + timedelta(days=within_days)
+            if is_due and old.issuer == authority.subject and not self.is_revoked(old):
+                self._issue(path, old.subject, old.public_key(), names_of(old))
+                renewed.append(path)
+        return renewed
+
+    def revoke(self, name: str) -> int:
+        """Revoke all certificates of a node or user, copy the list to the nodes' folders, and return their number.
+
+        :param name: with ``node:`` or ``user:`` before it, if a node and a user have this name.
+        """
+        authority, key = self._authority()
+        kind, _, bare = name.rpartition(":")
+        subjects = [_subject(each, bare) for each in ("node", "user") if bare and kind in ("", each)]
+        issued = read_certificates(self.path / _ISSUED_FILE)
+        found = [each for each in issued if each.subject in subjects and each.issuer == authority.subject]
+        if not found:
+            raise ConfigurationError(f"{self.path}: no certificate was created for a node or user {name!r}")
+        if len({each.subject for each in found}) > 1:
+            raise ConfigurationError(f"{name!r} is a node and a user; expected node:{name} or user:{name}")
+        lists = read_revocation_lists(self.revocation_path)
+        dates = dict.fromkeys((each.serial_number for each in found), self._now)
+        for earlier in lists:
+            if earlier.issuer == authority.subject:
+                dates.update((entry.serial_number, entry.revocation_date_utc) for entry in earlier)
+        builder = (
+            x509.CertificateRevocationListBuilder()
+            .issuer_name(authority.subject)
+            .last_update(self._now - _CLOCK_SKEW)
+            .next_update(self._now + _AUTHORITY_LIFE)
+            .add_extension(x509.CRLNumber(len(dates)), critical=False)
+        )
+        for serial, date in dates.items():
+            entry = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(date).build()
+            builder = builder.add_revoked_certificate(entry)
+        lists = [builder.sign(key, SHA256()), *(each for each in lists if each.issuer != authority.subject)]
+        for beside in (self.authority_path, *self.path.glob(f"*/{AUTHORITY_FILE}")):
+            _write(beside.with_name(REVOCATION_FILE), b"".join(each.public_bytes(Encoding.PEM) for each in lists))
+        return len(found)
+
+    def _authority(self) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
+        if not self.authority_path.exists():
+            raise ConfigurationError(f"{self.authority_path} does not exist; to create it: raftkv certs create")
+        key = read_key(self.authority_path)
+        if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+            raise ConfigurationError(f"{self.authority_path}: expected a CA with an EC or RSA key")
+        return read_certificates(self.authority_path)[0], key
+
+    def _add(self, path: Path, subject: x509.Name, names: Sequence[str]) -> bool:
+        if path.exists():
+            return False
+        self._authority()  # fails before a key is left behind
+        self._issue(path, subject, _create_key(path).public_key(), names)
+        return True
+
+    def _issue(self, path: Path, subject: x509.Name, public: CertificatePublicKeyTypes, names: Sequence[str]) -> None:
+        authority, key = self._authority()
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if path.parent.name != _USERS:
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        text = (
+            self._builder(subject, public, is_authority=False)
+            .issuer_name(authority.subject)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .add_extension(x509.SubjectAlternativeName(map(_general_name, names)), critical=False)
+            .sign(key, SHA256())
+            .public_bytes(Encoding.PEM)
+        )
+        with (self.path / _ISSUED_FILE).open("ab") as issued:
+            issued.write(text)
+        _write(path, text)
+
+    def _builder(
+        self, subject: x509.Name, public: CertificatePublicKeyTypes, *, is_authority: bool
+    ) -> x509.CertificateBuilder:
+        usage = x509.KeyUsage(
+            digital_signature=True,
+            key_cert_sign=is_authority,
+            crl_sign=is_authority,
+            content_commitment=False,
+            key_encipherment=False,
+            data_encipherment=False,
+            key_agreement=False,
+            encipher_only=False,
+            decipher_only=False,
+        )
+        return (
+            x509.CertificateBuilder()
+            .subject_name(subject)
+            .public_key(public)
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(self._now - _CLOCK_SKEW)
+            .not_valid_after(self._now + (_AUTHORITY_LIFE if is_authority else _LIFE))
+            .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
+            .add_extension(usage, critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        )
+
+
+def host_name(host: str) -> str:
+    """Return a host as a name of a certificate: ``ip:…`` or ``dns:…``."""
+    try:
+        return f"ip:{ip_address(host.strip('[]').partition('%')[0])}"
+    except ValueError:
+        name = host.lower().removesuffix(".")
+    if not _HOST_NAME.fullmatch(name):
+        raise ConfigurationError(f"expected a host name in ASCII or an IP address, without a port, got {host!r}")
+    return f"dns:{name}"
+
+
+def _general_name(name: str) -> x509.GeneralName:
+    kind, _, value = name.partition(":")
+    if kind == "ip":
+        return x509.IPAddress(ip_address(value))
+    return x509.DNSName(value) if kind == "dns" else x509.UniformResourceIdentifier(value)
+
+
+def _subject(kind: str, name: str) -> x509.Name:
+    # Not the common name, which has at most 64 characters, and which some clients take for a host name.
+    unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, f"raftkv {kind}")
+    return x509.Name([unit, x509.NameAttribute(NameOID.USER_ID, name)])
+
+
+def _create_key(certificate_path: Path) -> ec.EllipticCurvePrivateKey:
+    path = certificate_path.with_suffix(".key")
+    if path.exists():
+        raise ConfigurationError(f"{path} exists without {certificate_path.name}; expected both files or neither")
+    key = ec.generate_private_key(ec.SECP256R1())
+    _write(path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), mode=0o600)
+    return key
+
+
+def _write(path: Path, data: bytes, *, mode: int = 0o644) -> None:
+    """Write a file so that a running node reads all of it or nothing."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".")
+    try:
+        with open(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fchmod(descriptor, mode)
+            os.fsync(descriptor)
+        os.replace(temporary, path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)

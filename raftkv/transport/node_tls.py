@@ -1,0 +1,167 @@
+"""The TLS of a node: keeps its certificates current, and closes the connections that a change forbids."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
+
+from twisted.application.service import Service
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+
+from raftkv.config import NodeConfig
+from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
+
+if TYPE_CHECKING:
+    from raftkv.transport.tls_contexts import TlsContexts
+
+CHECK_SECONDS: Final = 2.0  #: between two looks at the files; a change counts when two of them have seen it
+_FILES: Final = ("tls.crt", "tls.key", "http.crt", "http.key", "ca.crt", "crl.pem")
+
+
+class NodeTls(Service):
+    """Loads ``tls.dir``, and again when its files change. :mod:`raftkv.transport.tls_endpoints` uses it.
+
+    :param wall_seconds: returns Unix time.
+    :param warn_seldom: logs a warning that other machines can cause, a limited number of times for each ``subject``.
+    :raises ConfigurationError: the files cannot be used.
+    :ivar contexts: the latest valid files; missing until TLS is first turned on.
+    :ivar encrypted: the open TLS connections.
+    :ivar plain: the transports of connections without TLS, including some that are closed.
+    """
+
+    _log = Logger()
+    contexts: TlsContexts
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        *,
+        clock: IReactorTime,
+        wall_seconds: Callable[[], float],
+        warn_seldom: Callable[..., None],
+    ) -> None:
+        self.clock = clock
+        self.encrypted: dict[TlsConnection, ConnectionFacts] = {}
+        self.plain: WeakSet[Any] = WeakSet()
+        self._config = config
+        self._wall_seconds = wall_seconds
+        self._warn_seldom = warn_seldom
+        self._loaded: list[object] = []  # fingerprint of the files in use
+        self._seen: list[object] = []  # at the last look
+        self._problem = ""
+        self._checking = LoopingCall(self._check_files)
+        self._checking.clock = clock
+        self.prepare(config)()
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the ports accept TLS, and members are dialled with it."""
+        return self._config.has_tls
+
+    @property
+    def is_required(self) -> bool:
+        """Whether plain text is refused."""
+        return self._config.tls_mode == "required"
+
+    @property
+    def handshake_seconds(self) -> float:
+        """Time from the start of a connection to the end of its handshake."""
+        return self._config.limits.header_timeout_seconds
+
+    def status(self) -> dict[str, Any]:
+        """Return the fields for the node's status."""
+        return {
+            "alarms": ["certificate"] if self._problem else [],
+            "tls_mode": self._config.tls_mode or "plaintext",
+            "certificate_expires": int(self.contexts.expires.timestamp()) if self.is_on else None,
+        }
+
+    def log_refusal(self, host: str, reason: str) -> None:
+        """Log a failed connection, once an hour for each host and reason."""
+        self._warn_seldom("no TLS with {peer}: {reason}", subject=(host, reason), peer=host, reason=reason)
+
+    def prepare(self, config: NodeConfig) -> Callable[[], None]:
+        """Load the files of a configuration, and return the function that puts it in force.
+
+        :raises ConfigurationError: the files cannot be used.
+        """
+        fingerprint, contexts = [], None
+        if config.has_tls:
+            from raftkv.transport.tls_contexts import TlsContexts  # a node without TLS starts sooner without it
+
+            fingerprint = _fingerprint(config.tls_dir)  # first, so that a change during the load is seen later
+            contexts = TlsContexts(
+                Path(config.tls_dir), node_id=config.node_id, node_name=config.tls_node_name, now=self._now()
+            )
+
+        def apply() -> None:
+            self._config, self._loaded = config, fingerprint
+            if contexts is not None:
+                self.contexts = contexts
+                for path, description in contexts.descriptions().items():
+                    self._log.info("loaded {path}: {what}", path=path, what=description)
+                self._close_forbidden()
+            self._set_problem(contexts.problem(self._now()) if contexts else "")
+
+        return apply
+
+    def startService(self) -> None:
+        """Watch the files."""
+        super().startService()
+        self._checking.start(CHECK_SECONDS, now=False)
+
+    def stopService(self) -> None:
+        """Stop watching the files."""
+        super().stopService()
+        if self._checking.running:
+            self._checking.stop()
+
+    def _check_files(self) -> None:
+        if not self.is_on:
+            return
+        before, self._seen = self._seen, _fingerprint(self._config.tls_dir)
+        if self._seen == self._loaded:
+            self._set_problem(self.contexts.problem(self._now()))
+        elif self._seen == before:  # else they may be half copied
+            try:
+                self.prepare(self._config)()
+            except Exception as error:  # whatever is wrong with these files, later ones must still be loaded
+                self._set_problem(f"{error}; the previous files stay in use")
+
+    def _close_forbidden(self) -> None:
+        for connection, facts in list(self.encrypted.items()):
+            try:
+                if self.contexts.facts(connection.session, facts.host) != facts:
+                    connection.fail("tls.nodeName has changed what its certificate proves")
+            except TlsRefusal as refusal:
+                connection.fail(str(refusal))
+        if self.is_required:
+            for transport in list(self.plain):
+                transport.abortConnection()
+            self.plain.clear()
+
+    def _set_problem(self, problem: str) -> None:
+        if problem and problem != self._problem:
+            self._log.warn("{reason}", reason=problem, alarm="certificate")
+        self._problem = problem
+
+    def _now(self) -> datetime:
+        return datetime.fromtimestamp(self._wall_seconds(), UTC)
+
+
+def _fingerprint(folder: str) -> list[object]:
+    """Return what changes with the files. Their times are not enough, since copies may keep them."""
+    found: list[object] = []
+    for name in _FILES:
+        try:
+            found.append(hashlib.sha256(Path(folder, name).read_bytes()).digest())
+        except OSError as error:
+            found.append(error.errno)
+    return found

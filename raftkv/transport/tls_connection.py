@@ -1,0 +1,209 @@
+"""TLS on one connection: a protocol for the socket's transport, and a transport for the protocol above it.
+
+It uses Python's ``ssl``, whose calls cost a fraction of those of Twisted's TLS. Data is encrypted when it is written,
+so the socket's transport has the only buffer, and its flow control applies unchanged. The caller provides the context,
+and judges the certificate.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
+
+from raftkv.sending import send_at_once, set_up_socket
+
+_RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
+_SLICE_BYTES: Final = 4 * _RECORD_BYTES  # encrypted at once, since a memory BIO keeps its largest size
+_SOCKET_METHODS: Final = (
+    *("getPeer", "getHost", "getHandle"),
+    *("registerProducer", "unregisterProducer", "pauseProducing", "resumeProducing", "stopProducing"),
+)
+
+
+class TlsRefusal(Exception):
+    """A TLS connection was not established, or may not continue; the message is the reason."""
+
+
+def ssl_problem(error: OSError) -> str:
+    """Return the reason of an error of ``ssl``, without its codes and source lines."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"certificate not accepted: {error.verify_message}"
+    return str(getattr(error, "reason", None) or error.strerror or error).lower().replace("_", " ")
+
+
+class TlsConnection(Protocol):
+    """One side of a TLS connection. Subclasses call :meth:`begin_handshake`, and connect :attr:`protocol`.
+
+    :ivar protocol: receives the decrypted data.
+    :ivar session: ``None`` before the handshake begins.
+    :ivar is_open: whether the handshake has succeeded.
+    :ivar disconnecting: whether further input and output is discarded.
+    """
+
+    transport: Any
+
+    def __init__(self) -> None:
+        self.protocol: Any = None
+        self.session: Any = None
+        self.is_open = False
+        self.disconnecting = False
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+
+    # -- for subclasses -----------------------------------------------------------------------------------------------
+
+    def begin_handshake(
+        self, context: ssl.SSLContext, received: bytes = b"", *, server_side: bool = False, host: str | None = None
+    ) -> None:
+        """Begin the handshake.
+
+        :param host: the name that the server's certificate must have, if the context checks it.
+        """
+        self.session = context.wrap_bio(self._incoming, self._outgoing, server_side, host)
+        self._continue_handshake(received)
+
+    def received_before_open(self, data: bytes) -> None:
+        """Handle input until the handshake has succeeded."""
+        self._continue_handshake(data)
+
+    def write_before_open(self, data: bytes) -> None:
+        """Handle output until the handshake has succeeded; by default it is discarded."""
+
+    def handshake_done(self) -> None:
+        """Called before any data is passed on.
+
+        :raises TlsRefusal: the certificate is not accepted.
+        """
+        raise NotImplementedError
+
+    def tls_failed(self, reason: str) -> None:
+        """Called before the connection is aborted, during the handshake or after it."""
+        raise NotImplementedError
+
+    def fail(self, reason: str) -> None:
+        """Send the alert of TLS, if there is one, and abort."""
+        if not self.disconnecting:
+            self._flush()
+            self.tls_failed(reason)
+        self.abortConnection()
+
+    # -- as the protocol of the socket --------------------------------------------------------------------------------
+
+    def connectionMade(self) -> None:
+        """Set up the socket; called by Twisted."""
+        set_up_socket(self.transport)
+        for name in _SOCKET_METHODS:  # __getattr__ would slow down every attribute of this class
+            if hasattr(self.transport, name):
+                setattr(self, name, getattr(self.transport, name))
+
+    def dataReceived(self, data: bytes) -> None:
+        """Pass on all complete records in one call; called by Twisted."""
+        if self.disconnecting:
+            return
+        if not self.is_open:
+            self.received_before_open(data)
+            return
+        incoming, read = self._incoming, self.session.read
+        incoming.write(data)
+        parts, has_ended = [], False
+        try:
+            while incoming.pending and not has_ended:  # cheaper than the exception of another read
+                part = read(_RECORD_BYTES)
+                parts.append(part)
+                has_ended = not part
+        except ssl.SSLWantReadError:
+            # Only the refusal of a renegotiation is written during a read. Nothing else would limit their number.
+            has_ended = bool(self._outgoing.pending) and self.session.version() == "TLSv1.2"
+        except ssl.SSLError as error:
+            self.fail(ssl_problem(error))
+            return
+        if plain := b"".join(parts):
+            self.protocol.dataReceived(plain)
+        if has_ended:
+            self.transport.unregisterProducer()  # a paused one would keep the socket open
+            self.loseConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Report the end to the protocol; called by Twisted."""
+        self.disconnecting = True
+        protocol, self.protocol, self.session = self.protocol, None, None
+        if protocol is not None:
+            protocol.connectionLost(reason)
+
+    def _continue_handshake(self, data: bytes) -> None:
+        self._incoming.write(data)
+        try:
+            self.session.do_handshake()
+            self._flush()
+            self.is_open = True
+            self.handshake_done()
+        except ssl.SSLWantReadError:
+            self._flush()
+        except ssl.SSLError as error:
+            self.fail(ssl_problem(error))
+        except TlsRefusal as refusal:
+            self.fail(str(refusal))
+        else:
+            self.dataReceived(b"")  # what arrived together with the handshake
+
+    def _flush(self) -> None:
+        if self._outgoing.pending:
+            send_at_once(self.transport, self._outgoing.read())
+
+    # -- as the transport of the protocol -----------------------------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        """Encrypt and send."""
+        if self.disconnecting:
+            return
+        if not self.is_open:
+            self.write_before_open(data)
+            return
+        if 0 < len(data) <= _SLICE_BYTES:
+            self.session.write(data)
+            send_at_once(self.transport, self._outgoing.read())
+            return
+        view, records = memoryview(data), []
+        for start in range(0, len(data), _SLICE_BYTES):
+            self.session.write(view[start : start + _SLICE_BYTES])
+            records.append(self._outgoing.read())
+        send_at_once(self.transport, b"".join(records))
+
+    def writeSequence(self, data: Iterable[bytes]) -> None:
+        """Encrypt and send."""
+        self.write(b"".join(data))
+
+    def loseConnection(self) -> None:
+        """Close after everything has been sent."""
+        self._notify_close()
+        self.transport.loseConnection()
+
+    def loseWriteConnection(self) -> None:
+        """End the output, and discard input until the other side closes."""
+        self._notify_close()
+        self.transport.loseWriteConnection()
+
+    def abortConnection(self) -> None:
+        """Close at once."""
+        self.disconnecting = True
+        self.transport.abortConnection()
+
+    @property
+    def bufferSize(self) -> int:
+        """Unsent bytes at which the producer is paused."""
+        return int(self.transport.bufferSize)
+
+    @bufferSize.setter
+    def bufferSize(self, size_bytes: int) -> None:
+        self.transport.bufferSize = size_bytes
+
+    def _notify_close(self) -> None:
+        was_open, self.disconnecting = self.is_open and not self.disconnecting, True
+        if was_open:
+            with suppress(ssl.SSLError):  # the other side's notification is not awaited
+                self.session.unwrap()
+            self._flush()

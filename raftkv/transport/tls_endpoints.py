@@ -1,0 +1,292 @@
+"""Endpoints that listen and dial as ``tls.mode`` requires at that moment.
+
+The protocol of an accepted connection is connected at once, so that the limits of its port also count connections in
+their handshake. It receives data only after the certificate was accepted.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final, Literal
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import (
+    IAddress,
+    IDelayedCall,
+    IListeningPort,
+    IProtocol,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+    IStreamServerEndpoint,
+)
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from raftkv import wrongport
+from raftkv.sending import send_at_once
+from raftkv.transport.connection_facts import ConnectionFacts, host_of
+from raftkv.transport.node_tls import NodeTls
+from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
+
+PortKind = Literal["raft", "rpc", "http"]
+
+HANDSHAKES_PER_TURN: Final = 10  #: begun by one port; each takes about a millisecond, in which heartbeats wait
+_ALERT, _HANDSHAKE = 21, 22  # first byte of a TLS record
+_MSGPACK_ARRAYS: Final = range(0x90, 0xA0)
+_TLS_REQUIRED: Final = "this port requires TLS (tls.mode)"
+
+
+class NoTls(TlsRefusal):
+    """The dialled port answered in plain text, or closed the connection without an answer."""
+
+
+class CallingFactory(Factory):
+    """Builds protocols with a function.
+
+    :param name: of its port, in Twisted's log lines.
+    """
+
+    noisy = False
+
+    def __init__(self, build: Callable[[IAddress | None], Protocol | None], name: str = "-") -> None:
+        self._build = build
+        self._name = name
+
+    def logPrefix(self) -> str:
+        return self._name
+
+    def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
+        return self._build(addr)
+
+
+class _NodeConnection(TlsConnection):
+    """A connection of a node with a time limit for its handshake; :class:`NodeTls` checks it after each change."""
+
+    def __init__(self, tls: NodeTls, *, needs_member: bool) -> None:
+        super().__init__()
+        self.connection_facts: ConnectionFacts | None = None
+        self._tls = tls
+        self._needs_member = needs_member
+
+    def connectionMade(self) -> None:
+        super().connectionMade()
+        self._host = host_of(self.transport)
+        self._timer = self._tls.clock.callLater(self._tls.handshake_seconds, self._timed_out)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._cancel_timer()
+        self._tls.encrypted.pop(self, None)
+        super().connectionLost(reason)
+
+    def handshake_done(self) -> None:
+        facts = self._tls.contexts.facts(self.session, self._host)
+        if self._needs_member and not facts.has_member_certificate:
+            got = f"that of {', '.join(facts.user_names)[:200]!r}" if facts.user_names else "none"
+            raise TlsRefusal(f"expected the certificate of a member (tls.nodeName), got {got}")
+        self._cancel_timer()
+        self.connection_facts = self._tls.encrypted[self] = facts
+
+    def tls_failed(self, reason: str) -> None:
+        self._tls.log_refusal(self._host, reason)
+
+    def _timed_out(self) -> None:
+        if self.session is None:  # such as a browser's spare connection, which is not worth a line in the log
+            self.abortConnection()
+        else:
+            self.fail(f"no TLS handshake within {self._tls.handshake_seconds:g} seconds (limits.headerTimeout)")
+
+    def _cancel_timer(self) -> None:
+        if self._timer.active():
+            self._timer.cancel()
+
+
+# -- listening --------------------------------------------------------------------------------------------------------
+
+
+@implementer(IStreamServerEndpoint)
+class TlsListener:
+    """One of the three ports of a node."""
+
+    def __init__(self, tls: NodeTls, endpoint: IStreamServerEndpoint, kind: PortKind) -> None:
+        self._tls = tls
+        self._endpoint = endpoint
+        self._kind = kind
+        self._waiting: deque[Callable[[], None]] = deque()
+        self._next_turn: IDelayedCall | None = None
+
+    def listen(self, protocolFactory: IProtocolFactory) -> Deferred[IListeningPort]:
+        """Serve the port with a factory."""
+
+        def build(address: Any) -> Protocol | None:
+            protocol = protocolFactory.buildProtocol(address)
+            if protocol is None:
+                return None
+            if self._tls.is_on:
+                return _AcceptedConnection(self._tls, protocol, self._kind, self._queue_handshake)
+            return _PlainConnection(self._tls, protocol)
+
+        return self._endpoint.listen(CallingFactory(build, f"{self._kind} port"))
+
+    def _queue_handshake(self, begin: Callable[[], None]) -> None:
+        self._waiting.append(begin)
+        if self._next_turn is None:
+            self._next_turn = self._tls.clock.callLater(0, self._begin_handshakes)
+
+    def _begin_handshakes(self) -> None:
+        due = [self._waiting.popleft() for _ in range(min(HANDSHAKES_PER_TURN, len(self._waiting)))]
+        self._next_turn = self._tls.clock.callLater(0, self._begin_handshakes) if self._waiting else None
+        for begin in due:
+            begin()
+
+
+class _PlainConnection(Protocol):
+    """Registers a connection of a node without TLS, and leaves it to its protocol, so that it costs nothing more."""
+
+    def __init__(self, tls: NodeTls, protocol: IProtocol) -> None:
+        self._tls = tls
+        self._protocol = protocol
+
+    def makeConnection(self, transport: Any) -> None:
+        self._tls.plain.add(transport)
+        transport.protocol = self._protocol
+        self._protocol.makeConnection(transport)
+
+
+class _AcceptedConnection(_NodeConnection):
+    """An incoming connection, whose first byte shows whether it uses TLS."""
+
+    def __init__(
+        self, tls: NodeTls, protocol: IProtocol, kind: PortKind, queue: Callable[[Callable[[], None]], None]
+    ) -> None:
+        super().__init__(tls, needs_member=kind == "raft")
+        self.protocol = protocol
+        self._kind = kind
+        self._queue = queue
+        self._is_plain = False
+
+    def connectionMade(self) -> None:
+        super().connectionMade()
+        self.protocol.makeConnection(self)
+
+    def received_before_open(self, data: bytes) -> None:
+        if self._is_plain:
+            self.protocol.dataReceived(data)
+        elif self.session is not None:
+            super().received_before_open(data)
+        elif data[0] == _HANDSHAKE:
+            self.transport.pauseProducing()
+            self._queue(lambda: self._begin(data))
+        elif self._tls.is_required:
+            self._refuse_plain_text(data)
+        else:
+            self._is_plain = True
+            self._cancel_timer()
+            self._tls.plain.add(self.transport)
+            self.protocol.dataReceived(data)
+
+    def write_before_open(self, data: bytes) -> None:
+        if self._is_plain:
+            send_at_once(self.transport, data)
+
+    def _begin(self, data: bytes) -> None:
+        if not self.disconnecting:
+            self.transport.resumeProducing()
+            contexts = self._tls.contexts
+            self.begin_handshake(contexts.http if self._kind == "http" else contexts.listening, data, server_side=True)
+
+    def _refuse_plain_text(self, data: bytes) -> None:
+        """Answer in the client's protocol. The timer closes the connection if the client does not."""
+        self.tls_failed(f"it speaks plain text, but {_TLS_REQUIRED}")
+        if data[0] in _MSGPACK_ARRAYS:
+            self.transport.write(wrongport.refusal(_TLS_REQUIRED))
+        else:
+            advice = "use https:// instead of http://" if self._kind == "http" else "HTTP is served at httpAddr"
+            error = {"code": "tls_required", "message": f"{_TLS_REQUIRED}; {advice}", "outcome": "not_applied"}
+            body = json.dumps({"error": error}, separators=(",", ":")).encode() + b"\n"
+            self.transport.write(
+                b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close\r\n"
+                b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
+            )
+        self.loseWriteConnection()
+
+
+# -- dialing ----------------------------------------------------------------------------------------------------------
+
+
+@implementer(IStreamClientEndpoint)
+class MemberDialer:
+    """Connects to a port of another member. With TLS, nothing is sent before that has shown a member's certificate."""
+
+    def __init__(self, tls: NodeTls, endpoint: IStreamClientEndpoint) -> None:
+        self._tls = tls
+        self._endpoint = endpoint
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        """Connect; fails with :exc:`~raftkv.transport.tls_connection.TlsRefusal` or the error of the socket."""
+        if not self._tls.is_on:
+            return self._connect_plain(protocolFactory)
+
+        def fall_back(failure: Failure) -> Deferred[IProtocol] | Failure:
+            is_allowed = failure.check(NoTls) and not self._tls.is_required
+            return self._connect_plain(protocolFactory) if is_allowed else failure
+
+        factory = CallingFactory(lambda _: _DialledConnection(self._tls, protocolFactory))
+        connecting: Deferred[Any] = self._endpoint.connect(factory)
+        connecting.addCallback(lambda connection: connection.opened).addErrback(fall_back)
+        return connecting
+
+    def _connect_plain(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
+        def register(protocol: Any) -> Any:
+            self._tls.plain.add(protocol.transport)
+            if self._tls.is_required:  # by a reload during the attempt
+                protocol.transport.abortConnection()
+            return protocol
+
+        return self._endpoint.connect(factory).addCallback(register)
+
+
+class _DialledConnection(_NodeConnection):
+    """An outgoing connection.
+
+    :ivar opened: fires with the protocol after the handshake.
+    """
+
+    def __init__(self, tls: NodeTls, factory: IProtocolFactory) -> None:
+        super().__init__(tls, needs_member=True)
+        self.opened: Deferred[IProtocol] = Deferred(lambda _: self.abortConnection())
+        self._factory = factory
+        self._speaks_tls = False
+
+    def connectionMade(self) -> None:
+        super().connectionMade()
+        self.begin_handshake(self._tls.contexts.dialing)
+
+    def received_before_open(self, data: bytes) -> None:
+        self._speaks_tls = self._speaks_tls or data[0] in (_ALERT, _HANDSHAKE)
+        if self._speaks_tls:
+            super().received_before_open(data)
+        else:
+            self.abortConnection()
+            self.opened.errback(NoTls("it does not speak TLS (tls.dir)"))
+
+    def handshake_done(self) -> None:
+        super().handshake_done()
+        self.protocol = self._factory.buildProtocol(self.transport.getPeer())
+        if self.protocol is None:
+            raise TlsRefusal("the connection is not needed any more")
+        self.protocol.makeConnection(self)
+        self.opened.callback(self.protocol)
+
+    def tls_failed(self, reason: str) -> None:
+        super().tls_failed(reason)
+        if not self.opened.called:
+            self.opened.errback(TlsRefusal(reason))
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        super().connectionLost(reason)
+        if not self.opened.called:
+            kind = TlsRefusal if self._speaks_tls else NoTls
+            self.opened.errback(kind("it closed the connection during the TLS handshake"))
