@@ -40,10 +40,39 @@ class BadRequest(RaftKVError):
     code = "bad_request"
 
 
+class Unauthenticated(RaftKVError):
+    """The credentials are missing, wrong or expired; the message does not say which."""
+
+    code = "unauthenticated"
+
+    def __str__(self) -> str:
+        return super().__str__() or "the credentials are missing, wrong or expired"
+
+
 class Forbidden(RaftKVError):
-    """The request is not allowed from this origin or address."""
+    """The request is not allowed for this user, or from this origin or address.
+
+    :ivar needs: the missing ``right``, with ``namespace`` and ``key``, ``prefix``, or ``start`` and ``end`` if it
+        concerns keys; ``None`` if no right would help.
+    """
 
     code = "forbidden"
+    needs: dict[str, str] | None = None
+
+
+class MissingRight(Forbidden):
+    """The user lacks the right in ``needs``."""
+
+    kind = "missing_right"
+    fields = (("message", str), ("needs", dict))
+
+    def __init__(self, message: str, needs: dict[str, str]) -> None:
+        super().__init__(message, needs)
+        self.message = message
+        self.needs = needs
+
+    def __str__(self) -> str:
+        return self.message
 
 
 class KeyNotFound(RaftKVError):
@@ -187,6 +216,12 @@ class DiskFull(RaftKVError):
 
     def __str__(self) -> str:
         return "the disk of the leader, or of too many other nodes, is full; only writes that free space are accepted"
+
+
+class QuotaExceeded(RaftKVError):
+    """The write would exceed ``max_keys`` or ``max_bytes`` of its namespace. Writes that free space still succeed."""
+
+    code = "quota_exceeded"
 
 
 class SnapshotFailed(RaftKVError):
