@@ -42,6 +42,7 @@ class Options(usage.Options):
 
     synopsis = "[options]"
     longdesc = "Runs one node of a replicated, linearizable key-value store."
+    optFlags = (("json", None, "Write each line of the log as JSON, unless it goes to syslog."),)
     optParameters = (
         ("config", "c", None, "The YAML file that configures the node."),
         ("data-dir", "d", None, "Instead of --config: the data directory of a cluster of one."),
@@ -100,7 +101,15 @@ class Options(usage.Options):
             path = os.path.join(self.config.data_dir, "raftkv.log")
         syslog_prefix = twistd["prefix"] if twistd["syslog"] else None
         path = None if path in (None, "", "-") else os.path.abspath(path)
-        choose(LogDestination(level=self.config.log_level, path=path, syslog_prefix=syslog_prefix, user=self.user))
+        choose(
+            LogDestination(
+                level=self.config.log_level,
+                path=path,
+                syslog_prefix=syslog_prefix,
+                user=self.user,
+                as_json=bool(self["json"]),
+            )
+        )
         twistd["logger"] = OBSERVER_NAME
 
 

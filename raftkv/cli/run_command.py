@@ -22,7 +22,8 @@ import click
 @click.option(
     "--logfile", type=click.Path(dir_okay=False), help="Write the log to this file.  [default: standard output]"
 )
-def run(config: str | None, data_dir: str | None, http_addr: str | None, logfile: str | None) -> None:
+@click.option("--json", "as_json", is_flag=True, help="Write the log, and errors of the start, as JSON.")
+def run(config: str | None, data_dir: str | None, http_addr: str | None, logfile: str | None, as_json: bool) -> None:
     """Run the node that the file CONFIG describes, until Ctrl-C or SIGTERM.
 
     Without CONFIG, --data-dir runs a cluster of one. The exit status is 0 after a signal, 1 if the start was refused,
@@ -33,7 +34,13 @@ def run(config: str | None, data_dir: str | None, http_addr: str | None, logfile
     if config is not None and http_addr is not None:
         raise click.UsageError("--http-addr: expected only with --data-dir; set httpAddr in the configuration file")
     options = {"--config": config, "--data-dir": data_dir, "--http-addr": http_addr}
-    run_node([f"{name}={value}" for name, value in options.items() if value is not None], logfile or "-")
+    given = [f"{name}={value}" for name, value in options.items() if value is not None]
+    try:
+        run_node([*given, "--json"] if as_json else given, logfile or "-")
+    except SystemExit as ended:
+        if as_json and isinstance(ended.code, str):
+            raise click.ClickException(ended.code.removeprefix("raftkv: ")) from None
+        raise
 
 
 def run_node(options: list[str], logfile: str) -> None:

@@ -6,24 +6,29 @@ twistd creates the log observer itself, from a name in ``--logger``. So :func:`c
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import sys
 import threading
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from io import FileIO
 from itertools import pairwise
 from typing import IO, Any
 
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import (
+    FileLogObserver,
     FilteringLogObserver,
     ILogObserver,
     LegacyLogObserverWrapper,
+    LogEvent,
     Logger,
     LogLevel,
     LogLevelFilterPredicate,
-    textFileLogObserver,
+    eventAsText,
+    formatEventAsClassicLogText,
 )
 
 from raftkv.daemon.service_user import ServiceUser, open_for_service
@@ -48,6 +53,7 @@ class LogDestination:
     path: str | None = None
     syslog_prefix: str | None = None
     user: ServiceUser = field(default_factory=ServiceUser)
+    as_json: bool = False
 
 
 _chosen = LogDestination()
@@ -137,8 +143,9 @@ def _sink(destination: LogDestination) -> ILogObserver:
         from twisted.python import syslog
 
         return LegacyLogObserverWrapper(syslog.SyslogObserver(destination.syslog_prefix).emit)  # type: ignore[arg-type] # a function will do
+    format_line = _json_line if destination.as_json else formatEventAsClassicLogText
     if destination.path is None:
-        return textFileLogObserver(sys.stdout)
+        return FileLogObserver(sys.stdout, format_line)
     try:
         with destination.user.effective():
             os.close(open_for_service(destination.path, os.O_RDWR))
@@ -146,7 +153,17 @@ def _sink(destination: LogDestination) -> ILogObserver:
     except OSError as error:
         raise SystemExit(f"raftkv: log file {destination.path}: cannot be written: {error.strerror}") from None
     _renew_on_signal(file)
-    return textFileLogObserver(_as_text(file))
+    return FileLogObserver(_as_text(file), format_line)
+
+
+def _json_line(event: LogEvent) -> str:
+    fields = {
+        "time": datetime.fromtimestamp(event["log_time"], UTC).isoformat(timespec="milliseconds"),
+        "level": event["log_level"].name,
+        "logger": event.get("log_namespace"),
+        "message": eventAsText(event, includeTimestamp=False, includeSystem=False),
+    }
+    return json.dumps(fields, separators=(",", ":")) + "\n"
 
 
 def _as_text(file: LogFile) -> IO[Any]:
