@@ -13,6 +13,11 @@
 ``leases``, ``locks`` the leases and locks, and their deadlines
 ``lease_commands``    the commands for leases and locks
 ``sessions``          the results of each client's last writes, so that a repeated write is not applied again
+``accounts``          users, roles, tokens and namespaces; ``account_commands``, ``account_changes`` and
+                      ``account_documents`` have their commands, the effects of these, and their JSON form
+``rights``            the rights that roles grant; ``authorization`` compares them with those that a command needs
+``namespaces``        the prefixes of keys; ``quotas`` and ``rate_limits`` have the limits
+``callers``           the callers of writes and the authors of revisions
 ``digest``            a 64-bit digest of the state, to compare nodes
 ``snapshot_chunks``   a snapshot of the state as chunks, while writes continue
 ``store_restorer``    a store from these chunks

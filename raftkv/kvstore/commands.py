@@ -1,9 +1,9 @@
 """The commands of the state machine and their results, as tuples.
 
 A command is ``(code, namespace, ...)``. Tuples are fast: one call of msgpack packs or unpacks a whole batch, without an
-object for each command. ``namespace`` is always 0, and reserved for later use. Optional elements at the end are left
+object for each command. ``namespace`` is always 0: keys carry it as a prefix. Optional elements at the end are left
 out if they have their default. The encoding is part of the format of the log, with ``FORMAT_VERSION`` in each payload.
-What is marked with [1] needs feature level 1, see :mod:`raftkv.kvstore.feature_levels`.
+What is marked with [1] or [2] needs that feature level, see :mod:`raftkv.kvstore.feature_levels`.
 
 A result is ``(status, ...)``, and is sent to the client unchanged. If the lease or revision in a command does not
 exist, nothing changes and the status says so.
@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgpack
 
 from raftkv import errors
+from raftkv.kvstore.callers import AuthorRuns
 from raftkv.kvstore.ordered_keys import prefix_end
 
 Command = tuple[Any, ...]
@@ -28,7 +29,8 @@ Operation = tuple[Any, ...]  #: in a transaction: a PUT, DELETE, DELETE_RANGE, T
 #: Target, operator, key, end of a range (``None`` for the key alone), operand.
 Compare = tuple[int, int, bytes, bytes | None, bytes | int | None]
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 2  # a payload is (2, cluster time, wall time, commands)
+AUTHORS_VERSION: Final = 3  # [2] (3, cluster time, wall time, commands, ((author, number of its commands), ...))
 
 # Codes of commands, with their elements and results. They are part of the format; ``ns`` is the namespace.
 # (PUT, ns, key, value[, expect[, lease[, ttl_ms]]]) -> (OK, revision), with a ttl (OK, revision, lease)
@@ -55,6 +57,19 @@ UNLOCK: Final = 16  # (UNLOCK, ns, name, token, ticket)        -> (OK, revision,
 FENCED: Final = 17  # (FENCED, ns, name, token, command)       -> the result of the command
 SET_FEATURE_LEVEL: Final = 22  # [1] (SET_FEATURE_LEVEL, level) -> (OK, level)
 SET_ALARM: Final = 23  # [1] (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
+
+# [2] See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
+SET_ROLE: Final = 18  # (SET_ROLE, name, (grants, cluster rights) or None)
+SET_USER: Final = 19  # (SET_USER, name, fields or None)
+ADD_TOKEN: Final = 20  # (ADD_TOKEN, hash, user, roles or None, expires_ms, note, password version or None)
+SET_NAMESPACE: Final = 21  # (SET_NAMESPACE, name, fields or None, force)
+SET_OPEN: Final = 24  # (SET_OPEN, whether the cluster is open)
+REVOKE_TOKEN: Final = 25  # (REVOKE_TOKEN, id)
+EXPIRE_TOKENS: Final = 26  # (EXPIRE_TOKENS, limit)            -> (OK, number of tokens)
+FREE_NAMESPACE: Final = 27  # (FREE_NAMESPACE, limit)          -> (OK, whether more is left)
+ACCOUNT_CODES: Final = frozenset(
+    (SET_ROLE, SET_USER, ADD_TOKEN, SET_NAMESPACE, SET_OPEN, REVOKE_TOKEN, EXPIRE_TOKENS, FREE_NAMESPACE)
+)
 
 # ``expect``: a mod revision that the key must have, or one of these.
 ANY: Final = -1  # no condition
@@ -117,6 +132,16 @@ TRANSACTION_REFUSED: Final = 12  # (TRANSACTION_REFUSED,): two operations write 
 ANSWER_TOO_LARGE: Final = 13  # (ANSWER_TOO_LARGE,): the operations read more than MAX_READ_BYTES
 LEASE_EXISTS: Final = 14  # [1] (LEASE_EXISTS, lease): the chosen lease exists, or its number is in use for a lock
 FEATURES_IN_USE: Final = 15  # [1] (FEATURES_IN_USE, names): the level cannot be lowered because of these
+ACCOUNT_CONFLICT: Final = 16  # [2] (ACCOUNT_CONFLICT, reason)
+
+# [2] Refusals. Sessions do not keep them, so the command can be sent again.
+UNAUTHENTICATED: Final = 17  # (UNAUTHENTICATED, user): the user or the token is not valid any more
+FORBIDDEN: Final = 18  # (FORBIDDEN, right, namespace, start, end), see :func:`missing_right`
+FOREIGN_LEASE: Final = 19  # (FOREIGN_LEASE, lease): it belongs to another user
+NAMESPACE_NOT_FOUND: Final = 20  # (NAMESPACE_NOT_FOUND, name)
+RATE_EXCEEDED: Final = 21  # (RATE_EXCEEDED, whose limit, requests per second, seconds to wait)
+QUOTA_EXCEEDED: Final = 22  # (QUOTA_EXCEEDED, namespace, field, limit)
+REFUSALS: Final = frozenset(range(UNAUTHENTICATED, QUOTA_EXCEEDED + 1))
 
 SESSION_WINDOW: Final = 1024  # results kept for each client; part of the format, since it must be equal on all nodes
 FINGERPRINT_BYTES: Final = 8  # size of the fingerprint of a command in a session; part of the format
@@ -131,6 +156,8 @@ MAX_DEPTH: Final = 16  # of nested transactions; part of the format
 # is proposed, since different limits on the nodes would lead to different states.
 MAX_ARRAY_ELEMENTS: Final = 2**20  # commands of a batch, and elements of a command
 MAX_BIN_BYTES: Final = 2**30  # a key or a value
+_LEASE_PLACES: Final = {PUT: 5, KEEPALIVE: 2, REVOKE: 2, LOCK: 3}
+_BATCH_LENGTHS: Final = {FORMAT_VERSION: 4, AUTHORS_VERSION: 5}
 _ENVELOPE_BYTES: Final = 32  # the largest size of a batch before its commands
 
 
@@ -364,18 +391,29 @@ def expire_sessions(before_ms: int) -> Command:
     return (EXPIRE_SESSIONS, before_ms)
 
 
-def pack_batch(cluster_time_ms: int, wall_time_ms: int, commands: Sequence[Command]) -> bytes:
+def pack_batch(cluster_time_ms: int, wall_time_ms: int, commands: Sequence[Command], authors: AuthorRuns = ()) -> bytes:
     """Return the payload of a log entry.
 
     :param cluster_time_ms: the cluster time, from the leader. Commands have no other time.
-    :param wall_time_ms: Unix time in milliseconds, only for display and for restoring to a point in time.
+    :param wall_time_ms: Unix time in milliseconds, for display, the end of tokens, and restoring to a point in time.
+    :param authors: [2] of the commands.
     """
-    packed: bytes = msgpack.packb((FORMAT_VERSION, cluster_time_ms, wall_time_ms, commands))
+    packed: bytes = msgpack.packb(
+        (AUTHORS_VERSION, cluster_time_ms, wall_time_ms, commands, authors)
+        if authors
+        else (FORMAT_VERSION, cluster_time_ms, wall_time_ms, commands)
+    )
     return packed
 
 
 def unpack_batch(payload: bytes) -> tuple[int, tuple[Command, ...]]:
-    """Return the cluster time and the commands of a payload from :func:`pack_batch`.
+    """Return the cluster time and the commands of a payload; otherwise like :func:`unpack_payload`."""
+    cluster_time_ms, _, commands, _ = unpack_payload(payload)
+    return cluster_time_ms, commands
+
+
+def unpack_payload(payload: bytes) -> tuple[int, int, tuple[Command, ...], AuthorRuns]:
+    """Return the arguments of :func:`pack_batch`.
 
     The commands are checked when they are applied.
 
@@ -393,14 +431,14 @@ def unpack_batch(payload: bytes) -> tuple[int, tuple[Command, ...]]:
     except Exception as error:
         # Unpacking can raise several classes without a common base.
         raise ValueError(f"not msgpack within the limits of the format: {error!r}") from error
-    if not isinstance(batch, tuple) or not batch or batch[0] != FORMAT_VERSION:
-        raise ValueError(f"not a batch of format version {FORMAT_VERSION}: {str(batch)[:80]}")
-    if len(batch) != 4:
-        raise ValueError(f"a batch has 4 elements, not {len(batch)}")
-    _, cluster_time_ms, _, commands = batch
+    if not isinstance(batch, tuple) or not batch or batch[0] not in (FORMAT_VERSION, AUTHORS_VERSION):
+        raise ValueError(f"not a batch of format version {FORMAT_VERSION} or {AUTHORS_VERSION}: {str(batch)[:80]}")
+    if len(batch) != _BATCH_LENGTHS[batch[0]]:
+        raise ValueError(f"a batch has {_BATCH_LENGTHS[batch[0]]} elements, not {len(batch)}")
+    cluster_time_ms, commands = batch[1], batch[3]
     if type(cluster_time_ms) is not int or type(commands) is not tuple:
         raise ValueError("a batch holds a cluster time and a list of commands")
-    return cluster_time_ms, commands
+    return cluster_time_ms, batch[2], commands, batch[4] if len(batch) > 4 else ()
 
 
 def wall_time_ms(payload: bytes) -> int:
@@ -415,7 +453,7 @@ def wall_time_ms(payload: bytes) -> int:
         _, wall_ms = unpacker.unpack(), unpacker.unpack()
     except Exception as error:  # as in unpack_batch
         raise ValueError(f"not the beginning of a batch: {error!r}") from error
-    if length != 4 or version != FORMAT_VERSION or type(wall_ms) is not int:
+    if (version, length) not in tuple(_BATCH_LENGTHS.items()) or type(wall_ms) is not int:
         raise ValueError(f"not a batch of format version {FORMAT_VERSION}: {payload[:_ENVELOPE_BYTES]!r}")
     return wall_ms
 
@@ -446,7 +484,7 @@ def error_of_result(command: Command, result: Result) -> errors.RaftKVError | No
     if status == OUT_OF_RANGE:
         return errors.Conflict("the sum would not fit into 64 bits")
     if status == LOCK_HELD:
-        return errors.LockHeld(_innermost(command)[2], result[1])
+        return errors.LockHeld(innermost(command)[2], result[1])
     if status == LOCK_NOT_HELD:
         return errors.LockNotHeld(_lock_of(command), result[1])
     if status == ANSWER_NOT_KEPT:
@@ -460,7 +498,72 @@ def error_of_result(command: Command, result: Result) -> errors.RaftKVError | No
         return errors.Conflict(f"lease: {result[1]} exists already, or is the number of a lock's ticket")
     if status == FEATURES_IN_USE:
         return errors.Conflict(f"level: still needed by {', '.join(result[1])}")
+    return _error_of_level_2(result)
+
+
+def _error_of_level_2(result: Result) -> errors.RaftKVError:
+    status, *details = result
+    if status == ACCOUNT_CONFLICT:
+        return errors.Conflict(*details)
+    if status == UNAUTHENTICATED:
+        return errors.Unauthenticated()
+    if status == FORBIDDEN:
+        return missing_right(*details)
+    if status == FOREIGN_LEASE:
+        return errors.MissingRight(f"lease: {result[1]} belongs to another user", {"right": "admin"})
+    if status == NAMESPACE_NOT_FOUND:
+        return errors.NotFound(f"there is no namespace {result[1]!r}")
+    if status == RATE_EXCEEDED:
+        error = errors.Overloaded(f"the {result[1]} is over its limit of {result[2]:g} (requests_per_second)")
+        error.retry_after_seconds = float(result[3])
+        return error
+    if status == QUOTA_EXCEEDED:
+        return errors.QuotaExceeded("the write would exceed {1} of the namespace {0}, which is {2}".format(*details))
     raise errors.InvariantViolation(f"unknown result of the state machine: {result!r}")
+
+
+def missing_right(right: str, namespace: str = "", start: bytes | None = b"", end: bytes = b"") -> errors.MissingRight:
+    """Return the error for a missing right to a range.
+
+    :param namespace: empty for a right to the cluster.
+    :param start: ``None`` if the right to any key would do.
+    """
+    message, needs = f"the request needs the right {right}", {"right": right}
+    if namespace:
+        message += f" on {'any key' if start is None else range_text(start, end)} in the namespace {namespace}"
+        needs |= {"namespace": namespace, **({} if start is None else range_fields(start, end))}
+    return errors.MissingRight(message, needs)
+
+
+def range_fields(start: bytes, end: bytes) -> dict[str, str]:
+    """Return a range as the HTTP API names it: by ``key``, by ``prefix``, or by ``start`` and ``end``."""
+    if start and end == start + b"\x00":
+        fields = {"key": start}
+    elif (start, end) == prefix_range(start):
+        fields = {"prefix": start}
+    else:
+        fields = {"start": start, "end": end} if end else {"start": start}
+    return {name: bound.decode("utf-8", "backslashreplace") for name, bound in fields.items()}
+
+
+def range_text(start: bytes, end: bytes) -> str:
+    """Return a range for a message, such as ``prefix app/``. Control characters are escaped."""
+    words = {"key": "key", "prefix": "prefix", "start": "the keys from", "end": "and before"}
+    parts = [
+        f"{words[name]} {text if text and text.isprintable() else repr(text)}"
+        for name, text in range_fields(start, end).items()
+    ]
+    return " ".join(parts) if start or end else "all keys"
+
+
+def leases_of(command: Command) -> list[int]:
+    """Return the existing leases that a command may renew, revoke or attach something to."""
+    command = innermost(command)
+    code = command[0]
+    if code == TXN:
+        return [lease for operation in (*command[3], *command[4]) for lease in leases_of(operation)]
+    place = _LEASE_PLACES.get(code, len(command))
+    return [command[place]] if place < len(command) and command[place] > NO_LEASE else []
 
 
 def _lock_of(command: Command) -> bytes:
@@ -469,7 +572,8 @@ def _lock_of(command: Command) -> bytes:
     return name
 
 
-def _innermost(command: Command) -> Command:
+def innermost(command: Command) -> Command:
+    """Return a command without its session and its fence."""
     while command[0] in (SESSION, FENCED):
         command = command[4]
     return command

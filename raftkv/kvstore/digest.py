@@ -7,6 +7,7 @@ does not depend on the order of writes, Python's hash seed, the platform or the 
   revisions, so that an overwrite only needs the difference of two weights.
 - A lease or ticket adds its number times a checksum of its fields.
 - The feature level and the alarms add a product each, which is 0 at level 0.
+- A row of the accounts, or the owner of a lease, adds a checksum of its fields times the number of its table.
 - A result of a session adds ``(sequence + SEQUENCE_OFFSET) * crc``. A session adds the sum of its results and of its
   last write time, times the token of its client.
 
@@ -17,7 +18,8 @@ here are their definition, used when a state is restored and in tests.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final, Generic, TypeVar
 
 import msgpack
 
@@ -40,6 +42,7 @@ NUMBERED: Final = 0xCBBB9D5DC1059ED9
 LAST_NUMBER: Final = 0x629A292A367CD507
 FEATURE_LEVEL: Final = 0x9159015A3070DD17
 ALARMS: Final = 0x152FECD8F70E5939
+TABLES: Final = 0x67332667FFC00B31
 
 TOKEN_OFFSET: Final = 2**32  # so that no token is 0
 SEQUENCE_OFFSET: Final = 2**33  # so that no factor of a sequence number is 0
@@ -82,6 +85,41 @@ def numbered_weight(number: int, fields: tuple[Any, ...]) -> int:
     return (number + SEQUENCE_OFFSET) * (crc + len(fields) * TOKEN_OFFSET)
 
 
+_Key = TypeVar("_Key", str, int)
+_Row = TypeVar("_Row", bound=tuple[Any, ...])
+
+
+class DigestedTable(Generic[_Key, _Row]):
+    """Immutable rows by their first field, and their sum in the digest.
+
+    :param changed: called with the old and the new row of each change, to update indexes.
+    :ivar rows: only for reading. Their order differs between nodes.
+    """
+
+    __slots__ = ("_changed", "rows", "weight")
+
+    def __init__(self, changed: Callable[[_Row | None, _Row | None], None] | None = None) -> None:
+        self.rows: dict[_Key, _Row] = {}
+        self.weight = 0
+        self._changed = changed
+
+    def set(self, key: _Key, row: _Row | None) -> None:
+        """Add or replace a row; ``None`` removes it."""
+        old = self.rows.pop(key, None)
+        if old is not None:
+            self.weight -= token(msgpack.packb(old))
+        if row is not None:
+            self.weight += token(msgpack.packb(row))
+            self.rows[key] = row
+        if self._changed is not None:
+            self._changed(old, row)
+
+    def capture(self) -> Iterator[_Row]:
+        """Yield the current rows in order, even if changes follow before they are read."""
+        captured = self.rows.copy()
+        return (captured[key] for key in sorted(captured))
+
+
 def combine(
     *,
     records_sum: int,
@@ -92,10 +130,12 @@ def combine(
     compact_revision: int,
     feature_level: int,
     alarms: tuple[tuple[int, int], ...],
+    tables_sum: int = 0,
 ) -> str:
     """Return the digest as 16 hex digits."""
     total = records_sum + SESSIONS * sessions_sum + REVISION * revision + COMPACT_REVISION * compact_revision
     total += NUMBERED * numbered_sum + LAST_NUMBER * last_number + FEATURE_LEVEL * feature_level
+    total += TABLES * tables_sum
     if alarms:
         total += ALARMS * (extend(0, msgpack.packb(alarms)) + TOKEN_OFFSET)
     return f"{total % MODULUS:016x}"

@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kvstore.commands import (
+    ACCOUNT_CODES,
     ANY,
     COMPLETE,
     DELETE_RANGE,
@@ -27,7 +28,8 @@ from raftkv.kvstore.commands import (
     Operation,
 )
 
-HIGHEST_LEVEL: Final = 1  #: the highest level that this program implements
+ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
+HIGHEST_LEVEL: Final = 2  #: the highest level that this program implements
 ANNOUNCED_LEVEL: Final = 1  #: the highest level that nodes announce: one that is complete
 
 _LENGTHS: Final = {GRANT: 3, INCREMENT: 4, DELETE_RANGE: 4}  # of these commands at level 0
@@ -42,6 +44,8 @@ def level_of(command: Command) -> int:
         return int(command[3] is None)
     if code == TXN:
         return int(len(command) > 5 or any(map(_needs_level_1, (*command[3], *command[4]))))
+    if code in ACCOUNT_CODES:
+        return ACCOUNTS_LEVEL
     if code == SET_FEATURE_LEVEL:
         return max(int(command[1]), 1)
     return int(code == SET_ALARM or len(command) > _LENGTHS.get(code, len(command)))

@@ -9,6 +9,7 @@ key changes. So each holder has a greater token than the previous ones, and than
 
 from __future__ import annotations
 
+from raftkv.kvstore.callers import ANONYMOUS_USER, Author
 from raftkv.kvstore.commands import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
@@ -19,6 +20,7 @@ from raftkv.kvstore.commands import (
     PRECONDITION_FAILED,
     Command,
     Result,
+    leases_of,
 )
 from raftkv.kvstore.leases import GRANTED, OF_KEY, OF_LOCK, Leases
 from raftkv.kvstore.locks import Locks, Ticket
@@ -30,15 +32,17 @@ class LeasesAndLocks:
 
     :ivar last_number: the last number of a lease or ticket; both use the same sequence. It skips the leases that
         clients have numbered themselves.
+    :ivar author: of the current command, who owns the leases that it creates; ``None`` below feature level 2.
     """
 
-    __slots__ = ("_records", "last_number", "leases", "locks")
+    __slots__ = ("_records", "author", "last_number", "leases", "locks")
 
     def __init__(self, *, records: Records, leases: Leases, locks: Locks, last_number: int) -> None:
         self._records = records
         self.leases = leases
         self.locks = locks
         self.last_number = last_number
+        self.author: Author | None = None
         leases.named_by_tickets = locks.leases
 
     def next_deadline_ms(self) -> int | None:
@@ -83,6 +87,7 @@ class LeasesAndLocks:
         if self.leases.get(lease) is not None:
             self._end(lease, now_ms)
         self.leases.add(lease, (ttl_ms, now_ms + ttl_ms, GRANTED))
+        self._own(lease)
         return (OK, lease)
 
     def keep_alive(self, command: Command, now_ms: int) -> Result:
@@ -126,6 +131,7 @@ class LeasesAndLocks:
         self.last_number += 1
         while self.leases.get(self.last_number) is not None:
             self.last_number += 1
+        self._own(self.last_number)
         return self.last_number
 
     def _end(self, lease: int, now_ms: int) -> int:
@@ -139,6 +145,43 @@ class LeasesAndLocks:
         for ticket in self.locks.of_lease(lease):
             self._leave(ticket, now_ms)
         return deleted
+
+    # -- owners --------------------------------------------------------------------------------------------------
+
+    def _own(self, number: int) -> None:
+        author = self.author
+        if author is not None and (author[0] or author[3]):
+            self.leases.owners.set(number, (number, author[0], author[3]))
+
+    def error_of_owner(self, command: Command, author: Author) -> Result | None:
+        """Return the error for a command with a lease of another namespace or user: the author cannot find it.
+
+        The leader refuses another user's lease earlier, unless the entry that creates it is not applied yet.
+        """
+        user, _, _, namespace, is_admin = author
+        for lease in leases_of(command):
+            owner = self.leases.owner(lease)
+            if owner is not None and (owner[1] != namespace or not (is_admin or owner[0] in (user, ANONYMOUS_USER))):
+                return (LEASE_NOT_FOUND, lease)
+        return None
+
+    def numbers_in(self, namespace: int) -> list[int]:
+        """Return the leases and tickets of a namespace other than ``default``, the highest number first."""
+        return sorted([row[0] for row in self.leases.owners.rows.values() if row[2] == namespace], reverse=True)
+
+    def end_tickets_in(self, namespace: int, limit: int, now_ms: int) -> int:
+        """End up to ``limit`` tickets of a namespace, holders after their queues; return their number."""
+        tickets = [number for number in self.numbers_in(namespace) if self.locks.get(number) is not None][:limit]
+        for each in tickets:
+            self._leave(each, now_ms)
+        return len(tickets)
+
+    def end_leases_in(self, namespace: int, limit: int, now_ms: int) -> int:
+        """End up to ``limit`` leases of a namespace without tickets; return their number."""
+        leases = self.numbers_in(namespace)[:limit]
+        for each in leases:
+            self._end(each, now_ms)
+        return len(leases)
 
     # -- locks ---------------------------------------------------------------------------------------------------
 
@@ -237,6 +280,8 @@ class LeasesAndLocks:
             self._remove_ticket(*head)
 
     def _remove_ticket(self, number: int, ticket: Ticket) -> None:
+        if self.leases.get(number) is None:
+            self.leases.owners.set(number, None)
         self.locks.remove(number)
         self.leases.remove_if_unused(ticket.lease)
 

@@ -68,13 +68,15 @@ class Leases:
 
     :ivar weight: sum over the leases of :func:`raftkv.kvstore.digest.numbered_weight`.
     :ivar named_by_tickets: the leases of holders of locks and of waiting clients.
+    :ivar owners: number, user and namespace of each lease and ticket, except those of ``anonymous`` in ``default``.
     """
 
-    __slots__ = ("_by_number", "_deadlines", "_keys", "_without_key", "named_by_tickets", "weight")
+    __slots__ = ("_by_number", "_deadlines", "_keys", "_without_key", "named_by_tickets", "owners", "weight")
 
     def __init__(self) -> None:
         self.weight = 0
         self.named_by_tickets: Container[int] = ()
+        self.owners: digest.DigestedTable[int, tuple[int, int, int]] = digest.DigestedTable()
         self._by_number: dict[int, Lease] = {}
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
         self._without_key: set[int] = set()  # leases of kind OF_KEY that have lost their key in the current command
@@ -86,6 +88,10 @@ class Leases:
     def get(self, number: int) -> Lease | None:
         """Return a lease, even after its deadline."""
         return self._by_number.get(number)
+
+    def owner(self, number: int) -> tuple[int, int] | None:
+        """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
+        return self.owners.rows.get(number, (number, 0, 0))[1:] if number in self._by_number else None
 
     def is_alive(self, number: int, now_ms: int) -> bool:
         """Return whether a lease exists and its deadline has not passed."""
@@ -141,6 +147,7 @@ class Leases:
     def drop(self, number: int) -> None:
         """Remove a lease without keys."""
         self.weight -= digest.numbered_weight(number, self._by_number.pop(number))
+        self.owners.set(number, None)
 
     def attach(self, number: int, key: bytes) -> None:
         """Add a key to a lease."""

@@ -12,6 +12,7 @@ from typing import NamedTuple, TypeVar
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.leases import Deadlines
+from raftkv.kvstore.namespaces import NamespaceUsage
 
 _Key = TypeVar("_Key")
 
@@ -45,13 +46,15 @@ class Locks:
 
     :ivar weight: sum over the tickets of :func:`raftkv.kvstore.digest.numbered_weight`.
     :ivar changed: tickets that acquired their lock or ended, until a reader takes this list.
+    :ivar reserved: the keys that waiting tickets will set.
     """
 
-    __slots__ = ("_by_lease", "_by_name", "_by_number", "_deadlines", "changed", "weight")
+    __slots__ = ("_by_lease", "_by_name", "_by_number", "_deadlines", "changed", "reserved", "weight")
 
     def __init__(self) -> None:
         self.weight = 0
         self.changed: list[int] = []
+        self.reserved = NamespaceUsage()
         self._by_number: dict[int, Ticket] = {}
         self._by_name: dict[bytes, list[int]] = {}  # ascending; the first one holds the lock
         self._by_lease: dict[int, list[int]] = {}  # of tickets that name a lease, ascending
@@ -108,6 +111,8 @@ class Locks:
         self._by_name.setdefault(ticket.name, []).append(number)
         if ticket.lease:
             self._by_lease.setdefault(ticket.lease, []).append(number)
+        if ticket.key and not ticket.token:
+            self.reserved.change(ticket.key, None, (ticket.value,))
         if ticket.deadline_ms:
             self._deadlines.add(ticket.deadline_ms, number, len(self._by_number))
 
@@ -117,6 +122,7 @@ class Locks:
         held = ticket._replace(token=token, lease=lease, deadline_ms=0, value=b"")
         self.weight += digest.numbered_weight(number, held) - digest.numbered_weight(number, ticket)
         self._by_number[number] = held
+        self._release_space(ticket)
         if not ticket.lease:
             self._by_lease.setdefault(lease, []).append(number)
         self.changed.append(number)
@@ -124,12 +130,17 @@ class Locks:
     def remove(self, number: int) -> Ticket:
         """Remove a ticket, wherever it is in its queue, and return it."""
         ticket = self._by_number.pop(number)
+        self._release_space(ticket)
         self.weight -= digest.numbered_weight(number, ticket)
         _drop(self._by_name, ticket.name, number)
         if ticket.lease:
             _drop(self._by_lease, ticket.lease, number)
         self.changed.append(number)
         return ticket
+
+    def _release_space(self, ticket: Ticket) -> None:
+        if ticket.key and not ticket.token:
+            self.reserved.change(ticket.key, (ticket.value,), None)
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from operator import itemgetter
 
 from raftkv.checksums import extend
 from raftkv.kvstore import digest
@@ -29,6 +30,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import History, Previous, Slot, Tombstones
 from raftkv.kvstore.leases import Leases
+from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.ordered_keys import OrderedKeys
 
 _TOKEN_OFFSET = digest.TOKEN_OFFSET
@@ -59,7 +61,7 @@ class Records:
     """
 
     __slots__ = (
-        *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved"),
+        *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "_usage"),
         *("tombstones", "history", "open_slots", "revision", "weight"),
     )
 
@@ -73,6 +75,7 @@ class Records:
         self.history = History()
         self.open_slots: dict[bytes, Slot] = {}
         self._leases = leases
+        self._usage: NamespaceUsage | None = None
         self._by_key = _ByKey()
         self._keys = OrderedKeys()
         self.tombstones = Tombstones()
@@ -113,6 +116,16 @@ class Records:
         """Return the number of keys in a range."""
         return self._keys.count(start, end)
 
+    def count_usage(self) -> NamespaceUsage:
+        """Return the usage of the namespaces. Writes update it only after the first call, which visits all records.
+
+        The first call must precede the first key outside ``default``.
+        """
+        if self._usage is None:
+            size_bytes = sum(map(len, self._by_key)) + sum(map(len, map(itemgetter(0), self._by_key.values())))
+            self._usage = NamespaceUsage(len(self._by_key), size_bytes)
+        return self._usage
+
     # -- commands ------------------------------------------------------------------------------------------------
 
     def put(self, command: Command) -> Result:
@@ -146,6 +159,8 @@ class Records:
             if lease:
                 self._leases.detach(lease, key)
                 self._leases.remove_without_key()
+        if self._usage is not None:
+            self._usage.change(key, old, record)
         self.revision = revision
         return (OK, revision)
 
@@ -235,6 +250,8 @@ class Records:
         self._by_key[key] = record
         if record[4]:
             self._leases.attach(record[4], key)
+        if self._usage is not None:
+            self._usage.change(key, old, record)
         return (key, record, before)
 
     def remove(self, key: bytes) -> Slot | None:
@@ -247,6 +264,8 @@ class Records:
         old = self._by_key.pop(key, None)
         if old is None:
             return None
+        if self._usage is not None:
+            self._usage.change(key, old, None)
         self._preserve(key, old)
         self._keys.remove(key)
         self.tombstones.add(key, self.revision + 1)
@@ -271,6 +290,8 @@ class Records:
         for key, record, before in reversed(slots):
             token = digest.token(key)
             old = before if type(before) is tuple else None
+            if self._usage is not None:
+                self._usage.change(key, record, old)
             if record is not None:
                 self.weight -= token * digest.weight(record)
                 if record[4]:
@@ -337,6 +358,8 @@ class Records:
         """
         weight = 0
         for key, record in zip(keys, records, strict=True):
+            if self._usage is not None:
+                self._usage.change(key, None, record)
             weight += digest.token(key) * digest.weight(record)
             if record[4]:
                 self._leases.attach(record[4], key)

@@ -224,6 +224,13 @@ class Sessions:
     def expire(self, before_ms: int) -> int:
         """Remove the sessions whose last write was before a cluster time; return their number."""
         idle = [item for item in self._by_client.items() if item[1].last_write_ms < before_ms]
+        return self._remove(idle)
+
+    def remove_prefix(self, prefix: bytes) -> None:
+        """Remove the sessions whose client ids have a prefix."""
+        self._remove([item for item in self._by_client.items() if item[0].startswith(prefix)])
+
+    def _remove(self, idle: list[tuple[bytes, Session]]) -> int:
         preserved = self._preserved
         for client_id, session in idle:
             if preserved is not None and client_id >= self._frontier:

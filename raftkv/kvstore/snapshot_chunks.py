@@ -12,10 +12,12 @@ A snapshot is a sequence of chunks. Each one is a msgpack array whose first elem
 - ``(TICKETS, namespace, ((number, name, token, lease, ttl, deadline, key, value), ...))``, by number;
 - ``(MARKS, ((cluster time, revision), ...))``;
 - ``(SESSIONS, ((client id, last write time, ((sequence, fingerprint + packed result), ...)), ...))``, by client id;
+- from feature level 2 on, ``(ACCOUNTS, table, rows)`` for each of :func:`account_tables`, and ``(AUTHORS, ((first
+  revision, Unix time, (user, token, address)), ...))``;
 - ``(END, number of chunks before this one, their checksum)``.
 
-Equal states have equal bytes, however they were reached (B40). A new kind of chunk requires a new format version;
-readers refuse unknown versions and kinds.
+Equal states have equal bytes, however they were reached (B40). A new kind of chunk requires a new feature level;
+readers refuse unknown versions, levels and kinds.
 """
 
 from __future__ import annotations
@@ -28,10 +30,12 @@ from typing import Any, Final
 import msgpack
 
 from raftkv.checksums import extend
-from raftkv.kvstore.digest import Record
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.callers import Authorship
+from raftkv.kvstore.digest import DigestedTable, Record
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.history import Mark, Slot
-from raftkv.kvstore.leases import PackedLease
+from raftkv.kvstore.leases import Leases, PackedLease
 from raftkv.kvstore.locks import PackedTicket
 from raftkv.kvstore.sessions import PackedSession
 
@@ -47,6 +51,8 @@ HISTORY: Final = 4
 LEASES: Final = 5
 TICKETS: Final = 6
 MARKS: Final = 7
+ACCOUNTS: Final = 8
+AUTHORS: Final = 9
 
 # The sizes of chunks are part of the format, too, since equal states have equal bytes.
 CHUNK_RECORDS: Final = 1000
@@ -54,6 +60,11 @@ CHUNK_BYTES: Final = 256 * 1024  # of keys and values; the record that reaches t
 CHUNK_CHANGES: Final = 1000
 CHUNK_NUMBERS: Final = 4096  # leases, tickets, marks
 CHUNK_ANSWERS: Final = 2048  # of sessions; the session that reaches this limit is the last one of its chunk
+
+
+def account_tables(accounts: Accounts, leases: Leases) -> list[tuple[DigestedTable[Any, Any], Callable[..., Any]]]:
+    """Return the tables of feature level 2 in the order of their numbers, as :meth:`Accounts.tables` does."""
+    return [(leases.owners, lambda number, user, namespace: (number, user, namespace)), *accounts.tables()]
 
 
 class SnapshotError(ValueError):
@@ -161,6 +172,8 @@ class SnapshotView:
         tickets: Iterator[PackedTicket],
         marks: Sequence[Mark],
         sessions: Iterator[PackedSession],
+        tables: Sequence[Iterator[tuple[Any, ...]]],
+        authors: Iterator[Authorship],
         closed: Callable[[], None],
     ) -> None:
         """Create the view; for :meth:`raftkv.kvstore.store.Store.capture`.
@@ -175,6 +188,8 @@ class SnapshotView:
         self._tickets = tickets
         self._marks = marks
         self._sessions = sessions
+        self._tables = tables
+        self._authors = authors
         self._closed: Callable[[], None] | None = closed
         self._chunks = self._make_chunks()
 
@@ -201,6 +216,7 @@ class SnapshotView:
             _number_chunks(TICKETS, self._tickets),
             self._mark_chunks(),
             self._session_chunks(),
+            self._account_chunks(),
         ):
             chunks += 1
             checksum = extend(checksum, chunk)
@@ -247,6 +263,21 @@ class SnapshotView:
                 # Nodes remember deletions before the compact revision for different times; leave them out.
                 known = previous if type(previous) is not int or previous >= oldest else None
                 yield (revision, key, known, record is None)
+
+    def _account_chunks(self) -> Iterator[bytes]:
+        pack = msgpack.Packer().pack
+        for number, table in enumerate(self._tables):
+            rows, rows_bytes = [], 0
+            for row in table:
+                rows.append(row)
+                rows_bytes += len(pack(row))
+                if rows_bytes >= CHUNK_BYTES or len(rows) == CHUNK_RECORDS:
+                    yield pack((ACCOUNTS, number, rows))
+                    rows, rows_bytes = [], 0
+            if rows:
+                yield pack((ACCOUNTS, number, rows))
+        while authors := list(islice(self._authors, CHUNK_CHANGES)):
+            yield pack((AUTHORS, authors))
 
     def _mark_chunks(self) -> Iterator[bytes]:
         if self._marks:

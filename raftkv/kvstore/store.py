@@ -8,13 +8,17 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from heapq import nsmallest
 from typing import Final, NoReturn
 
 from raftkv.errors import Compacted, FutureRevision, InvariantViolation
 from raftkv.kvstore import digest, ranges
+from raftkv.kvstore.account_changes import FREED_REVISION, AccountExecution
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.callers import NODE_AUTHOR, Author, AuthorRuns, RevisionAuthors, Signature
 from raftkv.kvstore.commands import (
+    ACCOUNT_CODES,
     COMPACT,
     COMPACTED,
     DELETE,
@@ -33,6 +37,7 @@ from raftkv.kvstore.commands import (
     MAX_READ_BYTES,
     OK,
     PUT,
+    QUOTA_EXCEEDED,
     REVOKE,
     SEQUENCE_TOO_OLD,
     SESSION,
@@ -43,33 +48,41 @@ from raftkv.kvstore.commands import (
     UNLOCK,
     Command,
     Result,
-    unpack_batch,
+    unpack_payload,
 )
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
+from raftkv.kvstore.namespaces import OWNED_SESSION, Namespace
+from raftkv.kvstore.quotas import Quota
 from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, TicketView
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Sessions, recall
-from raftkv.kvstore.snapshot_chunks import SnapshotHeader, SnapshotView
+from raftkv.kvstore.snapshot_chunks import SnapshotHeader, SnapshotView, account_tables
 from raftkv.kvstore.transactions import TransactionExecution, increment
 
 _FREED_AT_ONCE: Final = 64  # compacted revisions that each entry frees, in addition to one for each command
+_CACHED_AUTHORS: Final = 4096
 
 
 class Store:
-    """The keys with their history, sessions, leases, locks, and the cluster time.
+    """The keys with their history, sessions, leases, locks, accounts, and the cluster time.
 
     Only the methods that apply entries change the state. Reads return the state of this node at one moment; ReadIndex
-    decides elsewhere when a caller may read. Ranges are ``start <= key < end``; ``b""`` for no upper end.
+    decides elsewhere when a caller may read. Ranges are ``start <= key < end``; ``b""`` for no upper end. Keys are
+    stored ones, see :mod:`raftkv.kvstore.namespaces`.
+
+    :ivar accounts: users, roles, tokens and namespaces; only for reading.
+    :ivar authors: of the revisions; only for reading.
     """
 
     __slots__ = (
         *("_alarms", "_applied_index", "_capture", "_cluster_time_ms", "_compact_revision", "_continued"),
         *("_feature_level", "_leases_and_locks", "_records", "_revision_times", "_sessions"),
+        *("_known_authors", "_quota", "_signature", "_wall_ms", "accounts", "authors"),
     )
 
     def __init__(self) -> None:
@@ -89,6 +102,13 @@ class Store:
         self._feature_level = 0
         self._alarms: tuple[tuple[int, int], ...] = ()  # sorted
         self._capture: SnapshotView | None = None
+        self.accounts = Accounts()
+        self.authors = RevisionAuthors()
+        # Not part of the state: the time, author and quota of the current command, and a cache of the last two.
+        self._wall_ms = 0
+        self._signature: Signature = ("", "", "")
+        self._quota: Quota | None = None
+        self._known_authors: dict[Author, tuple[Signature, Quota | None]] = {}
 
     # -- the log -------------------------------------------------------------------------------------------------
 
@@ -104,11 +124,13 @@ class Store:
         if index <= self._applied_index:
             self._refuse_again(index)
         try:
-            cluster_time_ms, commands = unpack_batch(payload)
+            cluster_time_ms, self._wall_ms, commands, authors = unpack_payload(payload)
             if cluster_time_ms > self._cluster_time_ms:
                 self._cluster_time_ms = cluster_time_ms
             put, other = self._records.put, self._execute
-            if commands and commands[0][0] == SESSION:
+            if authors or self._feature_level >= ACCOUNTS_LEVEL:
+                results = self._execute_authored(commands, authors)
+            elif commands and commands[0][0] == SESSION:
                 results = self._sessions.carry_out(commands, self._cluster_time_ms, put=put, other=other)
             else:
                 results = [
@@ -119,6 +141,41 @@ class Store:
         self._applied_index = index
         self._end_entry(len(payload), len(results))
         return results
+
+    def _execute_authored(self, commands: Sequence[Command], authors: AuthorRuns) -> list[Result]:
+        """Execute commands in the name of their authors; without any, in the name of the node."""
+        records, known, leases_and_locks = self._records, self._known_authors, self._leases_and_locks
+        results: list[Result] = []
+        start = 0
+        for author, count in authors or ((NODE_AUTHOR, len(commands)),):
+            self._signature, self._quota = signature, quota = known.get(author) or self._look_up(author)
+            has_accounts = self._feature_level >= ACCOUNTS_LEVEL
+            leases_and_locks.author = author if has_accounts else None
+            revision, run = records.revision, commands[start : start + count]
+            start += count
+            if quota is not None:
+                results += map(self._execute, run)
+            elif run and run[0][0] == SESSION:
+                results += self._sessions.carry_out(run, self._cluster_time_ms, put=records.put, other=self._execute)
+            else:
+                for each in run:
+                    results.append(records.put(each) if len(each) == 4 and each[0] == PUT else self._execute(each))
+            if records.revision > revision and self._feature_level >= ACCOUNTS_LEVEL:
+                self.authors.note((revision + 1, self._wall_ms, signature))
+        leases_and_locks.author, self._quota, self._signature = None, None, ("", "", "")
+        if start != len(commands):
+            raise ValueError(f"the entry has {len(commands)} commands, and authors for {start}")
+        return results
+
+    def _look_up(self, author: Author) -> tuple[Signature, Quota | None]:
+        user, token, address, number, _ = author
+        namespace, quota = self.accounts.namespace_by_number(number), None
+        if namespace is not None and (namespace.max_keys or namespace.max_bytes):
+            quota = Quota(namespace, self._records, self._leases_and_locks.locks)
+        if len(self._known_authors) >= _CACHED_AUTHORS:
+            self._known_authors.clear()
+        found = self._known_authors[author] = ((self.accounts.name_of(user), token, address), quota)
+        return found
 
     def _end_entry(self, size_bytes: int, commands: int) -> None:
         records = self._records
@@ -167,11 +224,17 @@ class Store:
             return self._set_feature_level(command)
         if code == SET_ALARM:
             return self._set_alarm(command)
+        if code in ACCOUNT_CODES:
+            return self._change_accounts(command)
         return self._write(command)
 
     def _write(self, command: Command) -> Result:
         """Execute a command that may be in a session."""
-        code = command[0]
+        code, author = command[0], self._leases_and_locks.author
+        if author is not None and code != FENCED:
+            error = self._leases_and_locks.error_of_owner(command, author)
+            if error is not None or (self._quota is not None and (error := self._quota.before(command)) is not None):
+                return error
         if code == PUT:
             if len(command) == 4:
                 return self._records.put(command)
@@ -213,6 +276,7 @@ class Store:
             compact_revision=self._compact_revision,
             now_ms=self._cluster_time_ms,
             max_read_bytes=max_read_bytes,
+            check_quota=None if self._quota is None else self._quota.after,
         ).carry_out(command)
 
     def _fenced(self, command: Command) -> Result:
@@ -245,6 +309,7 @@ class Store:
         self._compact_revision = revision
         self._records.history.compact(revision)
         self._revision_times.compact(revision)
+        self.authors.compact(revision)
         return (OK, revision)
 
     def _in_session(self, command: Command) -> Result:
@@ -259,6 +324,8 @@ class Store:
             if sequence <= session.highest - SESSION_WINDOW:
                 return (SEQUENCE_TOO_OLD,)
         result = self._write(inner)
+        if result[0] == QUOTA_EXCEEDED:
+            return result
         self._sessions.remember(session, sequence, fingerprint, result)
         return result
 
@@ -266,10 +333,35 @@ class Store:
         _, level = command
         if type(level) is not int or not 0 <= level <= HIGHEST_LEVEL:
             raise ValueError(f"this program implements feature levels up to {HIGHEST_LEVEL}, not {level!r}")
+        if level < ACCOUNTS_LEVEL and (in_use := self.accounts.in_use()):
+            return (FEATURES_IN_USE, in_use)
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
+        if level >= ACCOUNTS_LEVEL:
+            self._records.count_usage()
+        elif self._feature_level >= ACCOUNTS_LEVEL:
+            self._drop_accounts()
         self._feature_level = level
         return (OK, level)
+
+    def _change_accounts(self, command: Command) -> Result:
+        if self._feature_level < ACCOUNTS_LEVEL:
+            raise ValueError(f"command {command[0]} needs feature level {ACCOUNTS_LEVEL}")
+        self._known_authors.clear()
+        execution = AccountExecution(
+            self.accounts, self._records, self._leases_and_locks, self._signature, self._wall_ms
+        )
+        return execution.carry_out(command, self._cluster_time_ms)
+
+    def _drop_accounts(self) -> None:
+        """Remove what is left of removed users and namespaces, since a program of a lower level cannot hold it."""
+        if freed_revision := self.accounts.counter(FREED_REVISION):
+            self._compact((COMPACT, 0, freed_revision))
+        self._sessions.remove_prefix(OWNED_SESSION)
+        self._leases_and_locks.leases.owners = digest.DigestedTable()
+        self._leases_and_locks.author = None
+        self.accounts = Accounts()
+        self.authors.clear()
 
     def _features_in_use(self) -> tuple[str, ...]:
         """Return the data that a program of level 0 could not handle."""
@@ -329,16 +421,22 @@ class Store:
         """Number of keys."""
         return len(self._records)
 
+    def usage(self, namespace: Namespace) -> tuple[int, int]:
+        """Return the number of keys in a namespace, and the size of its keys and values."""
+        return self._records.count_usage().of(namespace)
+
     def __len__(self) -> int:
         return len(self._records)
 
     def digest(self) -> str:
-        """Return 16 hex digits over keys, values, revisions, sessions, leases and locks, but not over the history.
+        """Return 16 hex digits over keys, values, revisions, sessions, leases, locks and accounts, not the history.
 
         Equal states have equal digests, however they were reached.
         """
         leases_and_locks = self._leases_and_locks
+        tables = account_tables(self.accounts, leases_and_locks.leases)
         return digest.combine(
+            tables_sum=sum([number * table.weight for number, (table, _) in enumerate(tables, 1)]),
             records_sum=self._records.weight,
             sessions_sum=self._sessions.weight,
             numbered_sum=leases_and_locks.leases.weight + leases_and_locks.locks.weight,
@@ -552,6 +650,16 @@ class Store:
         found = leases.get(lease)
         return None if found is None else LeaseView(lease, found[0], found[1], leases.key_count(lease))
 
+    def lease_owner(self, lease: int) -> tuple[int, int] | None:
+        """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
+        return self._leases_and_locks.leases.owner(lease)
+
+    def lease_holdings(self, lease: int) -> tuple[Collection[bytes], Collection[bytes]]:
+        """Return the keys of a lease, and the names of the locks that it holds or waits for, in any order."""
+        locks = self._leases_and_locks.locks
+        names = [ticket.name for ticket in map(locks.get, locks.of_lease(lease)) if ticket is not None]
+        return self._leases_and_locks.leases.unordered_keys(lease), names
+
     def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
         """Return up to ``limit`` leases with numbers greater than ``after``, in order."""
         numbers = self._leases_and_locks.leases.numbers()
@@ -564,7 +672,7 @@ class Store:
 
     @property
     def last_number(self) -> int:
-        """The last number of a lease or ticket."""
+        """The last number of a lease, ticket or user."""
         return self._leases_and_locks.last_number
 
     @property
@@ -581,9 +689,10 @@ class Store:
         ticket, holder = found
         return LockView(name, holder.token, holder.lease, ticket, locks.queued(name) - 1)
 
-    def locks(self, after: bytes = b"", *, limit: int) -> list[LockView]:
-        """Return up to ``limit`` held locks with names after ``after``, in order."""
-        names = nsmallest(limit, (name for name in self._leases_and_locks.locks.names() if name > after))
+    def locks(self, after: bytes = b"", *, limit: int, end: bytes = b"") -> list[LockView]:
+        """Return up to ``limit`` held locks with names after ``after`` and before ``end``, in order."""
+        held = self._leases_and_locks.locks.names()
+        names = nsmallest(limit, (name for name in held if name > after and (not end or name < end)))
         return [view for name in names if (view := self.lock(name)) is not None]
 
     def ticket(self, ticket: int) -> TicketView | None:
@@ -625,6 +734,8 @@ class Store:
             tickets=leases_and_locks.locks.capture(),
             marks=self._revision_times.marks(),
             sessions=self._sessions.capture(),
+            tables=[table.capture() for table, _ in account_tables(self.accounts, leases_and_locks.leases)],
+            authors=self.authors.capture(),
             closed=self._capture_ended,
         )
         return self._capture
@@ -658,6 +769,8 @@ class Store:
         locks: Locks,
         sessions: Sessions,
         revision_times: RevisionTimes,
+        accounts: Accounts,
+        authors: RevisionAuthors,
     ) -> Store:
         """Return a store with the parts of a snapshot, which :mod:`raftkv.kvstore.store_restorer` has checked."""
         store = cls()
@@ -670,6 +783,7 @@ class Store:
         store._applied_index = header.applied_index
         store._feature_level = header.feature_level
         store._alarms = header.alarms
+        store.accounts, store.authors = accounts, authors
         return store
 
     # -- another cluster ------------------------------------------------------------------------------------------
@@ -680,7 +794,7 @@ class Store:
         The revision increases by ``margin``, and all earlier ones are compacted. So a client that watches from a
         revision of the old cluster gets an error, rather than other changes than it expects (B61). The numbers of
         leases and tickets increase, too, so that clients of the old cluster cannot end those of others. Keys, leases,
-        locks and sessions are kept.
+        locks, sessions and accounts are kept.
 
         :param margin: more than the revisions and numbers that the old cluster has used since this state; at least 1.
         :raises InvariantViolation: it is smaller, or a snapshot is being taken.
@@ -692,6 +806,7 @@ class Store:
         self._leases_and_locks.last_number += margin
         self._compact_revision = records.revision
         self._revision_times = RevisionTimes()
+        self.authors.clear()
 
     def apply_up_to(self, index: int, payload: bytes, last_revision: int) -> bool:
         """Apply the commands of an entry up to a revision, for a restore to a point in time; never on a running node.
@@ -704,12 +819,13 @@ class Store:
             self._refuse_again(index)
         done = 0
         try:
-            cluster_time_ms, commands = unpack_batch(payload)
+            cluster_time_ms, self._wall_ms, commands, authors = unpack_payload(payload)
+            each_author = [(author, 1) for author, count in authors for _ in range(count)]
             self._cluster_time_ms = max(self._cluster_time_ms, cluster_time_ms)
             for command in commands:
                 if self.revision >= last_revision:
                     break
-                self._execute(command)
+                self._execute_authored((command,), each_author[done : done + 1])
                 done += 1
         except (ValueError, TypeError, LookupError, OverflowError) as error:
             raise InvariantViolation(f"entry {index} cannot be applied: {error!r}") from error

@@ -9,13 +9,18 @@ from typing import Any
 import msgpack
 
 from raftkv.checksums import extend
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.history import SEGMENT_REVISIONS, History, Previous, RevisionTimes, Slot
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import (
+    ACCOUNTS,
+    AUTHORS,
     CHUNK_NUMBERS,
     END,
     HISTORY,
@@ -26,6 +31,7 @@ from raftkv.kvstore.snapshot_chunks import (
     TICKETS,
     SnapshotError,
     SnapshotHeader,
+    account_tables,
 )
 from raftkv.kvstore.store import Store
 
@@ -46,6 +52,8 @@ class Restorer:
         self._history_restorer: HistoryRestorer | None = None
         self._revision_times = RevisionTimes()
         self._sessions = Sessions()
+        self._accounts = Accounts()
+        self._authors = RevisionAuthors()
         self._chunks = 0
         self._checksum = 0
         self._ended = False
@@ -93,6 +101,8 @@ class Restorer:
             locks=self._locks,
             sessions=self._sessions,
             revision_times=self._revision_times,
+            accounts=self._accounts,
+            authors=self._authors,
         )
         if store.digest() != header.digest:
             raise SnapshotError(f"the digest of the restored state is {store.digest()}, not {header.digest}")
@@ -110,6 +120,8 @@ class Restorer:
     def _feed(self, chunk: tuple[Any, ...]) -> None:
         if self.header is None:
             self.header = SnapshotHeader.unpacked(chunk)
+            if self.header.feature_level >= ACCOUNTS_LEVEL:
+                self._records.count_usage()
             return
         if self._ended:
             raise SnapshotError("the snapshot has chunks after its end")
@@ -120,6 +132,10 @@ class Restorer:
             self._revision_times.restore(*contents)
         elif kind == SESSIONS:
             self._feed_sessions(*contents)
+        elif kind == ACCOUNTS and self.header.feature_level >= ACCOUNTS_LEVEL:
+            self._feed_table(*contents)
+        elif kind == AUTHORS and self.header.feature_level >= ACCOUNTS_LEVEL:
+            self._authors.restore(*contents)
         elif kind == END:
             self._feed_end(*contents)
         else:
@@ -145,6 +161,11 @@ class Restorer:
     def _feed_sessions(self, sessions: tuple[Any, ...]) -> None:
         for session in sessions:
             self._sessions.restore(session)
+
+    def _feed_table(self, number: int, rows: tuple[tuple[Any, ...], ...]) -> None:
+        table, make_row = account_tables(self._accounts, self._leases)[number]
+        for fields in rows:
+            table.set(fields[0], make_row(*fields))
 
     def _feed_end(self, chunks: int, checksum: int) -> None:
         if (chunks, checksum) != (self._chunks, self._checksum):

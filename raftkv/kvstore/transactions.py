@@ -11,6 +11,7 @@ With ``ETCD_RULES``, all conditions are checked first, also those of nested tran
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from raftkv.kvstore import ranges
@@ -56,6 +57,7 @@ from raftkv.kvstore.commands import (
     Result,
 )
 from raftkv.kvstore.digest import Record
+from raftkv.kvstore.history import Slot
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import OF_KEY
 from raftkv.kvstore.read_results import RangePage
@@ -72,6 +74,7 @@ class TransactionExecution:
     :param compact_revision: the oldest revision that can be read.
     :param now_ms: cluster time.
     :param max_read_bytes: of keys and values; ``None`` for no limit, if the transaction is not in the log.
+    :param check_quota: returns the result that refuses the changes of the transaction, or ``None``.
     """
 
     def __init__(
@@ -82,7 +85,9 @@ class TransactionExecution:
         compact_revision: int,
         now_ms: int,
         max_read_bytes: int | None = MAX_READ_BYTES,
+        check_quota: Callable[[Iterable[Slot]], Result | None] | None = None,
     ) -> None:
+        self._check_quota = check_quota
         self._records = records
         self._leases_and_locks = leases_and_locks
         self._compact_revision = compact_revision
@@ -109,6 +114,8 @@ class TransactionExecution:
             succeeded, results = self._run(command, 1)
             if slots and self._max_read_bytes is None:
                 raise ValueError("only a transaction of the log may write")
+            if self._check_quota is not None and (refusal := self._check_quota(slots.values())):
+                raise _Refused(refusal)
         except BaseException as error:
             records.revert(list(slots.values()))
             self._leases_and_locks.last_number = last_number

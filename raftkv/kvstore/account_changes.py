@@ -1,0 +1,229 @@
+"""Executes the commands that change accounts and namespaces, and adds them to the audit trail.
+
+The leader has checked the rights of the caller. This module checks only what keeps the accounts consistent: roles
+exist, ``anonymous`` is no administrator, and a closed cluster has one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Any, Final
+
+from raftkv.kvstore import commands
+from raftkv.kvstore.accounts import OPEN_ANONYMOUS, AccountChange, Accounts, Token, User, role_of, token_id
+from raftkv.kvstore.callers import ANONYMOUS_USER, Signature
+from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
+from raftkv.kvstore.digest import DigestedTable
+from raftkv.kvstore.lease_commands import LeasesAndLocks
+from raftkv.kvstore.namespaces import DEFAULT, Namespace
+from raftkv.kvstore.records import Records
+from raftkv.kvstore.rights import ALL_ROLE, Role
+
+# Part of the format.
+KEPT_CHANGES: Final = 10_000  #: in the audit trail
+MAX_TOKENS: Final = 10_000  #: of one user
+_LOGINS_ENDED_AT_ONCE: Final = 100  # the oldest ones, if a user has too many tokens
+FREED_REVISION: Final = "freed_revision"  #: counter: from this revision on, the history has no removed namespace
+LAST_CHANGE: Final = "last_change"  #: counter
+_LAST_NAMESPACE: Final = "last_namespace"
+
+_Fields = tuple[tuple[str, Any], ...]
+
+
+class _Conflict(Exception):
+    """The change is not possible; the only argument says why."""
+
+
+class AccountExecution:
+    """The execution of one command of :mod:`raftkv.kvstore.account_commands`.
+
+    :param wall_ms: the Unix time of its entry.
+    """
+
+    def __init__(
+        self, accounts: Accounts, records: Records, leases_and_locks: LeasesAndLocks, author: Signature, wall_ms: int
+    ) -> None:
+        self._accounts = accounts
+        self._records = records
+        self._leases_and_locks = leases_and_locks
+        self._author = author
+        self._wall_ms = wall_ms
+
+    def carry_out(self, command: Command, now_ms: int) -> Result:
+        """Execute the command at a cluster time, and return its result.
+
+        :raises ValueError: it is malformed; likewise :exc:`TypeError`.
+        """
+        methods: dict[int, Callable[..., Result]] = {
+            commands.SET_ROLE: self._set_role,
+            commands.SET_USER: self._set_user,
+            commands.SET_OPEN: self._set_open,
+            commands.ADD_TOKEN: self._add_token,
+            commands.REVOKE_TOKEN: self._revoke_token,
+            commands.EXPIRE_TOKENS: self._expire_tokens,
+            commands.SET_NAMESPACE: self._set_namespace,
+            commands.FREE_NAMESPACE: lambda limit: self._free_namespace(limit, now_ms),
+        }
+        try:
+            return methods[command[0]](*command[1:])
+        except _Conflict as conflict:
+            return (ACCOUNT_CONFLICT, conflict.args[0])
+
+    def _count(self, counter: str) -> int:
+        number = self._accounts.counter(counter) + 1
+        self._accounts.counters.set(counter, (counter, number))
+        return number
+
+    def _record(self, action: str, name: str) -> None:
+        number, changes = self._count(LAST_CHANGE), self._accounts.changes
+        changes.set(number, AccountChange(number, self._records.revision, self._wall_ms, self._author, action, name))
+        changes.set(number - KEPT_CHANGES, None)
+
+    def _changed(self, kind: str, name: str, old: object, new: object) -> Result:
+        if new != old:
+            self._accounts.invalidate()
+            self._record(f"remove_{kind}" if new is None else f"set_{kind}", name)
+        return (OK, old is not None)
+
+    # -- users and roles -----------------------------------------------------------------------------------------
+
+    def _set_role(self, name: str, rights: tuple[Any, ...] | None) -> Result:
+        accounts = self._accounts
+        old, new = accounts.role(name), None if rights is None else role_of(name, *rights)
+        if new is None and (users := [user.name for user in accounts.users() if name in user.roles]):
+            raise _Conflict(f"the role {name} is in use; first take it from {', '.join(users[:10])}")
+        self._set_checked(accounts.role_table, name, new)
+        return self._changed("role", name, old, new)
+
+    def _set_user(self, name: str, fields: _Fields | None) -> Result:
+        accounts = self._accounts
+        old = accounts.user(name)
+        new = None if fields is None else self._updated(name, old, fields)
+        self._set_checked(accounts.user_table, name, None if new == OPEN_ANONYMOUS else new)
+        if old is None and new is not None:
+            self._leases_and_locks.last_number = new.number
+        elif old is not None and (new is None or new.password_version != old.password_version):
+            self._drop_tokens(token for token in accounts.tokens(old.number) if new is None or token.is_login)
+        return self._changed("user", name, old, new)
+
+    def _updated(self, name: str, old: User | None, fields: _Fields) -> User:
+        # Users are numbered with the leases, since that counter survives a lower level and a restored backup.
+        old = old or User(name, self._leases_and_locks.last_number + 1)
+        new = old._replace(**dict(fields))
+        for role in new.roles:
+            if self._accounts.role(role) is None:
+                raise _Conflict(f"roles: there is no role {role}")
+        for certificate in new.certificates:
+            other = self._accounts.user_by_certificate(certificate)
+            if other is not None and other.name != name:
+                raise _Conflict(f"certificates: {certificate} identifies the user {other.name}")
+        return new._replace(password_version=old.password_version + (new.password_hash != old.password_hash))
+
+    def _set_open(self, is_open: bool) -> Result:
+        accounts = self._accounts
+        if is_open != accounts.is_open:
+            old = accounts.user(OPEN_ANONYMOUS.name) or OPEN_ANONYMOUS
+            others = tuple(role for role in old.roles if role != ALL_ROLE.name)
+            new = old._replace(roles=(*others, ALL_ROLE.name) if is_open else others)
+            self._set_checked(accounts.user_table, new.name, None if new == OPEN_ANONYMOUS else new)
+            accounts.invalidate()
+            self._record("open" if is_open else "close", "")
+        return (OK, True)
+
+    def _set_checked(self, table: DigestedTable[str, Any], name: str, row: Role | User | None) -> None:
+        """Change a user or role, unless that leaves the cluster with the wrong administrators."""
+        old = table.rows.get(name)
+        table.set(name, row)
+        numbers = [user.number for user in self._accounts.administrators()]
+        if ANONYMOUS_USER in numbers or not (numbers or self._accounts.is_open):
+            table.set(name, old)
+            raise _Conflict(
+                "the user anonymous cannot have the right admin"
+                if numbers
+                else "a closed cluster needs an administrator; first give another user the role admin"
+            )
+
+    # -- tokens --------------------------------------------------------------------------------------------------
+
+    def _add_token(
+        self,
+        secret_hash: bytes,
+        number: int,
+        roles: tuple[str, ...] | None,
+        expires_ms: int,
+        note: str,
+        password_version: int | None,
+    ) -> Result:
+        accounts, is_login = self._accounts, password_version is not None
+        user = accounts.user_by_number(number)
+        if is_login and (user is None or user.disabled or user.password_version != password_version):
+            return (UNAUTHENTICATED, number)  # the user has changed since its password was verified
+        if user is None:
+            raise _Conflict("user: the user was removed")
+        if missing := [role for role in roles or () if role not in user.roles]:
+            raise _Conflict(f"roles: the user {user.name} does not have the role {missing[0]}")
+        token = Token(token_id(secret_hash), secret_hash, number, roles, expires_ms, note, self._wall_ms, is_login)
+        if accounts.token(token.id) is not None:
+            raise _Conflict(f"the token {token.id} exists already")
+        if accounts.token_count(number) >= MAX_TOKENS:
+            logins = [each for each in accounts.tokens(number) if each.is_login]
+            if not self._drop_tokens(logins[:_LOGINS_ENDED_AT_ONCE]):
+                raise _Conflict(f"the user {user.name} has {MAX_TOKENS} tokens; first revoke one")
+        accounts.token_table.set(token.id, token)
+        if not is_login:  # logins would soon displace all other changes
+            self._record("add_token", token.id)
+        return (OK, False)
+
+    def _revoke_token(self, id_of_token: str) -> Result:
+        token = self._accounts.token(id_of_token)
+        if token is not None:
+            self._drop_tokens([token])
+            if not token.is_login:
+                self._record("revoke_token", token.id)
+        return (OK, token is not None)
+
+    def _expire_tokens(self, limit: int) -> Result:
+        tokens = self._accounts.token_table.rows.values()
+        return (OK, self._drop_tokens(sorted(each for each in tokens if each.has_expired(self._wall_ms))[:limit]))
+
+    def _drop_tokens(self, tokens: Iterable[Token]) -> int:
+        ids = [token.id for token in tokens]
+        for each in ids:
+            self._accounts.token_table.set(each, None)
+        if ids:
+            self._accounts.invalidate()
+        return len(ids)
+
+    # -- namespaces ----------------------------------------------------------------------------------------------
+
+    def _set_namespace(self, name: str, quotas: _Fields | None, force: bool) -> Result:
+        accounts = self._accounts
+        old, new = accounts.namespace(name), None
+        if quotas is not None:
+            new = (old or Namespace(name, self._count(_LAST_NAMESPACE)))._replace(**dict(quotas))
+        elif old is not None:
+            keys = self._records.count(*old.range(b"", b""))
+            if not force and (keys or self._leases_and_locks.numbers_in(old.number)):
+                content = f"{keys} keys" if keys > 1 else "a key" if keys else "leases or locks"
+                raise _Conflict(f"the namespace {name} has {content}; force removes it with its content")
+            accounts.removed_namespaces.set(old.number, (old.number, name))
+        accounts.namespace_table.set(name, None if new == DEFAULT else new)
+        return self._changed("namespace", name, old, new)
+
+    def _free_namespace(self, limit: int, now_ms: int) -> Result:
+        """Free a part of a removed namespace. Its tickets end first, since a waiting one may still set a key."""
+        records, removed = self._records, self._accounts.removed_namespaces
+        if not removed.rows:
+            return (OK, False)
+        number, name = min(removed.rows.values())
+        if self._leases_and_locks.end_tickets_in(number, limit, now_ms):
+            return (OK, True)
+        keys = list(islice(records.keys(*Namespace(name, number).range(b"", b""), reverse=False), limit))
+        if keys:
+            records.commit([slot for key in keys if (slot := records.remove(key)) is not None])
+        elif not self._leases_and_locks.end_leases_in(number, limit, now_ms):
+            removed.set(number, None)
+            # A compaction keeps the changes of its own revision, so this one has none.
+            self._accounts.counters.set(FREED_REVISION, (FREED_REVISION, records.commit([])))
+        return (OK, bool(removed.rows))

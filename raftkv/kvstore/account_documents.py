@@ -1,0 +1,110 @@
+"""Roles, users and namespaces as the documents of the HTTP API and of an accounts file.
+
+A document that was read can be written back: fields that only describe, such as ``has_password``, are ignored. The
+functions that return a command raise :exc:`~raftkv.errors.BadRequest` with the name of the invalid field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from raftkv.errors import BadRequest
+from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, USER_FIELDS, set_namespace, set_role, set_user
+from raftkv.kvstore.accounts import User
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.command_checks import named_range
+from raftkv.kvstore.commands import Command, range_fields
+from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.rights import Grant, Role
+
+
+def role_document(role: Role) -> dict[str, Any]:
+    """Return the document of a role."""
+    grants = [
+        {"namespace": grant.namespace, **range_fields(grant.start, grant.end), "rights": list(grant.rights)}
+        for grant in role.grants
+    ]
+    return {"name": role.name, "grants": grants, "cluster": list(role.cluster)}
+
+
+def user_document(user: User) -> dict[str, Any]:
+    """Return the document of a user, without the hash of its password."""
+    return {
+        "name": user.name,
+        "roles": list(user.roles),
+        "certificates": list(user.certificates),
+        "requests_per_second": user.requests_per_second or None,
+        "disabled": user.disabled,
+        "has_password": bool(user.password_hash),
+    }
+
+
+def namespace_document(namespace: Namespace, usage: tuple[int, int]) -> dict[str, Any]:
+    """Return the document of a namespace with so many keys and bytes."""
+    limits = {field: getattr(namespace, field) or None for field in NAMESPACE_FIELDS}
+    return {"name": namespace.name, **limits, "keys": usage[0], "bytes": usage[1]}
+
+
+def role_command(name: str, document: Any) -> Command:
+    """Return the command that creates or replaces a role."""
+    fields = _named_fields(name, document, ("grants", "cluster"))
+    grants = [_grant(each, f"grants[{place}]") for place, each in enumerate(_list(fields.get("grants"), "grants"))]
+    return set_role(name, grants, _list(fields.get("cluster"), "cluster"))
+
+
+def user_command(name: str, document: Any) -> Command:
+    """Return the command that creates or changes a user. A field that is ``None`` gets its default."""
+    fields = _named_fields(name, document, USER_FIELDS, "has_password")
+    return set_user(name, **{key: User._field_defaults[key] if each is None else each for key, each in fields.items()})
+
+
+def namespace_command(name: str, document: Any) -> Command:
+    """Return the command that creates or changes a namespace. A limit that is ``None`` or 0 is removed."""
+    fields = _named_fields(name, document, NAMESPACE_FIELDS, "keys", "bytes")
+    return set_namespace(name, **{key: 0 if each is None else each for key, each in fields.items()})
+
+
+def _named_fields(name: str, document: Any, known: Collection[str], *ignored: str) -> dict[str, Any]:
+    fields = _fields(document, known, ("name", *ignored), "")
+    if document.get("name", name) != name:
+        raise BadRequest(f"name: cannot be changed; expected {name!r:.80} or no name")
+    return fields
+
+
+def _fields(document: Any, known: Collection[str], ignored: Collection[str], where: str) -> dict[str, Any]:
+    if not isinstance(document, dict):
+        raise BadRequest(f"{where}expected a map, got {type(document).__name__}")
+    for field in document:
+        if field not in known and field not in ignored:
+            raise BadRequest(f"{where}unknown field {field!r:.80}; expected any of {', '.join(known)}")
+    return {field: value for field, value in document.items() if field in known}
+
+
+def _list(value: Any, field: str) -> list[Any]:
+    if value is not None and not isinstance(value, list):
+        raise BadRequest(f"{field}: expected a list, got {type(value).__name__}")
+    return value or []
+
+
+def _grant(document: Any, where: str) -> Grant:
+    fields = _fields(document, ("namespace", "key", "prefix", "start", "end", "rights"), (), f"{where}: ")
+    key, *bounds = (_bound(fields.get(field), f"{where}.{field}") for field in ("key", "prefix", "start", "end"))
+    found = named_range(bounds[0], bounds[1], bounds[2], f"{where}.")
+    if key and found is None:
+        found = (key, key + b"\x00")
+    elif key is not None or found is None:
+        raise BadRequest(f'{where}: expected one of key, prefix, or start and end; the prefix "" has all keys')
+    rights = tuple(_list(fields.get("rights"), f"{where}.rights"))
+    return Grant(fields.get("namespace", DEFAULT_NAMESPACE), *found, rights)
+
+
+def _bound(text: Any, field: str) -> bytes | None:
+    if text is None:
+        return None
+    if not isinstance(text, str):
+        raise BadRequest(f"{field}: expected a text, got {type(text).__name__}")
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise BadRequest(f"{field}: must be UTF-8") from None

@@ -1,0 +1,286 @@
+"""The users, roles, tokens and namespaces of a cluster, as a part of the replicated state.
+
+:mod:`raftkv.kvstore.account_changes` changes them. Requests are checked against them before the log, see
+:mod:`raftkv.kvstore.authorization`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Signature
+from raftkv.kvstore.digest import DigestedTable
+from raftkv.kvstore.namespaces import DEFAULT, Namespace
+from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, Grant, Permissions, Role
+
+_CACHED_PERMISSIONS: Final = 4096
+
+
+class User(NamedTuple):
+    """An account.
+
+    :ivar number: never used for another user, not even for one with the same name.
+    :ivar password_hash: empty for no password.
+    :ivar password_version: increases with each new password.
+    :ivar certificates: names in certificates of other CAs that identify the user, such as ``dns:ci.example``.
+    :ivar requests_per_second: 0 for no limit.
+    """
+
+    name: str
+    number: int
+    roles: tuple[str, ...] = ()
+    password_hash: str = ""
+    password_version: int = 0
+    certificates: tuple[str, ...] = ()
+    requests_per_second: float = 0
+    disabled: bool = False
+
+    def __repr__(self) -> str:
+        return f"<User {self.name}>"  # without the hash
+
+
+class Token(NamedTuple):
+    """A token, without its secret.
+
+    :ivar secret_hash: the SHA-256 of the secret.
+    :ivar user: the number of its user.
+    :ivar roles: it has only these of the user's roles; ``None`` for all.
+    :ivar expires_ms: Unix time, like ``created_ms``; 0 for never.
+    :ivar is_login: whether a new password ends it.
+    """
+
+    id: str
+    secret_hash: bytes
+    user: int
+    roles: tuple[str, ...] | None
+    expires_ms: int
+    note: str
+    created_ms: int
+    is_login: bool
+
+    def has_expired(self, wall_ms: int) -> bool:
+        """Return whether its time is over at a Unix time."""
+        return 0 < self.expires_ms <= wall_ms
+
+    def __repr__(self) -> str:
+        return f"<Token {self.id}>"
+
+
+class AccountChange(NamedTuple):
+    """A change in the audit trail.
+
+    :ivar number: counts the changes, from 1.
+    :ivar revision: of the store at that time; the change has none of its own.
+    :ivar action: such as ``set_user``.
+    :ivar name: of the user, role or namespace, or the id of the token.
+    """
+
+    number: int
+    revision: int
+    wall_ms: int
+    author: Signature
+    action: str
+    name: str
+
+
+OPEN_ANONYMOUS: Final = User("anonymous", ANONYMOUS_USER, (ALL_ROLE.name,))  #: in a new cluster
+_TRUSTED_NAMES: Final = {CONTROL_USER: "(control socket)", NODE_USER: "(node)"}  # no user can have these
+_TRUSTED: Final = Permissions((ADMIN_ROLE,))
+
+
+def token_id(secret_hash: bytes) -> str:
+    """Return the public id of the token whose secret has this SHA-256."""
+    return hashlib.sha256(secret_hash).hexdigest()[:16]
+
+
+def role_of(name: str, grants: Iterable[tuple[Any, ...]], cluster: tuple[str, ...]) -> Role:
+    """Return a role from the tuples of a command or snapshot."""
+    return Role(name, tuple(map(Grant._make, grants)), cluster)
+
+
+class Accounts:
+    """The tables of the accounts, with indexes. ``anonymous`` and ``default`` have a row only if they were changed.
+
+    :ivar version: replaced by each change that may affect a caller, so not by a new token. Compare it with ``is``.
+    :ivar is_open: whether ``anonymous`` has the role ``all``.
+    :ivar has_users: whether there is a user besides ``anonymous``.
+    :ivar removed_namespaces: by number, while their data is being freed.
+    :ivar counters: numbers by name.
+    """
+
+    def __init__(self) -> None:
+        self.version = object()
+        self.is_open = True
+        self.has_users = False
+        self.role_table: DigestedTable[str, Role] = DigestedTable()
+        self.user_table: DigestedTable[str, User] = DigestedTable(self._index_user)
+        self.token_table: DigestedTable[str, Token] = DigestedTable(self._index_token)
+        self.namespace_table: DigestedTable[str, Namespace] = DigestedTable(self._index_namespace)
+        self.removed_namespaces: DigestedTable[int, tuple[int, str]] = DigestedTable()
+        self.changes: DigestedTable[int, AccountChange] = DigestedTable()
+        self.counters: DigestedTable[str, tuple[str, int]] = DigestedTable()
+        self._users_by_number = {ANONYMOUS_USER: OPEN_ANONYMOUS}
+        self._users_by_certificate: dict[str, User] = {}
+        self._tokens_by_user: dict[int, dict[str, Token]] = {}
+        self._namespaces_by_number = {0: DEFAULT}
+        self._permissions: dict[tuple[int, str], Permissions] = {}
+        self._next_expiry_ms: int | None = 0  # None if it must be searched
+
+    def tables(self) -> list[tuple[DigestedTable[Any, Any], Callable[..., Any]]]:
+        """Return each table with the function that makes a row of its fields. The order is part of the format."""
+        return [
+            (self.role_table, role_of),
+            (self.user_table, User),
+            (self.token_table, Token),
+            (self.namespace_table, Namespace),
+            (self.removed_namespaces, lambda number, name: (number, name)),
+            (self.changes, AccountChange),
+            (self.counters, lambda name, number: (name, number)),
+        ]
+
+    def counter(self, name: str) -> int:
+        """Return one of the :attr:`counters`; 0 at first."""
+        return self.counters.rows.get(name, (name, 0))[1]
+
+    def in_use(self) -> tuple[str, ...]:
+        """Return the kinds of data that need feature level 2."""
+        used = {
+            "users": self.has_users,
+            "the changed user anonymous": OPEN_ANONYMOUS.name in self.user_table.rows,
+            "roles": self.role_table.rows,
+            "namespaces and their limits": self.namespace_table.rows,
+            "removed namespaces that are still being freed": self.removed_namespaces.rows,
+        }
+        return tuple(name for name, is_used in used.items() if is_used)
+
+    def invalidate(self) -> None:
+        """Discard what was derived from the tables; called after a change."""
+        self.version = object()
+        self._permissions.clear()
+
+    # -- users and roles -----------------------------------------------------------------------------------------
+
+    def user(self, name: str) -> User | None:
+        """Return a user by name."""
+        return self._users_by_number[ANONYMOUS_USER] if name == OPEN_ANONYMOUS.name else self.user_table.rows.get(name)
+
+    def user_by_number(self, number: int) -> User | None:
+        """Return a user; ``None`` also for the control socket and the node."""
+        return self._users_by_number.get(number)
+
+    def user_by_certificate(self, name: str) -> User | None:
+        """Return the user that has a name among its ``certificates``."""
+        return self._users_by_certificate.get(name)
+
+    def name_of(self, number: int) -> str:
+        """Return the name of any caller's user."""
+        user = self._users_by_number.get(number)
+        return _TRUSTED_NAMES.get(number, f"(removed user {number})") if user is None else user.name
+
+    def users(self) -> list[User]:
+        """Return all users by name, ``anonymous`` included."""
+        return sorted(self._users_by_number.values())
+
+    def administrators(self) -> list[User]:
+        """Return the users with the right ``admin`` that are not disabled."""
+        roles = {role.name for role in self.roles() if ADMIN in role.cluster}
+        return sorted(u for u in self._users_by_number.values() if not u.disabled and not roles.isdisjoint(u.roles))
+
+    def role(self, name: str) -> Role | None:
+        """Return a role by name."""
+        return BUILT_IN_ROLES.get(name) or self.role_table.rows.get(name)
+
+    def roles(self) -> list[Role]:
+        """Return all roles by name, the built-in ones included."""
+        return sorted((*BUILT_IN_ROLES.values(), *self.role_table.rows.values()))
+
+    def permissions(self, user: int, token: str = "") -> Permissions | None:
+        """Return the rights of a caller; ``None`` if its user is removed or disabled, or its token is revoked."""
+        found = self._permissions.get((user, token))
+        if found is None and (found := self._find_permissions(user, token)) is not None:
+            if len(self._permissions) >= _CACHED_PERMISSIONS:
+                self._permissions.clear()
+            self._permissions[user, token] = found
+        return found
+
+    def _find_permissions(self, number: int, id_of_token: str) -> Permissions | None:
+        if number in _TRUSTED_NAMES:
+            return _TRUSTED
+        user, token = self._users_by_number.get(number), self.token(id_of_token)
+        if user is None or user.disabled or (id_of_token and (token is None or token.user != number)):
+            return None
+        names = [name for name in user.roles if token is None or token.roles is None or name in token.roles]
+        return Permissions(list(filter(None, map(self.role, names))), 0 if token is None else token.expires_ms)
+
+    def _index_user(self, old: User | None, new: User | None) -> None:
+        if old is not None:
+            del self._users_by_number[old.number]
+            for name in old.certificates:
+                self._users_by_certificate.pop(name, None)
+        if new is not None:
+            self._users_by_number[new.number] = new
+            self._users_by_certificate.update(dict.fromkeys(new.certificates, new))
+        self.is_open = ALL_ROLE.name in self._users_by_number.setdefault(ANONYMOUS_USER, OPEN_ANONYMOUS).roles
+        self.has_users = len(self._users_by_number) > 1
+
+    # -- tokens --------------------------------------------------------------------------------------------------
+
+    def token(self, id_of_token: str) -> Token | None:
+        """Return a token, even if it has just expired."""
+        return self.token_table.rows.get(id_of_token)
+
+    def token_by_hash(self, secret_hash: bytes) -> Token | None:
+        """Return the token whose secret has this SHA-256, even if it has just expired."""
+        token = self.token(token_id(secret_hash))
+        return token if token is not None and token.secret_hash == secret_hash else None
+
+    def tokens(self, user: int | None = None) -> list[Token]:
+        """Return the tokens of one user or of all, the oldest first."""
+        found = self.token_table.rows if user is None else self._tokens_by_user.get(user, {})
+        return sorted(found.values(), key=lambda token: (token.created_ms, token.id))
+
+    def token_count(self, user: int) -> int:
+        """Return the number of tokens of a user."""
+        return len(self._tokens_by_user.get(user, ()))
+
+    def next_expiry_ms(self) -> int:
+        """Return the Unix time at which the first token expires; 0 for never."""
+        if self._next_expiry_ms is None:
+            times = [token.expires_ms for token in self.token_table.rows.values() if token.expires_ms]
+            self._next_expiry_ms = min(times, default=0)
+        return self._next_expiry_ms
+
+    def _index_token(self, old: Token | None, new: Token | None) -> None:
+        if old is not None:
+            del self._tokens_by_user[old.user][old.id]
+            if not self._tokens_by_user[old.user]:
+                del self._tokens_by_user[old.user]
+            if old.expires_ms == self._next_expiry_ms:
+                self._next_expiry_ms = None
+        if new is not None:
+            self._tokens_by_user.setdefault(new.user, {})[new.id] = new
+            if new.expires_ms and self._next_expiry_ms is not None:
+                self._next_expiry_ms = min(self._next_expiry_ms or new.expires_ms, new.expires_ms)
+
+    # -- namespaces ----------------------------------------------------------------------------------------------
+
+    def namespace(self, name: str) -> Namespace | None:
+        """Return a namespace by name."""
+        return self._namespaces_by_number[0] if name == DEFAULT_NAMESPACE else self.namespace_table.rows.get(name)
+
+    def namespace_by_number(self, number: int) -> Namespace | None:
+        """Return a namespace, unless it was removed."""
+        return self._namespaces_by_number.get(number)
+
+    def namespaces(self) -> list[Namespace]:
+        """Return all namespaces by name, ``default`` included."""
+        return sorted(self._namespaces_by_number.values())
+
+    def _index_namespace(self, old: Namespace | None, new: Namespace | None) -> None:
+        if old is not None:
+            del self._namespaces_by_number[old.number]
+        if new is not None:
+            self._namespaces_by_number[new.number] = new
+        self._namespaces_by_number.setdefault(0, DEFAULT)

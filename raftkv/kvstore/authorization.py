@@ -1,0 +1,150 @@
+"""Decides whether a caller may execute a command: the rights that it needs, and the leases that it may use.
+
+The leader calls this before it proposes a write, and every node for the reads that it serves. It is never called when
+an entry is applied, since a later version with a corrected rule would then reach another state.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.kvstore import commands
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
+from raftkv.kvstore.commands import (
+    FORBIDDEN,
+    FOREIGN_LEASE,
+    LEASE_NOT_FOUND,
+    NAMESPACE_NOT_FOUND,
+    UNAUTHENTICATED,
+    Command,
+    Result,
+    leases_of,
+)
+from raftkv.kvstore.rights import ADMIN, CLUSTER_RIGHTS, LOCK, OPERATE, RANGE_RIGHTS, READ, WRITE, Permissions
+from raftkv.kvstore.store import Store
+
+RequiredRight = tuple[str, bytes, bytes]  #: a right, and the start and end of its range; both empty for the cluster
+
+_TO_KEY: Final = {
+    commands.PUT: (WRITE,),
+    commands.DELETE: (WRITE,),
+    commands.GET: (READ,),
+    commands.INCREMENT: (WRITE, READ),
+    commands.UNLOCK: (LOCK,),
+}
+_TO_CLUSTER: Final = {
+    **dict.fromkeys((commands.COMPACT, commands.SET_ALARM, commands.SET_FEATURE_LEVEL), OPERATE),
+    **dict.fromkeys((commands.EXPIRE, commands.EXPIRE_SESSIONS), OPERATE),
+    **dict.fromkeys(commands.ACCOUNT_CODES, ADMIN),
+}
+
+
+def required_rights(command: Command) -> list[RequiredRight]:
+    """Return the rights to everything that a well-formed command can read or change, in either branch (B67).
+
+    :raises ValueError: the code of the command is unknown (B90).
+    """
+    code = command[0]
+    if code in _TO_KEY:
+        return [_to_key(right, command[2]) for right in _TO_KEY[code]]
+    if code == commands.SESSION:
+        return required_rights(command[4])
+    if code == commands.FENCED:
+        return [_to_key(LOCK, command[2]), *required_rights(command[4])]
+    if code == commands.RANGE:
+        return [(READ, command[2], command[3])]
+    if code == commands.DELETE_RANGE:
+        return [(right, command[2], command[3]) for right in ((WRITE, READ) if any(command[4:]) else (WRITE,))]
+    if code == commands.TXN:
+        compared = [_to_key(READ, key) if end is None else (READ, key, end) for _, _, key, end, _ in command[2]]
+        return compared + [each for operation in (*command[3], *command[4]) for each in required_rights(operation)]
+    if code == commands.LOCK:
+        return [_to_key(LOCK, command[2]), *(_to_key(WRITE, key) for key in command[6:7])]
+    if code in (commands.GRANT, commands.KEEPALIVE, commands.REVOKE):
+        return []  # the owner of the lease decides
+    if code in _TO_CLUSTER:
+        return [(_TO_CLUSTER[code], b"", b"")]
+    raise ValueError(f"no rights are defined for the command {code!r}")
+
+
+def _to_key(right: str, key: bytes) -> RequiredRight:
+    return (right, key, key + b"\x00")
+
+
+def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
+    """Return the result that refuses a command, or ``None`` if it is allowed. The time of a token is not checked.
+
+    :param command: as the client has sent it.
+    :raises ValueError: as :func:`required_rights`.
+    """
+    accounts = store.accounts
+    permissions = accounts.permissions(caller.user, caller.token)
+    if permissions is None:
+        return (UNAUTHENTICATED, caller.user)
+    refusal = None if _is_for_own_token(accounts, caller, command) else _missing(permissions, caller.namespace, command)
+    if refusal is not None:
+        return refusal
+    if accounts.namespace(caller.namespace) is None:
+        return (NAMESPACE_NOT_FOUND, caller.namespace)
+    for lease in leases_of(command):
+        # Whether the lease exists is decided when the command is applied.
+        refusal = lease_refusal(store, caller, lease)
+        if refusal is not None and refusal[0] != LEASE_NOT_FOUND:
+            return refusal
+    return None
+
+
+def _missing(permissions: Permissions, namespace: str, command: Command) -> Result | None:
+    required = required_rights(command)
+    for right, start, end in required:
+        if right in CLUSTER_RIGHTS:
+            if right not in permissions.cluster:
+                return (FORBIDDEN, right, "", b"", b"")
+        elif not permissions.allows(right, namespace, start, end):
+            return (FORBIDDEN, right, namespace, start, end)
+    if not required:
+        # Leases and empty transactions name no key, but are not for users without rights in the namespace.
+        rights = RANGE_RIGHTS if commands.innermost(command)[0] == commands.TXN else (WRITE, LOCK)
+        if not any(permissions.has_any(right, namespace) for right in rights):
+            return (FORBIDDEN, rights[0], namespace, None, b"")
+    return None
+
+
+def _is_for_own_token(accounts: Accounts, caller: Caller, command: Command) -> bool:
+    """Return whether a command adds or revokes a token of the caller's user, without more roles than the caller has."""
+    if command[0] == commands.ADD_TOKEN:
+        user, roles = command[2:4]
+    elif command[0] == commands.REVOKE_TOKEN and (revoked := accounts.token(command[1])) is not None:
+        user, roles = revoked.user, revoked.roles
+    else:
+        return False
+    used = accounts.token(caller.token)
+    is_within = used is None or used.roles is None or (roles is not None and set(roles) <= set(used.roles))
+    return bool(user == caller.user and is_within)
+
+
+def lease_refusal(store: Store, caller: Caller, lease: int) -> Result | None:
+    """Return the result that refuses to renew, revoke or show a lease, or to attach to it; ``None`` if that is allowed.
+
+    A lease belongs to the user that created it. One of ``anonymous`` is shared by all users with the rights to its keys
+    and locks, so that programs keep their leases when they get credentials.
+    """
+    permissions = store.accounts.permissions(caller.user, caller.token)
+    if permissions is None:
+        return (UNAUTHENTICATED, caller.user)
+    name = caller.namespace
+    if not permissions.has_any(WRITE, name) and not permissions.has_any(LOCK, name):
+        return (FORBIDDEN, WRITE, name, None, b"")
+    owner, namespace = store.lease_owner(lease), store.accounts.namespace(name)
+    if owner is None or namespace is None or owner[1] != namespace.number:
+        return (LEASE_NOT_FOUND, lease)
+    if owner[0] != ANONYMOUS_USER:
+        is_allowed = owner[0] == caller.user or permissions.is_admin
+    else:
+        is_allowed = permissions.has_every_key or all(
+            permissions.allows_key(right, name, namespace.strip(key))
+            for right, keys in zip((WRITE, LOCK), store.lease_holdings(lease), strict=True)
+            for key in keys
+        )
+    return None if is_allowed else (FOREIGN_LEASE, lease)

@@ -1,0 +1,167 @@
+"""Namespaces: how their keys are stored, and how much they hold.
+
+A key or lock name of namespace n > 0 is stored as ``0xFF``, n in four bytes, and the name. Those of ``default`` are
+stored as they are, and sort before all others, since UTF-8 has no ``0xFF``. The leader translates commands before it
+proposes them, and their results before it answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from raftkv.kvstore import commands
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.commands import DELETE_RANGE, FENCED, OK, RANGE, SESSION, TXN, Command, Compare, Result
+
+_MARK: Final = b"\xff"
+PREFIX_BYTES: Final = 5
+#: Begins the stored id of a session with an owner. It is long, since client ids may be random bytes.
+OWNED_SESSION: Final = b"\xffowner\xff"
+
+_WITH_KEY: Final = frozenset((commands.PUT, commands.DELETE, commands.GET, commands.INCREMENT, commands.UNLOCK))
+
+
+class Namespace(NamedTuple):
+    """A set of keys, locks, leases and sessions with its limits; 0 for no limit.
+
+    :ivar number: 0 for ``default``. A namespace that is created again has a new one.
+    :ivar max_bytes: of keys and values.
+    """
+
+    name: str
+    number: int
+    max_keys: int = 0
+    max_bytes: int = 0
+    requests_per_second: float = 0
+
+    @property
+    def prefix(self) -> bytes:
+        """The beginning of all its stored keys."""
+        return _prefix(self.number) if self.number else b""
+
+    def key(self, key: bytes) -> bytes:
+        """Return a key or the name of a lock as it is stored. Even an invalid one stays outside other namespaces."""
+        return _prefix(self.number) + key if self.number or key >= _MARK else key
+
+    def range(self, start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
+        """Return the stored range with the keys of this namespace between any two bounds. It has an upper end."""
+        prefix = self.prefix
+        return prefix + min(start, _MARK), prefix + min(end or _MARK, _MARK)
+
+    def strip(self, stored: bytes) -> bytes:
+        """Return a stored key or bound as clients know it."""
+        return stored[PREFIX_BYTES:] if self.number else stored
+
+
+DEFAULT: Final = Namespace(DEFAULT_NAMESPACE, 0)
+
+
+def _prefix(number: int) -> bytes:
+    return _MARK + number.to_bytes(4)
+
+
+def number_of(stored: bytes) -> int:
+    """Return the number of the namespace of a stored key."""
+    return 0 if stored < _MARK else int.from_bytes(stored[1:PREFIX_BYTES])
+
+
+# -- translation ---------------------------------------------------------------------------------------------------
+
+
+def stored_command(namespace: Namespace, user: int, command: Command) -> Command:
+    """Return a client's command or operation with stored keys and ranges, and in a session of this user."""
+    code = command[0]
+    if code in _WITH_KEY:
+        key = namespace.key(command[2])
+        return command if key is command[2] else (code, 0, key, *command[3:])
+    if code == SESSION:
+        _, client_id, sequence, fingerprint, inner = command
+        client_id = stored_client_id(namespace.number, user, client_id)
+        return (SESSION, client_id, sequence, fingerprint, stored_command(namespace, user, inner))
+    if code in (RANGE, DELETE_RANGE):
+        return (code, 0, *namespace.range(command[2], command[3]), *command[4:])
+    if code == TXN:
+        compares = tuple([_stored_compare(namespace, each) for each in command[2]])
+        branches = [tuple([stored_command(namespace, user, each) for each in branch]) for branch in command[3:5]]
+        return (TXN, 0, compares, *branches, *command[5:])
+    if code == FENCED:
+        return (FENCED, 0, namespace.key(command[2]), command[3], stored_command(namespace, user, command[4]))
+    if code == commands.LOCK:
+        shown = (namespace.key(command[6]), command[7]) if len(command) > 6 else ()
+        return (code, 0, namespace.key(command[2]), *command[3:6], *shown)
+    return command
+
+
+def stored_client_id(namespace: int, user: int, client_id: bytes) -> bytes:
+    """Return the id of a session as it is stored, so that users and namespaces do not share sessions (B98).
+
+    Anonymous clients of ``default`` keep their ids, and so their sessions from before feature level 2.
+    """
+    if user or namespace or client_id.startswith(OWNED_SESSION):
+        return b"%b%d,%d,%b" % (OWNED_SESSION, namespace, user, client_id)
+    return client_id
+
+
+def _stored_compare(namespace: Namespace, compare: Compare) -> Compare:
+    target, operator, key, end, operand = compare
+    if end is None:
+        return (target, operator, namespace.key(key), None, operand)
+    return (target, operator, *namespace.range(key, end), operand)
+
+
+def client_result(namespace: Namespace, command: Command, result: Result) -> Result:
+    """Return the result of a command with keys as the client knows them."""
+    if not namespace.number or result[0] != OK or len(result) != 4:
+        return result
+    code = commands.innermost(command)[0]
+    if code == TXN:
+        return (*result[:3], tuple(map(_stripped_operation, result[3])))
+    return (*result[:3], _stripped_items(result[3])) if code == DELETE_RANGE else result
+
+
+def _stripped_operation(result: Result) -> Result:
+    code = result[0]
+    if code == TXN:
+        return (TXN, result[1], tuple(map(_stripped_operation, result[2])))
+    if code == RANGE:
+        _, items, count, more = result
+        return (RANGE, _stripped_items(items), count, more[PREFIX_BYTES:] if type(more) is bytes else more)
+    return (*result[:2], _stripped_items(result[2])) if code == DELETE_RANGE and len(result) == 3 else result
+
+
+def _stripped_items(items: Iterable[tuple[bytes, Any]]) -> tuple[tuple[bytes, Any], ...]:
+    return tuple([(key[PREFIX_BYTES:], record) for key, record in items])
+
+
+# -- usage ---------------------------------------------------------------------------------------------------------
+
+
+class NamespaceUsage:
+    """The number of keys in each namespace, and the size of their keys and values without the prefixes."""
+
+    __slots__ = ("_by_prefix",)
+
+    def __init__(self, keys: int = 0, size_bytes: int = 0) -> None:
+        """Start with the usage of ``default``."""
+        self._by_prefix = {b"": [keys, size_bytes]}
+
+    def of(self, namespace: Namespace) -> tuple[int, int]:
+        """Return keys and bytes."""
+        keys, size_bytes = self._by_prefix.get(namespace.prefix, (0, 0))
+        return keys, size_bytes
+
+    def change(self, key: bytes, old: tuple[Any, ...] | None, new: tuple[Any, ...] | None) -> None:
+        """Count the change of a stored key from one record to another; ``None`` for a missing key."""
+        prefix = b"" if key < _MARK else key[:PREFIX_BYTES]
+        sums = self._by_prefix.get(prefix) or self._by_prefix.setdefault(prefix, [0, 0])
+        if old is not None and new is not None:
+            sums[1] += len(new[0]) - len(old[0])
+        elif new is not None:
+            sums[0] += 1
+            sums[1] += len(key) - len(prefix) + len(new[0])
+        elif old is not None:
+            sums[0] -= 1
+            sums[1] -= len(key) - len(prefix) + len(old[0])
+            if not sums[0]:
+                del self._by_prefix[prefix]

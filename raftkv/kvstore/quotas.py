@@ -1,0 +1,64 @@
+"""Keeps a namespace within ``max_keys`` and ``max_bytes``.
+
+A quota is a condition on the replicated state, so it is checked when a write is applied. The leader cannot know in
+advance which branch a transaction takes, or whether a pending write creates its key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from raftkv.kvstore.commands import INCREMENT, LOCK, PUT, QUOTA_EXCEEDED, Command, Result
+from raftkv.kvstore.history import Slot
+from raftkv.kvstore.locks import Locks
+from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.records import Records
+from raftkv.kvstore.transactions import sum_of
+
+
+class Quota:
+    """The limits of one namespace. A write is refused only if it increases a number above its limit."""
+
+    def __init__(self, namespace: Namespace, records: Records, locks: Locks) -> None:
+        self._namespace = namespace
+        self._records = records
+        self._locks = locks
+
+    def before(self, command: Command) -> Result | None:
+        """Return the refusal of a command that is not a transaction, before it is executed."""
+        code = command[0]
+        if code == LOCK and len(command) > 6:
+            # A candidate sets its key when it is elected, which cannot be refused. So it needs the space now.
+            return self._growing(command[6], None, command[7])
+        if code not in (PUT, INCREMENT):
+            return None
+        key, value = command[2:4]
+        record = self._records.get(key)
+        if code == INCREMENT:
+            number = sum_of(record, value)
+            value = None if isinstance(number, tuple) else b"%d" % number
+        elif len(command) > 4 and self._records.mod_revision_against(key, command[4]) is not None:
+            return None
+        return None if value is None else self._growing(key, record and record[0], value)
+
+    def _growing(self, key: bytes, old: bytes | None, new: bytes) -> Result | None:
+        growth = (1, len(self._namespace.strip(key)) + len(new)) if old is None else (0, len(new) - len(old))
+        return self._refusal(growth, growth)
+
+    def after(self, slots: Iterable[Slot]) -> Result | None:
+        """Return the refusal of a transaction whose changes are made, but not committed."""
+        keys = size_bytes = 0
+        for key, new, old in slots:
+            for sign, record in ((1, new), (-1, old)):
+                if isinstance(record, tuple):
+                    keys += sign
+                    size_bytes += sign * (len(self._namespace.strip(key)) + len(record[0]))
+        return self._refusal((keys, size_bytes), (0, 0))
+
+    def _refusal(self, growth: tuple[int, int], uncounted: tuple[int, int]) -> Result | None:
+        namespace = self._namespace
+        used, reserved = self._records.count_usage().of(namespace), self._locks.reserved.of(namespace)
+        for place, (field, limit) in enumerate((("max_keys", namespace.max_keys), ("max_bytes", namespace.max_bytes))):
+            if growth[place] > 0 and 0 < limit < used[place] + reserved[place] + uncounted[place]:
+                return (QUOTA_EXCEEDED, namespace.name, field, limit)
+        return None

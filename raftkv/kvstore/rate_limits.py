@@ -1,0 +1,34 @@
+"""Limits the requests per second of users and namespaces. The counts belong to one node, and are not replicated."""
+
+from __future__ import annotations
+
+from math import ceil
+
+from raftkv.kvstore.accounts import User
+from raftkv.kvstore.commands import RATE_EXCEEDED, Result
+from raftkv.kvstore.namespaces import Namespace
+
+
+class RateLimits:
+    """A token bucket for each user and namespace with a limit. It holds the requests of one second, at least one."""
+
+    def __init__(self) -> None:
+        self._buckets: dict[tuple[str, str], tuple[float, float]] = {}  # allowed requests, and since when
+
+    def take(self, now_seconds: float, user: User | None, namespace: Namespace | None) -> Result | None:
+        """Count a request, or return the result that refuses it. A refused one counts towards neither limit.
+
+        :param now_seconds: on a monotonic clock.
+        """
+        taken = {}
+        for kind, limited in (("user", user), ("namespace", namespace)):
+            if limited is None or not (rate := limited.requests_per_second):
+                continue
+            size = max(rate, 1)
+            left, since = self._buckets.get((kind, limited.name), (size, now_seconds))
+            left = min(size, left + (now_seconds - since) * rate)
+            if left < 1:
+                return (RATE_EXCEEDED, f"{kind} {limited.name}", rate, ceil((1 - left) / rate))
+            taken[kind, limited.name] = (left - 1, now_seconds)
+        self._buckets.update(taken)
+        return None
