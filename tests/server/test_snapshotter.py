@@ -203,6 +203,7 @@ class TakingTests(ReplicaTestCase):
 
     def test_cannot_be_written(self) -> None:
         """A snapshot without space leaves no file and raises an alarm; the node continues and keeps its log (B43)."""
+        self.patch(self.replica.snapshotter, "look", lambda: None)  # no retries
         for operation in ("create", "write", "sync"):
             self.disk.fail_next(operation, ".snapshot.tmp", code=errno.ENOSPC)
             taking = self.replica.snapshotter.take()
@@ -216,6 +217,16 @@ class TakingTests(ReplicaTestCase):
         self.successResultOf(taking)
         self.assertEqual(self.replica.status()["alarms"], [])
         self.assertEqual(self.replica.counters()["snapshots_failed"], 3)
+
+    def test_retried(self) -> None:
+        """A failed snapshot is retried however short the log is, so that its alarm ends when there is space again."""
+        self.disk.fail_next("write", ".snapshot.tmp", code=errno.ENOSPC)
+        taking = self.replica.snapshotter.take()
+        self.run_for(0.5)
+        self.failureResultOf(taking, SnapshotFailed)
+        self.run_for(61)
+        self.assertEqual(self.replica.status()["alarms"], [])
+        self.assertEqual(self.replica.counters()["snapshots_taken"], 1)
 
     def test_folder_in_doubt(self) -> None:
         """A disk error during a snapshot stops the node. So does a full disk during the rename, since the content of

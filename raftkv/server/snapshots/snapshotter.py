@@ -251,7 +251,8 @@ class Snapshotter(Service):
             return
         due = snapshot_is_due(
             log_bytes=self._storage.log_bytes(),
-            threshold_bytes=self._settings.threshold_bytes,
+            # Only a successful snapshot ends the alarm, so retry as soon as the disk has space.
+            threshold_bytes=0 if self.has_failed and not self._node.disk_is_full else self._settings.threshold_bytes,
             replay_seconds=state_machine.apply_seconds - self._covered_apply_seconds,
             stable_applied_index=min(state_machine.store.applied_index, self._node.stable_index),
             snapshot_index=self._node.snapshot_index,
