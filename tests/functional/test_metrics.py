@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
 import subprocess
+from functools import partial
 
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.web.metric_descriptions import METRICS
-from tests.functional.processes import FunctionalTestCase
+from tests.functional.processes import ROOT, FunctionalTestCase
+from tests.functional.prometheus import FILES, PrometheusTestCase
 
 PROMTOOL = shutil.which("promtool")
 
@@ -35,3 +39,29 @@ class MetricsTests(FunctionalTestCase):
             self.skipTest("promtool is not installed")  # type: ignore[no-untyped-call]
         checked = subprocess.run([PROMTOOL, "check", "metrics"], input=text, capture_output=True, check=False)
         self.assertEqual((checked.returncode, checked.stdout + checked.stderr), (0, b""))
+
+
+class PrometheusTests(PrometheusTestCase):
+    """The files for Prometheus and Grafana. ``tests/acceptance/test_alerts.py`` has a fault for each alert."""
+
+    def test_files(self) -> None:
+        """The configuration and the rules pass promtool, and use only metrics that exist."""
+        command = ["promtool", "check", "config", "--lint-fatal", str(FILES / "prometheus.yml")]
+        checked = subprocess.run(command, capture_output=True, check=False)
+        self.assertEqual(checked.returncode, 0, checked)
+        for name in re.findall(r"\b(?:raftkv|process)_\w+", (FILES / "alerts.yml").read_text()):
+            self.assertIn(name.removesuffix("_bucket"), METRICS)
+
+    def test_scraped(self) -> None:
+        """Each query of the Grafana dashboard has data, and the loss of the only node fires alerts."""
+        node = self.make_node(limits={"maxLeases": 1})
+        node.start()
+        self.scrape([node], minute_ms=100)
+        self.assertEqual(node.request("PUT", "/v1/kv/k?ttl=600", b"v").status, 200)  # raises an alarm
+        for panel in json.loads((ROOT / "deploy" / "grafana" / "raftkv.json").read_text())["panels"]:
+            for target in panel["targets"]:
+                query = target["expr"].replace("$job", "raftkv").replace("$__rate_interval", "1m")
+                first, *_ = self.wait_until(partial(self.query, query), query)
+                self.assertLessEqual(set(re.findall(r"{{(\w+)}}", target["legendFormat"])), set(first))
+        node.kill()
+        self.wait_until(lambda: self.firing() == {"NodeDown", "NoLeader"}, "the alerts")

@@ -1,0 +1,11 @@
+# Scrapes one cluster. Give each cluster a job of its own, with a name that starts with "raftkv".
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  - job_name: raftkv
+    static_configs:
+      - targets: ["node1.example:8080", "node2.example:8080", "node3.example:8080"]

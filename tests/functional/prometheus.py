@@ -1,0 +1,62 @@
+"""Runs Prometheus with the files in ``deploy/prometheus``, with all their durations shortened."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Sequence
+from typing import Any
+from unittest import SkipTest
+from urllib.parse import urlencode
+from urllib.request import urlopen
+
+from tests.functional.processes import ROOT, FunctionalTestCase, Node, free_port
+
+FILES = ROOT / "deploy" / "prometheus"
+
+
+class PrometheusTestCase(FunctionalTestCase):
+    """A test with one Prometheus."""
+
+    def setUp(self) -> None:
+        if shutil.which("prometheus") is None:
+            raise SkipTest("prometheus is not installed")
+        super().setUp()
+
+    def scrape(self, nodes: Sequence[Node], *, minute_ms: int) -> None:
+        """Start Prometheus, and wait until it has scraped all nodes.
+
+        :param minute_ms: how long a minute of the rules lasts.
+        """
+        rules = (FILES / "alerts.yml").read_text()
+        (self.folder / "alerts.yml").write_text(re.sub(r"\b(\d+)m\b", lambda m: f"{int(m[1]) * minute_ms}ms", rules))
+        targets = [f"127.0.0.1:{node.http_port}" for node in nodes]
+        settings = re.sub("targets: .*", f"targets: {targets}", (FILES / "prometheus.yml").read_text())
+        (self.folder / "prometheus.yml").write_text(settings.replace("15s", "500ms"))
+        self._address = f"127.0.0.1:{free_port()}"
+        flags = ("--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={self._address}")
+        log = self.folder / "prometheus.out"
+        with log.open("wb") as output:
+            process = subprocess.Popen(["prometheus", *flags], cwd=self.folder, stderr=output)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        self.wait_until(lambda: "Server is ready" in log.read_text(), "Prometheus to start", 60)
+        self.wait_until(lambda: len(self.query("raftkv_ready == 1")) == len(nodes), "the first scrapes", 60)
+
+    def ask(self, path: str) -> Any:
+        """Return the data of a response of Prometheus' API."""
+        with urlopen(f"http://{self._address}/api/v1/{path}", timeout=30) as response:
+            return json.load(response)["data"]
+
+    def query(self, expression: str) -> list[dict[str, str]]:
+        """Return the labels of each series of a result."""
+        return [series["metric"] for series in self.ask("query?" + urlencode({"query": expression}))["result"]]
+
+    def firing(self) -> set[str]:
+        """Return the alerts that fire, without the prefix of their names, and check their texts."""
+        alerts = [alert for alert in self.ask("alerts")["alerts"] if alert["state"] == "firing"]
+        for alert in alerts:
+            self.assertNotRegex(alert["annotations"]["summary"], "<|  |^ | $")  # a failed template, a missing label
+        return {alert["labels"]["alertname"].removeprefix("Raftkv") for alert in alerts}
