@@ -24,7 +24,7 @@ from typing import Any
 import yaml
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
-from twisted.trial.unittest import TestCase
+from twisted.trial.unittest import SkipTest, TestCase
 
 from raftkv.config import SETTINGS
 from raftkv.transport.certificate_authority import CertificateFolder
@@ -297,6 +297,19 @@ class FunctionalTestCase(TestCase):
             node.start()
         self.wait_ready(*nodes)
         return nodes
+
+    def start_etcd(self, *options: str) -> Node:
+        """Start a real etcd."""
+        if shutil.which("etcd") is None:
+            raise SkipTest("etcd is not installed; run make components")
+        etcd = self.make_node("etcd")
+        etcd.command = (
+            *("etcd", "--data-dir", str(etcd.data_dir), "--listen-peer-urls", f"http://127.0.0.1:{free_port()}"),
+            *("--listen-client-urls", etcd.url, "--advertise-client-urls", etcd.url, *options),
+        )
+        etcd.start()
+        self.wait_until(lambda: "ready to serve client requests" in etcd.log(), "etcd")
+        return etcd
 
     def wait_ready(self, *nodes: Node, limit_seconds: float = 30) -> None:
         """Wait until nodes are ready."""

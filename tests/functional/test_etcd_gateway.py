@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import shutil
 from random import Random
 
-from twisted.trial.unittest import SkipTest
-
 from tests.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
-from tests.functional.processes import FunctionalTestCase, Node, free_port
+from tests.functional.processes import FunctionalTestCase
 
 
 class GatewayTests(FunctionalTestCase):
@@ -19,19 +16,6 @@ class GatewayTests(FunctionalTestCase):
         self.node = self.make_node()
         self.node.start()
         self.wait_ready(self.node)
-
-    def start_etcd(self) -> Node:
-        """Start a real etcd."""
-        if shutil.which("etcd") is None:
-            raise SkipTest("etcd is not installed; run make components")
-        etcd = self.make_node("etcd")
-        etcd.command = (
-            *("etcd", "--data-dir", str(etcd.data_dir), "--listen-peer-urls", f"http://127.0.0.1:{free_port()}"),
-            *("--listen-client-urls", etcd.url, "--advertise-client-urls", etcd.url),
-        )
-        etcd.start()
-        self.wait_until(lambda: "ready to serve client requests" in etcd.log(), "etcd")
-        return etcd
 
     def test_like_etcd(self) -> None:
         """B104: raftkv, a real etcd and the model of the simulated tests give the same JSON for random requests."""
