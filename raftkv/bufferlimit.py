@@ -14,12 +14,12 @@ class BufferLimit(Generic[ConnectionT]):
     Refusing the newest connection instead would let a few clients that never read, or never finish a request, block all
     others.
 
-    :param limit_bytes: for all connections together.
+    :param limit_bytes: returns the limit for all connections together.
     :param evict: releases the buffers of a connection, which is not counted any more when this is called.
     :ivar total_bytes: of all connections; above the limit only during an eviction.
     """
 
-    def __init__(self, limit_bytes: int, evict: Callable[[ConnectionT], None]) -> None:
+    def __init__(self, limit_bytes: Callable[[], int], evict: Callable[[ConnectionT], None]) -> None:
         self.limit_bytes = limit_bytes
         self.total_bytes = 0
         self._evict = evict
@@ -38,7 +38,7 @@ class BufferLimit(Generic[ConnectionT]):
         elif before:
             del buffered_bytes[connection]
         self.total_bytes += size_bytes - before
-        while self.total_bytes > self.limit_bytes:
+        while self.total_bytes > self.limit_bytes():
             oldest = next(iter(buffered_bytes))
             self.total_bytes -= buffered_bytes.pop(oldest)
             self._evict(oldest)

@@ -10,9 +10,9 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import fields, replace
+from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from prometheus_client import ProcessCollector
 from twisted.application.service import IService
@@ -21,7 +21,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv import checksums
-from raftkv.config import Limits, NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import GarbageCollector
 from raftkv.daemon.listening_ports import BoundEndpoint
@@ -37,7 +37,6 @@ from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connection
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import Identity, INode
-from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.membership import Founding, Joining, join_request
 from raftkv.persistence.data_directory import (
     FENCED_FILE,
@@ -68,16 +67,13 @@ from raftkv.server.node_identity import has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
-from raftkv.server.startup_log import listeners, log_configuration, log_plain_text
+from raftkv.server.startup_log import listeners, log_configuration, log_reloadable_settings, logged_reload
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.transport.control_socket import ControlSocket
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
 from raftkv.web import Api, ApiSite, HttpService
 from raftkv.web.prometheus_metrics import DurationMetric
-
-if TYPE_CHECKING:
-    from _typeshed import DataclassInstance
 
 Calls = Mapping[str, Callable[[Mapping[str, Any]], object]]
 
@@ -89,13 +85,14 @@ _DATA_FILES: Final = (
 )
 
 
-def compose(config: NodeConfig, reactor: Any, *, pidfile: str | None = None) -> IService:
+def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None) -> IService:
     """Create all services of a process that only runs a node.
 
     :raises raftkv.errors.ConfigurationError: see :func:`compose_node`, like the next one.
     :raises raftkv.errors.StorageError: the data cannot be read or trusted.
     """
-    supervisor = Supervisor(reactor=reactor, node_id=config.node_id)
+    config = live.current
+    supervisor = Supervisor(reactor=reactor, node_id=config.node_id, reload=partial(logged_reload, live))
     notifier = SystemdNotifier(reactor)
 
     def process_services() -> list[Any]:
@@ -108,10 +105,10 @@ def compose(config: NodeConfig, reactor: Any, *, pidfile: str | None = None) -> 
     services = OrderedServices()
     compose_node(
         services,
-        LiveConfig(config),
+        live,
         reactor,
         supervisor.fatal,
-        open_files=raise_limit(descriptors_for(config.limits.max_connections)),
+        open_files=lambda: raise_limit(descriptors_for(config.limits.max_connections)),
         process_services=process_services,
         node_changed=node_changed,
     )
@@ -124,7 +121,7 @@ def compose_node(
     reactor: Any,
     fatal: Callable[[BaseException], None],
     *,
-    open_files: int,
+    open_files: Callable[[], int],
     process_services: Callable[[], Iterable[Any]] = list,
     node_changed: Callable[[INode], object] = lambda node: None,
     make_disk: Callable[[str], LocalDisk] = LocalDisk,
@@ -135,7 +132,7 @@ def compose_node(
 
     :param services: where they are added.
     :param fatal: called in the reactor thread with an error after which all of them must stop.
-    :param open_files: how many file descriptors the process may have open.
+    :param open_files: returns how many file descriptors the process may have open.
     :param process_services: creates services that start before those of the node, after its ports are bound.
     :param node_changed: called with the node, and again when it has found its cluster or repaired its log.
     :param make_disk: creates the data directory from its path.
@@ -184,7 +181,7 @@ def _add_node(
     *,
     disk: LocalDisk,
     endpoints: Iterable[BoundEndpoint],
-    open_files: int,
+    open_files: Callable[[], int],
     node_changed: Callable[[INode], object],
 ) -> None:
     config = live.current
@@ -192,14 +189,13 @@ def _add_node(
         config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
     )
     live.subscribe_checked(tls.prepare)
-    live.subscribe(log_plain_text)
     raft_socket, rpc_socket, http_socket = endpoints
     raft_port = TlsListener(tls, raft_socket, "raft")
     rpc_port = TlsListener(tls, rpc_socket, "rpc")
     http_port = TlsListener(tls, http_socket, "http")
-    quota = ConnectionQuota.of_process(open_files)
+    quota, rpc_settings = _connection_quota(live, open_files), _rpc_settings(live)
     network = PeerNetwork(
-        config, reactor, raft_port, max_connections=peer_connections(open_files), secure=partial(MemberDialer, tls)
+        live, reactor, raft_port, max_connections=peer_connections(open_files()), secure=partial(MemberDialer, tls)
     )
     log_writes = DurationMetric("raftkv_log_write_duration_seconds")
     sync_latency = SyncLatency(limit_seconds=config.quick_sync_seconds, observe=log_writes.observe)
@@ -245,16 +241,18 @@ def _add_node(
             etcd=etcd if config.etcd_api else None,
         )
         site, control = ApiSite(reactor=reactor, api=api, quota=quota), config.control_socket_path
+        rpc = RpcService(
+            identity=identity,
+            endpoint=rpc_port,
+            clock=reactor,
+            key_value=node,
+            calls={**node_calls(node), **calls},
+            settings=rpc_settings,
+            quota=quota,
+        )
+        live.subscribe(lambda _: rpc.limits_changed())
         return [
-            RpcService(
-                identity=identity,
-                endpoint=rpc_port,
-                clock=reactor,
-                key_value=node,
-                calls={**node_calls(node), **calls},
-                settings=_rpc_settings(config.limits),
-                quota=quota,
-            ),
+            rpc,
             HttpService(endpoint=http_port, site=site),
             *([ControlSocket(control, site=site, reactor=reactor)] if control else []),
         ]
@@ -310,7 +308,7 @@ def _add_node(
                 EmptyNodePort(identity=identity, endpoint=raft_port, clock=reactor, limits=network.frame_limits)
             )
         _find_cluster(config, reactor, identity, network, bootstrap, fatal)
-    log_configuration(config, port_limit=quota.port_limit, open_files=open_files)
+    log_configuration(config, port_limit=quota.port_limit, open_files=open_files())
 
 
 def _find_cluster(
@@ -362,20 +360,26 @@ def _archive(config: NodeConfig, reactor: Any) -> ArchiveEnvironment | None:
     return ArchiveEnvironment(disk=LocalDisk(config.archive_dir), worker=ThreadWorker(reactor, "raftkv-archive"))
 
 
-def _shared(kind: type[DataclassInstance], limits: Limits) -> dict[str, Any]:
-    """Return the limits that are also fields of ``kind``, the settings of a service."""
-    names = {field.name for field in fields(kind)}
-    return {field.name: getattr(limits, field.name) for field in fields(limits) if field.name in names}
+def _connection_quota(live: LiveConfig, open_files: Callable[[], int]) -> ConnectionQuota:
+    quota = ConnectionQuota.of_process(open_files())
+
+    def reloaded(config: NodeConfig) -> None:
+        quota.limit = ConnectionQuota.of_process(open_files()).limit
+        log_reloadable_settings(config, port_limit=quota.port_limit, open_files=open_files())
+
+    live.subscribe(reloaded)
+    return quota
 
 
-def _rpc_settings(limits: Limits) -> RpcSettings:
+def _rpc_settings(live: LiveConfig) -> RpcSettings:
+    limits = live.current.limits
+    frames = frame_limits(max_transaction_operations=limits.max_transaction_operations)
+    # The unpackers of open connections keep their limit, and a longer array would close these.
+    live.require_restart("limits.maxTransactionOperations", lambda count: count > frames.max_array_length)
     return RpcSettings(
         limits=limits,
-        frames=replace(
-            frame_limits(max_transaction_operations=limits.max_transaction_operations),
-            hello_seconds=limits.header_timeout_seconds,
-        ),
-        rules=CommandRules(CommandLimits(**_shared(CommandLimits, limits))),
+        frames=live.derive(lambda limits: replace(frames, hello_seconds=limits.header_timeout_seconds)),
+        rules=CommandRules(limits),
     )
 
 

@@ -64,7 +64,10 @@ class ConnectionQuota:
         self.open_count = 0
         self.closing_count = 0
         self.make_room: Callable[[], object] = lambda: None
-        self._client_limit = limit - min(_MAX_SPARE, limit // 4)
+
+    @property
+    def _client_limit(self) -> int:
+        return self.limit - min(_MAX_SPARE, self.limit // 4)
 
     @classmethod
     def of_process(cls, limit: int) -> ConnectionQuota:

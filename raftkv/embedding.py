@@ -49,10 +49,11 @@ def embed_node(
     with ExitStack() as reserved:
         if isinstance(settings, Mapping):
             text = json.dumps(_choose_ports(settings, reserved), default=os.fspath, ensure_ascii=False)
-            config = parse_config(text, "settings")
+            config, path = parse_config(text, "settings"), None
         else:
-            config = load_config(os.fspath(settings))
-        return EmbeddedNode(config, reactor, on_failure)
+            path = os.fspath(settings)
+            config = load_config(path)
+        return EmbeddedNode(config, reactor, on_failure, path=path)
 
 
 class EmbeddedNode(OrderedServices):
@@ -60,6 +61,7 @@ class EmbeddedNode(OrderedServices):
 
     Add it to the application with ``setServiceParent``, or call ``startService`` and later ``stopService``.
 
+    :param path: of the configuration file, for a reload.
     :ivar config: its configuration, with the chosen ports.
     :ivar error: the error that has stopped it; ``None`` if there was none.
     """
@@ -72,6 +74,7 @@ class EmbeddedNode(OrderedServices):
         reactor: Any,
         on_failure: Callable[[BaseException], object],
         *,
+        path: str | None = None,
         make_disk: Callable[[str], LocalDisk] = LocalDisk,
     ) -> None:
         super().__init__()
@@ -82,8 +85,10 @@ class EmbeddedNode(OrderedServices):
         self._trigger: Any = None
         self._observer = FatalErrorObserver(lambda error: reactor.callFromThread(self._fail, error))
         open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)  # the application's, so it is not raised
+        live = LiveConfig(config, path)
+        live.require_restart("raft.logLevel")  # the log is the application's
         compose_node(
-            self, LiveConfig(config), MonotonicReactor(reactor), self._fail, open_files=open_files, make_disk=make_disk
+            self, live, MonotonicReactor(reactor), self._fail, open_files=lambda: open_files, make_disk=make_disk
         )
 
     @property

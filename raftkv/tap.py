@@ -9,15 +9,15 @@ from __future__ import annotations
 
 import os
 import sys
-from dataclasses import replace
 
 from twisted.application.service import IService
 from twisted.logger import LogLevel
 from twisted.python import usage
 
 from raftkv.config import Address, NodeConfig, load_config
+from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import freeze_long_lived
-from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose
+from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose, set_level
 from raftkv.daemon.node_process import (
     install_reactor,
     tune_interpreter,
@@ -36,6 +36,7 @@ class Options(usage.Options):
     """The options of ``twistd raftkv`` and ``twist raftkv``.
 
     :ivar config: the configuration of the node, available after parsing; ``data_dir`` is absolute.
+    :ivar live: reloads it.
     :ivar pidfile: path of the pid file, or ``None``.
     :ivar user: the user that the node runs as.
     """
@@ -50,6 +51,7 @@ class Options(usage.Options):
     )
 
     config: NodeConfig
+    live: LiveConfig
     pidfile: str | None
     user: ServiceUser
 
@@ -72,9 +74,8 @@ class Options(usage.Options):
                 config = load_config(self["config"])
         except ConfigurationError as error:
             raise SystemExit(f"raftkv: {error}") from None
-        # Use absolute paths, because twistd may change the working directory (--rundir) before the start.
-        archive_dir = config.archive_dir and os.path.abspath(config.archive_dir)
-        self.config = replace(config, data_dir=os.path.abspath(config.data_dir), archive_dir=archive_dir)
+        self.live = LiveConfig(config, self["config"])
+        self.config = self.live.current
         self.pidfile = None
         twistd = self.parent if self.parent is not None else usage.Options()
         if "nodaemon" in twistd:
@@ -83,6 +84,10 @@ class Options(usage.Options):
             self._choose_log(twistd, is_daemon)
         elif twistd.get("logLevel") is LogLevel.info:  # the default of twist
             twistd["logLevel"] = LogLevel.lookupByName(self.config.log_level)
+        if twistd.get("logger") == OBSERVER_NAME:
+            self.live.subscribe(lambda config: set_level(config.log_level))
+        else:
+            self.live.require_restart("raft.logLevel")
 
     def _choose_pidfile(self, twistd: usage.Options, is_daemon: bool) -> str | None:
         wanted, twistd["pidfile"] = twistd["pidfile"], ""  # replaced by PidFile
@@ -126,7 +131,7 @@ def makeService(options: Options) -> IService:
     tune_interpreter()
     try:
         with options.user.effective():
-            service = compose(options.config, reactor, pidfile=options.pidfile)
+            service = compose(options.live, reactor, pidfile=options.pidfile)
     except (ConfigurationError, StorageError) as error:
         raise SystemExit(f"raftkv: {error}") from None
     freeze_long_lived()

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from dataclasses import replace
-from typing import Any
+from dataclasses import fields, replace
+from typing import Any, TypeVar
 
 from raftkv.config.config_file import PATH_KEYS, load_config
-from raftkv.config.node_config import NO_SOCKET, NodeConfig
+from raftkv.config.node_config import NO_SOCKET, Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS, Setting
+
+T = TypeVar("T")
 
 
 class LiveConfig:
     """The configuration of a running node.
 
     :param path: of the file; ``None`` if there is none, so that a reload changes no setting.
-    :param fixed: keys that need a restart in this process, although they are reloadable.
     :ivar current: the configuration in force, with absolute paths. Its ``limits`` are always the same object.
     """
 
-    def __init__(self, config: NodeConfig, path: str | None = None, *, fixed: tuple[str, ...] = ()) -> None:
+    def __init__(self, config: NodeConfig, path: str | None = None) -> None:
         self._directory = os.getcwd()  # twistd may change it later
         self._path = path and os.path.abspath(path)
-        self._fixed = fixed
+        self._needs_restart: dict[str, Callable[[Any], bool]] = {}
         self._steps: list[Callable[[NodeConfig], Callable[[], object]]] = []
         self.current = self._with_absolute_paths(config)
 
@@ -38,6 +39,17 @@ class LiveConfig:
         """
         self._steps.append(prepare)
 
+    def derive(self, make: Callable[[Limits], T]) -> T:
+        """Return a dataclass that is made from the limits, and that each reload updates in place."""
+        derived = make(self.current.limits)
+        names = [each.name for each in fields(derived)]  # type: ignore[arg-type]  # T has no bound for dataclasses
+        self.subscribe(lambda config: _overwrite(derived, make(config.limits), names))
+        return derived
+
+    def require_restart(self, key: str, condition: Callable[[Any], bool] = lambda value: True) -> None:
+        """Do not apply the values of a reloadable setting that meet a condition."""
+        self._needs_restart[key] = condition
+
     def reload(self) -> dict[str, list[str]]:
         """Read the file again, and return the changed keys as ``applied`` and ``restart``.
 
@@ -45,17 +57,21 @@ class LiveConfig:
         """
         read = self._with_absolute_paths(load_config(self._path)) if self._path else self.current
         changed = [each for each in SETTINGS if _value(read, each) != _value(self.current, each)]
-        applied = [each for each in changed if each.is_reloadable and each.key not in self._fixed]
+        applied = [each for each in changed if each.is_reloadable and not self._is_fixed(each, read)]
         config = replace(self.current, **{each.field: _value(read, each) for each in applied if not each.is_limit})
         prepared = [prepare(config) for prepare in self._steps]
         self.current = config
-        config.limits.update(read.limits)
+        _overwrite(config.limits, read.limits, [each.field for each in applied if each.is_limit])
         for apply in prepared:
             apply()
         return {
             "applied": [each.key for each in applied],
             "restart": [each.key for each in changed if each not in applied],
         }
+
+    def _is_fixed(self, setting: Setting, config: NodeConfig) -> bool:
+        condition = self._needs_restart.get(setting.key)
+        return condition is not None and condition(_value(config, setting))
 
     def _with_absolute_paths(self, config: NodeConfig) -> NodeConfig:
         paths: dict[str, Any] = {}
@@ -64,6 +80,11 @@ class LiveConfig:
             if each.key in PATH_KEYS and path and (each.key, path) != ("controlSocket", NO_SOCKET):
                 paths[each.field] = os.path.normpath(os.path.join(self._directory, path))
         return replace(config, **paths)
+
+
+def _overwrite(frozen: object, source: object, names: list[str]) -> None:
+    for name in names:
+        object.__setattr__(frozen, name, getattr(source, name))
 
 
 def _value(config: NodeConfig, setting: Setting) -> Any:

@@ -10,7 +10,7 @@ import math
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final, Literal
 
@@ -82,7 +82,10 @@ _DEFAULT_RAFT_BIND_ADDR: Final = Address("127.0.0.1", 8082)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Limits of a node; each field is described in :data:`~raftkv.config.SETTINGS` under ``limits.``."""
+    """Limits of a node; each field is described in :data:`~raftkv.config.SETTINGS` under ``limits.``.
+
+    A reload changes the fields in place. So services keep this object, and read a field each time they need it.
+    """
 
     max_key_bytes: int = 4096
     max_value_bytes: int = MIB
@@ -112,11 +115,6 @@ class Limits:
     max_watchers: int = 10_000
     watch_stall_seconds: float = 30.0
     watch_buffer_bytes: int = 64 * KIB
-
-    def update(self, other: Limits) -> None:
-        """Take all values of other limits, at a reload."""
-        for each in fields(self):
-            object.__setattr__(self, each.name, getattr(other, each.name))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

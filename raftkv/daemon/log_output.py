@@ -57,12 +57,18 @@ class LogDestination:
 
 
 _chosen = LogDestination()
+_filter = LogLevelFilterPredicate()
 
 
 def choose(destination: LogDestination) -> None:
     """Store the destination for :func:`observer`."""
     global _chosen
     _chosen = destination
+
+
+def set_level(level: str) -> None:
+    """Set the lowest level that is written."""
+    _filter.setLogLevelForNamespace("", LogLevel.lookupByName(level))
 
 
 def observer() -> ILogObserver:
@@ -72,8 +78,8 @@ def observer() -> ILogObserver:
 
 def make_observer(destination: LogDestination) -> ILogObserver:
     """Return an observer for a destination."""
-    level = LogLevel.lookupByName(destination.level)
-    filtered: ILogObserver = FilteringLogObserver(_sink(destination), [LogLevelFilterPredicate(defaultLogLevel=level)])
+    set_level(destination.level)
+    filtered: ILogObserver = FilteringLogObserver(_sink(destination), [_filter])
     return filtered
 
 

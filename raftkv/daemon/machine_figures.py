@@ -14,11 +14,13 @@ class MachineFigures:
     """Returns the figures as a JSON object.
 
     :param data_dir: directory on the disk whose space is reported.
-    :param max_open_files: file descriptors that the process may have open.
+    :param max_open_files: returns how many file descriptors the process may have open.
     :param log_write_seconds: returns the recent average duration of a log write; ``None`` before the first.
     """
 
-    def __init__(self, data_dir: str, *, max_open_files: int, log_write_seconds: Callable[[], float | None]) -> None:
+    def __init__(
+        self, data_dir: str, *, max_open_files: Callable[[], int], log_write_seconds: Callable[[], float | None]
+    ) -> None:
         self._data_dir = data_dir
         self._max_open_files = max_open_files
         self._log_write_seconds = log_write_seconds
@@ -30,7 +32,7 @@ class MachineFigures:
             "time": round(time.time(), 3),
             "log_write_seconds": log_write_seconds and round(log_write_seconds, 6),
             "open_files": _count_open_files(),
-            "max_open_files": self._max_open_files,
+            "max_open_files": self._max_open_files(),
             "free_bytes": disk.f_bavail * disk.f_frsize,
             "disk_bytes": disk.f_blocks * disk.f_frsize,
         }

@@ -11,6 +11,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import FrameType
 from typing import Any, Final
@@ -21,7 +22,7 @@ from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
 from zope.interface import implementer
 
 from raftkv.daemon.garbage_collector import tune_collector
-from raftkv.errors import InvariantViolation, StorageError
+from raftkv.errors import ConfigurationError, InvariantViolation, StorageError
 
 EXIT_FATAL: Final = 70  #: EX_SOFTWARE of sysexits.h: the node stopped because it could not continue safely
 _STEADY_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -64,24 +65,32 @@ def tune_interpreter() -> None:
 class Supervisor(Service):
     """Stops the process on signals and fatal errors, and sets the exit status.
 
-    A signal leads to status 0. A daemon ignores SIGHUP. A fatal error, reported to :meth:`fatal` or in the log, leads
+    SIGHUP reloads; the other signals lead to status 0. A fatal error, reported to :meth:`fatal` or in the log, leads
     to status :data:`EXIT_FATAL`, and to a last log line with the reason.
 
     :param reactor: the real reactor.
     :param node_id: for the log.
+    :param reload: reloads the configuration, and logs the outcome.
     :param exit_process: ends the process at once with a status.
     """
 
     _log = Logger()
     name = "supervisor"
 
-    def __init__(self, *, reactor: Any, node_id: str, exit_process: Callable[[int], object] = os._exit) -> None:
+    def __init__(
+        self,
+        *,
+        reactor: Any,
+        node_id: str,
+        reload: Callable[[], object],
+        exit_process: Callable[[int], object] = os._exit,
+    ) -> None:
         self._reactor = reactor
         self._node_id = node_id
         self._exit_process = exit_process
         self._error: BaseException | None = None
         self._stopping = False
-        self._made_in = os.getpid()  # differs from the current process in a daemon, which forks later
+        self._reload = reload
         self._watch = FatalErrorObserver(lambda error: reactor.callFromThread(self.fatal, error))
 
     def startService(self) -> None:
@@ -107,8 +116,7 @@ class Supervisor(Service):
     def _take_signals(self) -> None:
         # When the reactor starts, it replaces existing signal handlers, so ours are installed after that.
         signal.signal(signal.SIGTERM, self._on_signal)
-        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # set by nohup
-            signal.signal(signal.SIGHUP, self._on_signal)
+        signal.signal(signal.SIGHUP, self._on_signal)
         if signal.getsignal(signal.SIGUSR1) == signal.SIG_DFL:
             signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # no log file to rotate; the default would end the process
         if signal.getsignal(signal.SIGINT) not in (signal.SIG_IGN, signal.SIG_DFL):
@@ -118,8 +126,9 @@ class Supervisor(Service):
         self._reactor.callFromThread(self._on_signal_in_reactor, number)
 
     def _on_signal_in_reactor(self, number: int) -> None:
-        if number == signal.SIGHUP and os.getpid() != self._made_in:
-            self._log.info("{node_id} ignores SIGHUP: settings are read at the start only", node_id=self._node_id)
+        if number == signal.SIGHUP:
+            with suppress(ConfigurationError):  # it was logged
+                self._reload()
             return
         self._log.info("{node_id} got {what}", node_id=self._node_id, what=signal.Signals(number).name)
         self._stop()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import types
 from collections.abc import Callable, Coroutine, Generator, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from functools import cached_property, partial
 from random import Random
 from typing import Any, Final, Protocol, TypeVar
@@ -24,7 +24,7 @@ from raftkv.errors import InvariantViolation, RaftKVError, StorageError
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, EtcdError, etcd_error, server_error
 from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.command_checks import CommandChecker, CommandLimits
+from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
 from raftkv.reading.turn_budget import TurnBudget
 
@@ -89,9 +89,7 @@ class EtcdMember:
         self.clock = clock
         self.random = random
         self.turns = TurnBudget(clock)
-        self.checker = CommandChecker(
-            CommandLimits(**{field.name: getattr(limits, field.name) for field in fields(CommandLimits)})
-        )
+        self.checker = CommandChecker(limits)
 
     def id_of(self, node_id: str) -> int:
         """Return the number by which etcd's clients know a member."""

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import ANY, DELETE, DELETE_RANGE, EXISTS, INCREMENT, PUT, TXN, Command, Operation
+
+if TYPE_CHECKING:
+    from raftkv.config import Limits
 
 #: Ranges that are written, each a start, an end (``b""`` for no upper end), and whether it is deleted.
 Writes = list[tuple[bytes, bytes, bool]]
@@ -41,7 +44,7 @@ class CommandLimits:
 class CommandChecker:
     """Checks commands, and returns the total size of their keys and values."""
 
-    def __init__(self, limits: CommandLimits) -> None:
+    def __init__(self, limits: CommandLimits | Limits) -> None:
         self.limits = limits
         self._checks: dict[int, Callable[[Command], int]] = {
             commands.PUT: self._put,

@@ -60,7 +60,7 @@ class Membership:
     :param seconds: the monotonic clock for time-outs.
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
-    :param request_timeout_seconds: maximum time for a request.
+    :param request_timeout_seconds: returns the maximum time for a request.
     """
 
     _log = Logger()
@@ -78,7 +78,7 @@ class Membership:
         seconds: Callable[[], float],
         wake: Callable[[], None],
         in_next_turn: Callable[[Callable[[], None]], None],
-        request_timeout_seconds: float,
+        request_timeout_seconds: Callable[[], float],
         election_ticks: int,
     ) -> None:
         self._identity = identity
@@ -213,7 +213,7 @@ class Membership:
         self, name: str, document: Mapping[str, Any], lead: _Lead, *, forwarded: bool
     ) -> dict[str, Any]:
         # A forwarded request times out slightly earlier, so that the first node still waits for the response.
-        deadline = self._seconds() + self._request_timeout_seconds * (0.8 if forwarded else 1.0)
+        deadline = self._seconds() + self._request_timeout_seconds() * (0.8 if forwarded else 1.0)
         while True:
             try:
                 if self._node.role is Role.LEADER:
@@ -359,7 +359,7 @@ class Membership:
                 configuration, index = node.committed_configuration()
                 if not configuration.is_joint and index >= entry.index:
                     return
-            message = f"the change was not committed within {self._request_timeout_seconds:g} seconds; it may be yet"
+            message = f"the change was not committed within {self._request_timeout_seconds():g} seconds; it may be yet"
             try:
                 await self._turn(deadline, RequestTimeout(message, "unknown"))
             except ShuttingDown:

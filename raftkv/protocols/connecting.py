@@ -213,7 +213,7 @@ class ListeningPort:
         """
         self._endpoint = endpoint
         self._build = build
-        self._max_connections = max_connections
+        self.max_connections = max_connections
         self._warnings = warnings
         self._factory = ProtocolFactory(self._accept)
         self._listening: Deferred[IListeningPort] | None = None
@@ -268,8 +268,8 @@ class ListeningPort:
         self._check_drained()
 
     def _accept(self) -> MessageLineReceiver | None:
-        if len(self.connections) >= self._max_connections:
-            self._warnings.warn("refused a connection: {limit} connections are open", limit=self._max_connections)
+        if len(self.connections) >= self.max_connections:
+            self._warnings.warn("refused a connection: {limit} connections are open", limit=self.max_connections)
             return None
         connection = self._build()
         if connection is None:

@@ -279,7 +279,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         submit=proposals.submit,
         barrier=reads.barrier,
         seconds=clock.seconds,
-        patience_seconds=limits.request_timeout_seconds,
+        patience_seconds=lambda: limits.request_timeout_seconds,
     )
     catch_up_check = CatchUpCheck(node=raft, barrier=reads.barrier, applied_index=applied_index, seconds=clock.seconds)
 
@@ -297,7 +297,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         seconds=clock.seconds,
         wake=driver.wake,
         in_next_turn=driver.in_next_turn,
-        request_timeout_seconds=limits.request_timeout_seconds,
+        request_timeout_seconds=lambda: limits.request_timeout_seconds,
         election_ticks=election_ticks,
     )
     announcer = AddressAnnouncer(node=raft, directory=directory, wake=driver.wake, interval_ticks=election_ticks)
@@ -427,7 +427,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             node=raft,
             store=store,
             submit=proposals.submit,
-            session_ttl_seconds=limits.session_ttl_seconds,
+            session_ttl_seconds=lambda: limits.session_ttl_seconds,
             tick_interval_seconds=config.tick_interval_seconds,
         ),
         LeaseExpiry(node=raft, store=store, now_ms=proposals.cluster_time_ms, submit=proposals.submit),

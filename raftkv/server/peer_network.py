@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndp
 from twisted.logger import Logger
 
 from raftkv.config import Address, NodeConfig
+from raftkv.config.live_config import LiveConfig
 from raftkv.interfaces import Identity, Standing
 from raftkv.protocols.address_check import AddressCheck, AdvertisedAddress
 from raftkv.protocols.framing import FrameLimits
@@ -41,23 +42,25 @@ class PeerNetwork:
 
     def __init__(
         self,
-        config: NodeConfig,
+        live: LiveConfig,
         reactor: Any,
         endpoint: IStreamServerEndpoint,
         *,
         max_connections: int,
         secure: Callable[[IStreamClientEndpoint], IStreamClientEndpoint],
     ) -> None:
+        config = live.current
         self._secure = secure
         self._limits = config.limits
         self._settings = PeerSettings(
-            limits=FrameLimits(hello_seconds=config.limits.header_timeout_seconds),
+            limits=live.derive(lambda limits: FrameLimits(hello_seconds=limits.header_timeout_seconds)),
             transfer=TransferSettings(bytes_per_second=config.snapshot_rate_bytes),
             max_connections=max_connections,
         )
         self._reactor = reactor
         self._endpoint = endpoint
         self._forwarder: RpcForwarder | None = None
+        live.subscribe(self._reloaded)
 
     def make_transport(
         self, identity: Identity, source: ISnapshotSource, sink: ISnapshotSink, current_term: Callable[[], int]
@@ -116,7 +119,7 @@ class PeerNetwork:
     @property
     def frame_limits(self) -> FrameLimits:
         """The limits of connections to the Raft port."""
-        return FrameLimits(hello_seconds=self._limits.header_timeout_seconds)
+        return self._settings.limits
 
     def ask(self, identity: Identity, peer: str, address: str) -> Deferred[Standing]:
         """Ask a node whether it has data."""
@@ -132,6 +135,10 @@ class PeerNetwork:
     def stop_forwarding(self) -> Deferred[None]:
         """Close the connections to leaders."""
         return succeed(None) if self._forwarder is None else self._forwarder.stop()
+
+    def _reloaded(self, config: NodeConfig) -> None:
+        if self._forwarder is not None:
+            self._forwarder.set_request_timeout(config.limits.request_timeout_seconds)
 
     def _connect(self, address: str) -> IStreamClientEndpoint:
         return self._secure(self._connect_socket(address))

@@ -1,10 +1,12 @@
-"""Logs the configuration of a node at its start, with warnings about risky settings."""
+"""Logs the configuration of a node at its start and at a reload, with warnings about risky settings."""
 
 from __future__ import annotations
 
 from twisted.logger import Logger
 
 from raftkv.config import Address, NodeConfig
+from raftkv.config.live_config import LiveConfig
+from raftkv.errors import ConfigurationError
 from raftkv.persistence.disk import copying_file_system
 
 _log = Logger()
@@ -20,7 +22,7 @@ def exposed_listeners(config: NodeConfig) -> str:
     return ", ".join(f"{key} {address}" for key, address in listeners(config).items() if not address.is_loopback)
 
 
-def log_plain_text(config: NodeConfig) -> None:
+def _log_plain_text(config: NodeConfig) -> None:
     """Warn if connections may be plain text, unless that was chosen."""
     if config.tls_mode == "migrating":
         _log.warn(
@@ -62,7 +64,25 @@ def log_configuration(config: NodeConfig, *, port_limit: int, open_files: int) -
             "there is no authentication: anyone who can connect to {address} can read and write all data",
             address=exposed,
         )
-    log_plain_text(config)
+    log_reloadable_settings(config, port_limit=port_limit, open_files=open_files)
+
+
+def logged_reload(live: LiveConfig) -> dict[str, list[str]]:
+    """Reload the configuration like :meth:`LiveConfig.reload`, and log the outcome."""
+    try:
+        changes = live.reload()
+    except ConfigurationError as error:
+        _log.error("the configuration is not reloaded: {reason}", reason=error)
+        raise
+    _log.info("reloaded the configuration; applied: {setting}", setting=", ".join(changes["applied"]) or "no change")
+    if changes["restart"]:
+        _log.warn("these changes need a restart: {setting}", setting=", ".join(changes["restart"]))
+    return changes
+
+
+def log_reloadable_settings(config: NodeConfig, *, port_limit: int, open_files: int) -> None:
+    """Warn about those settings that a reload can change."""
+    _log_plain_text(config)
     if port_limit < config.limits.max_connections:
         _log.warn(
             "this process may open {total} files, which leaves {count} connections for the clients of each port, "

@@ -82,9 +82,6 @@ class Api:
         self.limits = limits
         self.access_log = access_log
         self.seconds = clock.seconds
-        self._unchecked_bytes = min(limits.max_value_bytes, limits.max_body_bytes)  # allowed for every route
-        self._value_limit = limits.max_value_bytes, LIMIT_KEYS["max_value_bytes"]
-        self._body_limit = limits.max_body_bytes, LIMIT_KEYS["max_body_bytes"]
         self.metrics = RequestMetrics(clock.seconds)
         self.common_headers = CommonHeaders(node, wall_seconds)
         self.open_bodies = OpenBodies()
@@ -126,7 +123,9 @@ class Api:
 
         Connections call this after the headers, so that they never read a body that is too large.
         """
-        return self._value_limit if method == b"PUT" and path.startswith(KEY_PREFIX) else self._body_limit
+        if method == b"PUT" and path.startswith(KEY_PREFIX):
+            return self.limits.max_value_bytes, LIMIT_KEYS["max_value_bytes"]
+        return self.limits.max_body_bytes, LIMIT_KEYS["max_body_bytes"]
 
     def serve(self, route: HttpRoute, exchange: Exchange) -> None:
         """Answer a request, now or later, after the checks that apply to all requests."""
@@ -142,7 +141,8 @@ class Api:
                 if method is None:
                     return
             if exchange.body:
-                if len(exchange.body) > self._unchecked_bytes:
+                size_bytes, limits = len(exchange.body), self.limits
+                if size_bytes > limits.max_value_bytes or size_bytes > limits.max_body_bytes:
                     self._check_body(exchange)
                 if method.body == "none":
                     exchange.body = b""  # free the memory before the response

@@ -63,8 +63,7 @@ class KeyRoutes:
 
     def __init__(self, store: StoreAccess) -> None:
         self._store = store
-        self._max_key_bytes = store.limits.max_key_bytes
-        self._max_value_bytes = store.limits.max_value_bytes
+        self._limits = store.limits
 
     def routes(self) -> tuple[HttpRoute, ...]:
         read, write = _REVISION | CONSISTENCY, frozenset({"lease", "ttl"})
@@ -158,8 +157,8 @@ class KeyRoutes:
         refuse_conditions(headers)
         document = json_object(exchange.body, _SET_FIELDS)
         text = text_field(document, "key")
-        key, _ = checked_key(text.encode("utf-8"), self._max_key_bytes)
-        value = value_field(document, self._max_value_bytes)
+        key, _ = checked_key(text.encode("utf-8"), self._limits.max_key_bytes)
+        value = value_field(document, self._limits.max_value_bytes)
         lease, ttl_ms = self._lease_of(document) if len(document) > 2 else (0, 0)
         command = commands.put(key, value, lease=lease, ttl_ms=ttl_ms)
         self._store.write_checked(exchange, command, partial(_set_response, text))
@@ -173,7 +172,7 @@ class KeyRoutes:
         check_json_type(exchange.headers)
         document = json_object(exchange.body, _INCREMENT_FIELDS)
         text = text_field(document, "key")
-        key, _ = checked_key(text.encode("utf-8"), self._max_key_bytes)
+        key, _ = checked_key(text.encode("utf-8"), self._limits.max_key_bytes)
         by = number_field(document, "by", lowest=_LOWEST_INTEGER, default=1)
         ttl_ms = ttl_ms_field(document, self._store.limits) if "ttl" in document else 0
         self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, text))
@@ -182,7 +181,7 @@ class KeyRoutes:
         key = parameters.get("key")
         if key is None:
             raise BadRequest("key: missing; expected the query parameter key=K")
-        return checked_key(key, self._max_key_bytes)
+        return checked_key(key, self._limits.max_key_bytes)
 
     def _lease_of(self, document: dict[str, Any]) -> tuple[int, int]:
         """Return the lease of a key, and its time to live in milliseconds; 0 for each that is missing."""
@@ -203,7 +202,7 @@ class KeyRoutes:
         check_encoding(exchange.headers)
         if b"content-range" in exchange.headers:  # curl -C sends only the rest of a file
             raise BadRequest("Content-Range: a value can only be set as a whole")
-        check_value(exchange.body, self._max_value_bytes)
+        check_value(exchange.body, self._limits.max_value_bytes)
         lease, ttl_ms = 0, 0
         if parameters:
             if len(parameters) > 1:
@@ -229,7 +228,7 @@ class KeyRoutes:
 
     def _key_of_path(self, exchange: Exchange) -> tuple[bytes, str]:
         # From the raw path: routers merge slashes, and cannot distinguish a%2Fb from a/b.
-        return checked_key(percent_decoded("key", exchange.path[len(KEY_PREFIX) :]), self._max_key_bytes)
+        return checked_key(percent_decoded("key", exchange.path[len(KEY_PREFIX) :]), self._limits.max_key_bytes)
 
     def _write_if(
         self, condition: Condition, exchange: Exchange, make: Callable[[int], Command], render: Render

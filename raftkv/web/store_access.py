@@ -11,14 +11,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import fields
 from typing import TYPE_CHECKING, NoReturn
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, InvariantViolation, RaftKVError
 from raftkv.interfaces import Command, IKeyValue, Result
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import CommandChecker, CommandLimits
+from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, error_of_result
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail
@@ -40,8 +39,7 @@ class StoreAccess:
     def __init__(self, key_value: IKeyValue, limits: Limits) -> None:
         self.key_value = key_value
         self.limits = limits
-        of_commands = {field.name: getattr(limits, field.name) for field in fields(CommandLimits)}
-        self.check = CommandChecker(CommandLimits(**of_commands)).check
+        self.check = CommandChecker(limits).check
 
     # -- reads ------------------------------------------------------------------------------------------------------
 

@@ -57,8 +57,7 @@ class TransactionRoutes:
 
     def __init__(self, store: StoreAccess, tokens: ContinueTokens) -> None:
         self._store = store
-        self._max_key_bytes = store.limits.max_key_bytes
-        self._max_value_bytes = store.limits.max_value_bytes
+        self._limits = store.limits
         self._tokens = tokens
 
     def routes(self) -> tuple[HttpRoute, ...]:
@@ -102,7 +101,7 @@ class TransactionRoutes:
         names = json_object(exchange.body, ("keys",)).get("keys")
         if type(names) is not list or len(names) > MAX_RANGE_RECORDS or not set(map(type, names)) <= {str}:
             raise BadRequest(f"keys: expected a list of at most {MAX_RANGE_RECORDS} strings")
-        keys = [checked_key(name.encode("utf-8"), self._max_key_bytes, "keys")[0] for name in names]
+        keys = [checked_key(name.encode("utf-8"), self._limits.max_key_bytes, "keys")[0] for name in names]
 
         def serve(state: Store) -> HttpResponse:
             records = [state.get(key) for key in keys]
@@ -163,7 +162,7 @@ class TransactionRoutes:
         elif fields.get("value", "") is None and "value_base64" not in fields:
             operand = None
         else:
-            operand = value_field(fields, self._max_value_bytes, where)
+            operand = value_field(fields, self._limits.max_value_bytes, where)
         return commands.compare(target, operator, start, operand, end=end)
 
     def _plain_put(self, fields: _Fields) -> commands.Operation | None:
@@ -171,7 +170,7 @@ class TransactionRoutes:
         key, value = fields.get("key"), fields.get("value")
         if len(fields) == 3 and fields.get("op") == "put" and type(key) is str and type(value) is str:
             key, value = key.encode("utf-8"), value.encode("utf-8")
-            if 0 < len(key) <= self._max_key_bytes and len(value) <= self._max_value_bytes:
+            if 0 < len(key) <= self._limits.max_key_bytes and len(value) <= self._limits.max_value_bytes:
                 return commands.plain_put(key, value)
         return None
 
@@ -181,7 +180,7 @@ class TransactionRoutes:
         refuse_unknown(fields, _OPERATION_FIELDS[name], place)
         if name == "put":
             lease = number_field(fields, "lease", where, lowest=0, default=0)
-            value = value_field(fields, self._max_value_bytes, where)
+            value = value_field(fields, self._limits.max_value_bytes, where)
             return commands.put(self._key(fields, where), value, lease=lease)
         if name == "get":
             revision = number_field(fields, "revision", where, lowest=1, default=0)
@@ -217,7 +216,9 @@ class TransactionRoutes:
         return commands.range_of(start, end, limit, flags, revision)
 
     def _key(self, fields: _Fields, where: str) -> bytes:
-        return checked_key(text_field(fields, "key", where).encode("utf-8"), self._max_key_bytes, f"{where}key")[0]
+        return checked_key(text_field(fields, "key", where).encode("utf-8"), self._limits.max_key_bytes, f"{where}key")[
+            0
+        ]
 
     def _key_or_range(self, fields: _Fields, where: str) -> tuple[bytes, bytes | None]:
         """Return a key and ``None``, or the start and end of a range."""
@@ -230,7 +231,7 @@ class TransactionRoutes:
 
     def _edges(self, fields: _Fields, where: str) -> tuple[bytes, bytes] | None:
         prefix, start, end = (
-            checked_edge(f"{where}{name}", text_field(fields, name, where).encode("utf-8"), self._max_key_bytes)
+            checked_edge(f"{where}{name}", text_field(fields, name, where).encode("utf-8"), self._limits.max_key_bytes)
             if name in fields
             else None
             for name in ("prefix", "start", "end")

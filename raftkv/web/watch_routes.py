@@ -51,8 +51,7 @@ class WatchRoutes:
     def __init__(self, key_value: IKeyValue, node: INode, limits: Limits, clock: IReactorTime) -> None:
         self._key_value = key_value
         self._node = node
-        self._max_key_bytes = limits.max_key_bytes
-        self._buffer_bytes = limits.watch_buffer_bytes
+        self._limits = limits
         self._clock = clock
 
     def routes(self) -> tuple[HttpRoute, ...]:
@@ -91,8 +90,8 @@ class WatchRoutes:
     def observe(self, exchange: Exchange, parameters: Parameters) -> None:
         """Watch the key that holds the value of the leader."""
         raw = exchange.path[len(ELECTIONS_PATH) : -len(_OBSERVE)]
-        name, _ = checked_key(percent_decoded("name", raw), self._max_key_bytes, "name")
-        key, _ = checked_key(ELECTION_PREFIX + name, self._max_key_bytes)
+        name, _ = checked_key(percent_decoded("name", raw), self._limits.max_key_bytes, "name")
+        key, _ = checked_key(ELECTION_PREFIX + name, self._limits.max_key_bytes)
         self._serve(exchange, parameters, key, key + b"\0")
 
     def _serve(self, exchange: Exchange, parameters: Parameters, start: bytes, end: bytes) -> None:
@@ -133,7 +132,7 @@ class WatchRoutes:
             exchange,
             lambda receiver: self._key_value.watch(request, receiver),
             with_previous=with_previous,
-            buffer_bytes=self._buffer_bytes,
+            buffer_bytes=self._limits.watch_buffer_bytes,
             clock=self._clock if gives_up_on_errors(exchange.headers, progress="progress" in parameters) else None,
         )
         if exchange.method == b"HEAD":
@@ -145,11 +144,13 @@ class WatchRoutes:
     def _range(self, parameters: Parameters) -> tuple[bytes, bytes]:
         """Return the first watched key, and the end of the range; ``b""`` if it has no end."""
         key = parameters.get("key")
-        prefix, start, end = (text_of(parameters, name, self._max_key_bytes) for name in ("prefix", "start", "end"))
+        prefix, start, end = (
+            text_of(parameters, name, self._limits.max_key_bytes) for name in ("prefix", "start", "end")
+        )
         if (key is not None) + (prefix is not None) + (start is not None or end is not None) > 1:
             raise BadRequest("key, prefix, start: give one of key, prefix, or start and end")
         if key is not None:
-            found, _ = checked_key(key, self._max_key_bytes)
+            found, _ = checked_key(key, self._limits.max_key_bytes)
             return found, found + b"\0"
         if prefix is not None:
             return prefix_range(prefix)

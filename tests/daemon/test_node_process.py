@@ -100,7 +100,13 @@ class SupervisorTests(SynchronousTestCase):
             self.addCleanup(signal.signal, number, signal.getsignal(number))
         self.reactor = Reactor()
         self.statuses: list[int] = []
-        self.supervisor = Supervisor(reactor=self.reactor, node_id="n1", exit_process=self.statuses.append)
+        self.reloads: list[None] = []
+        self.supervisor = Supervisor(
+            reactor=self.reactor,
+            node_id="n1",
+            reload=lambda: self.reloads.append(None),
+            exit_process=self.statuses.append,
+        )
         self.supervisor.startService()
         self.addCleanup(self.supervisor.stopService)
         self.reactor.run()
@@ -114,16 +120,9 @@ class SupervisorTests(SynchronousTestCase):
         self.assertEqual(self.statuses, [])
 
     def test_hangup(self) -> None:
-        """SIGHUP stops a node in the foreground as SIGTERM does (field-C5)."""
+        """SIGHUP reloads the configuration, and does not stop the node (field-C5)."""
         signal.raise_signal(signal.SIGHUP)
-        self.reactor.finish()
-        self.assertEqual((self.reactor.stopped, self.statuses), (1, []))
-
-    def test_hangup_of_a_daemon(self) -> None:
-        """A daemon, which is another process than the one that made its services, ignores SIGHUP (field-C5)."""
-        self.patch(os, "getpid", lambda: 1)
-        signal.raise_signal(signal.SIGHUP)
-        self.assertEqual(self.reactor.stopped, 0)
+        self.assertEqual((self.reactor.stopped, len(self.reloads)), (0, 1))
 
     def test_without_a_log_file(self) -> None:
         """SIGUSR1, which reopens a log file, does not end a node that has none (field-C5)."""
@@ -133,10 +132,11 @@ class SupervisorTests(SynchronousTestCase):
         self.assertEqual(self.reactor.stopped, 0)
 
     def test_hangup_under_nohup(self) -> None:
-        """If the node was started with SIGHUP ignored, it stays ignored."""
+        """SIGHUP also reloads if the node was started with that signal ignored."""
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         self.reactor.run()
-        self.assertEqual(signal.getsignal(signal.SIGHUP), signal.SIG_IGN)
+        signal.raise_signal(signal.SIGHUP)
+        self.assertEqual(len(self.reloads), 1)
 
     def test_fatal(self) -> None:
         """A fatal error stops the reactor, and the process leaves with the status of failure after everything else."""

@@ -41,9 +41,9 @@ class StopTests(FunctionalTestCase):
     """Signals and errors that stop a node."""
 
     def test_signals(self) -> None:
-        """SIGTERM, SIGHUP (field-C5) and SIGINT stop a node with status 0, and its data is kept."""
+        """SIGTERM and SIGINT stop a node with status 0, and its data is kept."""
         node = self.make_node()
-        for number, value in ((signal.SIGTERM, "0"), (signal.SIGHUP, "1"), (signal.SIGINT, "2")):
+        for number, value in ((signal.SIGTERM, "0"), (signal.SIGINT, "2")):
             node.start()
             self.wait_ready(node)
             self.assertEqual(node.set("k", value).status, 200)
@@ -354,7 +354,7 @@ class DaemonTests(FunctionalTestCase):
         self.daemonize(node)
         pidfile, log = node.data_dir / "raftkv.pid", node.data_dir / "raftkv.log"
         os.kill(int(pidfile.read_text()), signal.SIGHUP)
-        self.wait_until(lambda: "ignores SIGHUP" in log.read_text(), "a line about SIGHUP")
+        self.wait_until(lambda: "reloaded the configuration" in log.read_text(), "a line about SIGHUP")
         log.rename(node.data_dir / "moved")
         os.kill(int(pidfile.read_text()), signal.SIGUSR1)
         self.wait_until(log.exists, "a new log file")

@@ -161,8 +161,8 @@ MUTANTS = (
         edits=(
             Edit(
                 HOUSEKEEPING,
-                "store.cluster_time_ms - self._ttl_ms,",
-                "store.cluster_time_ms - self._ttl_ms // 2,",
+                "store.cluster_time_ms - ttl_ms,",
+                "store.cluster_time_ms - ttl_ms // 2,",
             ),
         ),
         hints=("tests.server.test_replica",),

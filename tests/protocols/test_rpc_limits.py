@@ -46,7 +46,7 @@ class BufferLimitTests(LimitsTestCase):
         """The connection that has buffered for longest is evicted first, whatever its size; one that was at 0 counts as
         new."""
         gone: list[str] = []
-        limit: BufferLimit[str] = BufferLimit(10, gone.append)
+        limit: BufferLimit[str] = BufferLimit(lambda: 10, gone.append)
         for name, size_bytes in (("a", 1), ("b", 4), ("c", 4), ("a", 0), ("b", 5), ("a", 1), ("c", 4)):
             limit.update(name, size_bytes)
         self.assertEqual((gone, limit.total_bytes), ([], 10))

@@ -42,7 +42,7 @@ class SessionExpiryTests(SynchronousTestCase):
             node=self.node,  # type: ignore[arg-type]
             store=lambda: self.store,
             submit=lambda commands, done: self.submitted.append((commands, done)),
-            session_ttl_seconds=TTL_SECONDS,
+            session_ttl_seconds=lambda: TTL_SECONDS,
             tick_interval_seconds=0.1,
         )
 

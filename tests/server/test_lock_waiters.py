@@ -51,7 +51,7 @@ class TicketsTests(SynchronousTestCase):
             submit=self.submit,
             barrier=self.barrier,
             seconds=lambda: self.now_seconds,
-            patience_seconds=PATIENCE_SECONDS,
+            patience_seconds=lambda: PATIENCE_SECONDS,
         )
         self.apply(lock(b"l", ttl_ms=60_000))
 

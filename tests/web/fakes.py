@@ -47,7 +47,7 @@ class FakeKeyValue:
             submit=self.write,
             barrier=self.barrier,
             seconds=lambda: self.now_seconds,
-            patience_seconds=5.0,
+            patience_seconds=lambda: 5.0,
         )
         self.watches: Any = None
 

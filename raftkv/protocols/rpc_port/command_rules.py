@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.kvstore.command_checks import NUMBER_LIMIT, CommandChecker, CommandLimits, check_number
 from raftkv.kvstore.commands import (
@@ -38,15 +39,12 @@ class CommandRules:
 
     :param limits: of keys, values, transactions and leases.
     :param max_client_id_bytes: of the id of a session.
-    :ivar max_key_bytes: of a key.
     """
 
-    def __init__(self, limits: CommandLimits | None = None, *, max_client_id_bytes: int = 256) -> None:
+    def __init__(self, limits: CommandLimits | Limits | None = None, *, max_client_id_bytes: int = 256) -> None:
         self._checker = CommandChecker(limits or CommandLimits())
-        self._limits = self._checker.limits
+        self.limits = self._checker.limits
         self._max_client_id_bytes = max_client_id_bytes
-        self.max_key_bytes = self._limits.max_key_bytes
-        self._max_key_bytes, self._max_value_bytes = self._limits.max_key_bytes, self._limits.max_value_bytes
 
     def check(self, commands: tuple[Any, ...], *, from_node: bool) -> int:
         """Check commands.
@@ -92,10 +90,10 @@ class CommandRules:
             and type(namespace) is int
             and namespace == 0
             and type(key) is bytes
-            and 0 < len(key) <= self._max_key_bytes
+            and 0 < len(key) <= self.limits.max_key_bytes
             and key.isascii()
             and type(value) is bytes
-            and len(value) <= self._max_value_bytes
+            and len(value) <= self.limits.max_value_bytes
         ):
             return client_bytes + len(key) + len(value)
         return 0

@@ -175,7 +175,7 @@ class StoreCalls:
     def __init__(self, key_value: IKeyValue, *, cluster_id: str, rules: CommandRules, clock: IReactorTime) -> None:
         self._key_value = key_value
         self._rules = rules
-        self._max_key_bytes = rules.max_key_bytes
+        self._limits = rules.limits
         self._tokens = ContinueTokens(lambda: cluster_id)
         self._turns = TurnBudget(clock)
         self._ranges = RangeReads(key_value, self._tokens, self._turns)
@@ -188,7 +188,7 @@ class StoreCalls:
 
     def _record(self, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _RECORD_ARGUMENTS)
-        key = arguments.data("key", self._max_key_bytes)
+        key = arguments.data("key", self._limits.max_key_bytes)
         self._rules.check_key(key)
         revision = arguments.number("revision", default=0)
         is_stale = arguments.consistency()[0] == "stale"
@@ -233,7 +233,7 @@ class StoreCalls:
         return result
 
     def _query(self, arguments: CallArguments) -> RangeQuery:
-        limit = self._max_key_bytes
+        limit = self._limits.max_key_bytes
         prefix, start, end, delimiter = (arguments.data(n, limit) for n in ("prefix", "start", "end", "delimiter"))
         if delimiter == b"":
             raise BadRequest("delimiter: must not be empty")
@@ -294,7 +294,7 @@ class StoreCalls:
         arguments = CallArguments(found, _LEASE_ARGUMENTS)
         number = arguments.number("lease")
         limit = arguments.number("limit", highest=MAX_LISTED, default=LISTED)
-        after = arguments.data("after", self._max_key_bytes) or b""
+        after = arguments.data("after", self._limits.max_key_bytes) or b""
 
         def serve(state: Store) -> dict[str, Any]:
             lease = living_lease(state, number)

@@ -80,7 +80,7 @@ class RpcClientProtocol(HandshakeProtocol):
         )
         self.refusal = ""  # why one of the sides has refused the connection
         self._ready = ready
-        self._request_timeout_seconds = request_timeout_seconds
+        self.request_timeout_seconds = request_timeout_seconds
         # By request id, in the order of sending: done, time, whether it may change something, expected number of items.
         self._pending: dict[int, tuple[Done, float, bool, int]] = {}
         self._next_id = 0
@@ -181,7 +181,7 @@ class RpcClientProtocol(HandshakeProtocol):
         self._next_id = request_id + 1
         self._pending[request_id] = (done, self._now, changes, items)
         if self._timeout_call is None:
-            self._timeout_call = self._clock.callLater(self._request_timeout_seconds, self._check_timeouts)
+            self._timeout_call = self._clock.callLater(self.request_timeout_seconds, self._check_timeouts)
 
     def _write_queue(self) -> None:
         self._is_flushing = True
@@ -280,14 +280,14 @@ class RpcClientProtocol(HandshakeProtocol):
         expired: list[tuple[Done, bool]] = []
         oldest_sent = now
         for request_id, (done, sent, changes, _) in list(self._pending.items()):
-            if sent + self._request_timeout_seconds > now:
-                wait = sent + self._request_timeout_seconds - now
+            if sent + self.request_timeout_seconds > now:
+                wait = sent + self.request_timeout_seconds - now
                 self._timeout_call = self._clock.callLater(wait, self._check_timeouts)
                 break
             del self._pending[request_id]
             oldest_sent = min(oldest_sent, sent)
             expired.append((done, changes))
-        message = f"no response of {self.peer_name()} within {self._request_timeout_seconds} s"
+        message = f"no response of {self.peer_name()} within {self.request_timeout_seconds} s"
         for done, changes in expired:
             done(RequestTimeout(message, "unknown" if changes else "not_applied"))
         if expired and self._last_heard <= oldest_sent:

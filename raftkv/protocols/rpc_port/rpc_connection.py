@@ -583,7 +583,7 @@ class RpcServerProtocol(HandshakeProtocol):
 
         Called if all incomplete requests exceed their limit and this one is the oldest.
         """
-        reason = f"incomplete requests exceed {self._totals.partial.limit_bytes} bytes in total ({PARTIAL_SETTING})"
+        reason = f"incomplete requests exceed {self._totals.partial.limit_bytes()} bytes in total ({PARTIAL_SETTING})"
         request_id = request_id_of(self.partial_head)
         self.ignore_input()
         if self.peer_hello is None:
@@ -601,7 +601,7 @@ class RpcServerProtocol(HandshakeProtocol):
 
         Called if all unread responses exceed their limit and this client has not read for the longest time.
         """
-        limit_bytes = self._totals.unread.limit_bytes
+        limit_bytes = self._totals.unread.limit_bytes()
         self._close_unread(f"unread responses exceed {limit_bytes} bytes in total ({UNREAD_SETTING})")
 
     def _unread_timed_out(self) -> None:

@@ -41,7 +41,7 @@ class _PooledConnection:
     ) -> None:
         self.address = address
         self.connection: RpcClientProtocol | None = None  # after the handshake
-        self._making: RpcClientProtocol | None = None  # during the handshake
+        self.making: RpcClientProtocol | None = None  # during the handshake
         self._attempt: Deferred[IProtocol] | None = None
         self._endpoint = endpoint
         self._build = build
@@ -63,14 +63,14 @@ class _PooledConnection:
             request(None, Overloaded(f"{self._max_waiting} requests are waiting for a connection to {self.address}"))
         else:
             self._waiting.append(request)
-            if self._attempt is None and self._making is None and self.connection is None:
+            if self._attempt is None and self.making is None and self.connection is None:
                 self._dial()
 
     def stop(self) -> Deferred[None]:
         """Close the connection; fires after it is closed."""
         if self._attempt is not None:
             self._attempt.cancel()
-        connection = self.connection or self._making
+        connection = self.connection or self.making
         if connection is not None:
             connection.close()
         if self._attempt is None and connection is None:
@@ -88,7 +88,7 @@ class _PooledConnection:
         if not isinstance(protocol, RpcClientProtocol):
             raise TypeError(f"unexpected protocol {protocol!r}")
         if self.connection is None:
-            self._making = protocol
+            self.making = protocol
         protocol.when_closed(lambda: self._lost(protocol))
         if self._stopped:
             protocol.close()
@@ -99,7 +99,7 @@ class _PooledConnection:
 
     def ready(self, connection: RpcClientProtocol) -> None:
         """Send the waiting requests after the handshake."""
-        self.connection, self._making = connection, None
+        self.connection, self.making = connection, None
         self._failures.clear()
         waiting, self._waiting = self._waiting, []
         for request in waiting:
@@ -107,7 +107,7 @@ class _PooledConnection:
 
     def _lost(self, connection: RpcClientProtocol) -> None:
         was_good = self.connection is not None
-        self.connection = self._making = None
+        self.connection = self.making = None
         reason = connection.refusal or f"{self.address}: the connection was lost"
         if was_good:
             self._give_up(reason)
@@ -236,6 +236,13 @@ class RpcForwarder:
 
         self._use(rpc_addr, request)
         return answer
+
+    def set_request_timeout(self, seconds: float) -> None:
+        """Change the time limit of requests, also on open connections."""
+        self._request_timeout_seconds = seconds
+        for pooled in self._connections.values():
+            if connection := pooled.connection or pooled.making:
+                connection.request_timeout_seconds = seconds
 
     def prepare(self, rpc_addr: str) -> None:
         """Connect to an address before the first request."""

@@ -76,21 +76,21 @@ class RpcPortTotals:
     """
 
     def __init__(self, limits: Limits, quota: ConnectionQuota | None = None) -> None:
-        self._max_clients = limits.max_connections
+        self._limits = limits
         self._quota = quota or ConnectionQuota()
         self.clients = 0
         self.partial: BufferLimit[_Evictable] = BufferLimit(
-            limits.max_buffered_body_bytes, lambda connection: connection.evict_partial()
+            lambda: limits.max_buffered_body_bytes, lambda connection: connection.evict_partial()
         )
         self.unread: BufferLimit[_Evictable] = BufferLimit(
-            limits.max_unread_bytes, lambda connection: connection.evict_unread()
+            lambda: limits.max_unread_bytes, lambda connection: connection.evict_unread()
         )
         self.waiting_bytes = 0
 
     def reason_to_refuse_client(self) -> str:
         """Return why another client cannot be served; empty if it can."""
-        if self.clients >= self._max_clients:
-            return f"{self._max_clients} connections are open ({_CONNECTIONS_SETTING})"
+        if self.clients >= self._limits.max_connections:
+            return f"{self._limits.max_connections} connections are open ({_CONNECTIONS_SETTING})"
         if self._quota.is_full or self.clients >= self._quota.port_limit:
             return f"{self.clients} connections are open (the node's limit of open files)"
         return ""
@@ -100,7 +100,7 @@ class RpcPortTotals:
 
         :raises Overloaded: there are too many.
         """
-        limit = self.partial.limit_bytes
+        limit = self._limits.max_buffered_body_bytes
         if self.waiting_bytes + size_bytes > limit:
             raise Overloaded(f"pending reads exceed {limit} bytes in total ({PARTIAL_SETTING})")
         self.waiting_bytes += size_bytes

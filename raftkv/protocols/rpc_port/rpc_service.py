@@ -80,6 +80,10 @@ class RpcService(Service):
         ]
         return self._port.stop(_refuse_new).addBoth(self._stopped)
 
+    def limits_changed(self) -> None:
+        """Apply ``limits.maxConnections`` after a reload."""
+        self._port.max_connections = self._settings.limits.max_connections + _NOT_CLIENTS
+
     def address(self) -> IAddress | None:
         """Return the address of the open port, or ``None``."""
         return self._port.address()

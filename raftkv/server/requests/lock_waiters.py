@@ -69,7 +69,7 @@ class LockWaiters:
         submit: Submit,
         barrier: Barrier,
         seconds: Callable[[], float],
-        patience_seconds: float,
+        patience_seconds: Callable[[], float],
     ) -> None:
         self._store = store
         self._submit = submit
@@ -129,7 +129,7 @@ class LockWaiters:
         if len(deadlines) > 2 * len(self._waiting) + 64:
             deadlines = self._deadlines = [each for each in deadlines if each[2].done is not None]
             heapq.heapify(deadlines)
-        deadline = request.arrived + request.wait_seconds + self._patience_seconds
+        deadline = request.arrived + request.wait_seconds + self._patience_seconds()
         heapq.heappush(deadlines, (deadline, next(self._tie_breaks), request))
 
     # -- the state -----------------------------------------------------------------------------------------------

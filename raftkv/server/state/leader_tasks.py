@@ -70,7 +70,7 @@ class LeaderTask:
 class SessionExpiry(LeaderTask):
     """Ends idle sessions.
 
-    :param session_ttl_seconds: how long a session is kept after its last write.
+    :param session_ttl_seconds: returns how long a session is kept after its last write.
     """
 
     POSTPONED = "idle sessions are dropped later: {reason}"
@@ -81,25 +81,26 @@ class SessionExpiry(LeaderTask):
         node: RaftNode,
         store: Callable[[], Store],
         submit: Callable[..., None],
-        session_ttl_seconds: float,
+        session_ttl_seconds: Callable[[], float],
         tick_interval_seconds: float,
     ) -> None:
         super().__init__(node=node, store=store, submit=submit)
-        self._ttl_ms = int(session_ttl_seconds * 1000)
-        self._ticks_between_looks = max(1, round(session_ttl_seconds / _LOOKS_PER_TTL / tick_interval_seconds))
+        self._ttl_seconds = session_ttl_seconds
+        self._tick_interval_seconds = tick_interval_seconds
         self._ticks = 0
 
     def tick(self) -> None:
         """Check for idle sessions from time to time."""
         self._ticks += 1
-        if self._ticks % self._ticks_between_looks == 0:
+        if self._ticks % max(1, round(self._ttl_seconds() / _LOOKS_PER_TTL / self._tick_interval_seconds)) == 0:
             self._look()
 
     def _look(self) -> None:
         if not self._may_propose:
             return
         store = self._store()
-        before_ms = store.idle_sessions_before(store.cluster_time_ms - self._ttl_ms, _SESSIONS_DROPPED_AT_ONCE)
+        ttl_ms = int(self._ttl_seconds() * 1000)
+        before_ms = store.idle_sessions_before(store.cluster_time_ms - ttl_ms, _SESSIONS_DROPPED_AT_ONCE)
         if before_ms > 0:
             self._propose(expire_sessions(before_ms), self._expired)
 

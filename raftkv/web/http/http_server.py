@@ -57,7 +57,7 @@ class ApiSite(Factory):
         self._closing_for_others: set[HttpConnection] = set()
         self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
         self._buffered_bytes = 0
-        self.unread: BufferLimit[HttpConnection] = BufferLimit(api.limits.max_unread_bytes, self._drop_reader)
+        self.unread: BufferLimit[HttpConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
         self._sweeping = LoopingCall(self._sweep)
