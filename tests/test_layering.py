@@ -97,7 +97,9 @@ class LayeringTests(SynchronousTestCase):
         },
         "client": {"errors", "protocols", "kvstore", "reading", "transport", "__version__"},
         "bench": {"errors", "protocols", "kvstore", "client"},
+        "mirror": {"etcd"},
         "cli": {
+            "mirror",
             *("errors", "alarms", "bench", "client", "config", "descriptors", "persistence", "offline", "__version__"),
             "transport",
         },

@@ -37,6 +37,7 @@ COMMANDS = {
         "doctor": ("doctor_command", "Look for problems of the cluster and of this machine."),
         "member": ("member_commands", "Show and change the members of a cluster."),
         "snapshot": ("snapshot_command", "Save, check and restore backups of a cluster."),
+        "mirror": ("mirror_command", "Copy keys between etcd and raftkv, and follow their changes."),
         "bench": ("bench_command", "Measure the throughput and latency of a cluster."),
         "wal": ("data_dir_commands", "Inspect the log of a stopped node."),
         "recover": ("data_dir_commands", "Make a cluster of one after the majority is lost."),

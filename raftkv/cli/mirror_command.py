@@ -1,0 +1,172 @@
+"""``raftkv mirror``: its options and its output. The work is done by :mod:`raftkv.mirror`."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import secrets
+import signal
+import ssl
+import sys
+import time
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from raftkv.cli.client_calls import json_option, node_urls
+from raftkv.cli.failures import Failure
+from raftkv.cli.printing import counted, json_line, one_line
+from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
+from raftkv.mirror.key_mirror import Mirror
+from raftkv.mirror.mirrored_range import MAX_DIFFERENCES, MirroredRange, MirrorError, prefix_bounds, quoted_key
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+class _Output:
+    """Prints progress: in a terminal as one line that is overwritten, elsewhere as a line for each change."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self._as_json = as_json
+        self._erase = "\r\x1b[K" if sys.stdout.isatty() and not as_json else ""
+        self._last = ""
+        self._counted_at = time.monotonic()
+
+    def copying(self, keys: int) -> None:
+        if self._is_count_due():
+            self.show(f"copying: {counted(keys, 'key')}", event="copying", keys=keys)
+
+    def comparing(self, keys: int) -> None:
+        if self._erase and self._is_count_due():
+            self.show(f"comparing: {counted(keys, 'key')}")
+
+    def copied(self, keys: int, written: int, revision: int) -> None:
+        text = f"copied {counted(keys, 'key')} of revision {revision} with {counted(written, 'change')}"
+        self.show(text, stays=True, event="copied", keys=keys, changes=written, revision=revision)
+
+    def following(self, revision: int, lag_revisions: int, lag_seconds: float) -> None:
+        text = f"at revision {revision}, lag {counted(lag_revisions, 'revision')}, {lag_seconds:.0f} s"
+        seconds = round(lag_seconds)
+        self.show(text, event="following", revision=revision, lag_revisions=lag_revisions, lag_seconds=seconds)
+
+    def retrying(self, reason: str) -> None:
+        self.show(f"retrying: {one_line(reason)}", stays=True, event="retrying", reason=reason)
+
+    def show(self, text: str, *, stays: bool = False, **document: Any) -> None:
+        if text == self._last:
+            return
+        self._last = text
+        if self._as_json:
+            click.echo(json_line(document), nl=False)
+        else:
+            click.echo(self._erase + text, nl=stays or not self._erase, color=True)
+
+    def close(self) -> None:
+        click.echo(self._erase, nl=False, color=True)
+
+    def _is_count_due(self) -> bool:
+        if time.monotonic() - self._counted_at < 1:
+            return False
+        self._counted_at = time.monotonic()
+        return True
+
+
+def _read_login(context: click.Context, parameter: click.Parameter, path: Path | None) -> tuple[str, str] | None:
+    if path is None:
+        return None
+    data = path.read_bytes()
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    user, _, password = data.decode(encoding, "replace").strip("\r\n").partition(":")
+    if not password or "\n" in user + password:
+        raise click.BadParameter(f"expected one line with user:password in {path}")
+    return user.strip(), password
+
+
+def _parse_urls(context: click.Context, parameter: click.Parameter, given: str) -> tuple[str, ...]:
+    urls = () if "@" in given else node_urls([given])
+    if not urls or not all(url.startswith("http") and url.count("/") == 2 for url in urls):
+        raise click.BadParameter("expected addresses without a user or path, such as http://127.0.0.1:2379")
+    return urls
+
+
+def _check_ca(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
+    if path is not None:
+        try:
+            ssl.create_default_context(cafile=path)
+        except ssl.SSLError:
+            raise click.BadParameter(f"expected certificates in PEM format in {path}") from None
+    return path
+
+
+@click.command()
+@click.option("--from", "from_urls", required=True, metavar="URL", callback=_parse_urls, help="The source.")
+@click.option("--to", "to_urls", required=True, metavar="URL", callback=_parse_urls, help="The destination.")
+@click.option("--prefix", default="", help="Copy only the keys with this prefix.")
+@click.option("--dest-prefix", help="Replaces --prefix in the copied keys.")
+@click.option("--check", is_flag=True, help="Only compare; the exit status is 1 if keys differ.")
+@click.option("--from-auth", type=_FILE, callback=_read_login, help="File with user:password for the source.")
+@click.option("--to-auth", type=_FILE, callback=_read_login, help="File with user:password for the destination.")
+@click.option("--from-ca", type=_FILE, callback=_check_ca, help="CA of the source's certificate.")
+@click.option("--to-ca", type=_FILE, callback=_check_ca, help="CA of the destination's certificate.")
+@json_option
+def mirror(prefix: str, dest_prefix: str | None, check: bool, as_json: bool, **sides: Any) -> None:
+    """Copy keys between etcd and raftkv clusters, and follow their changes until interrupted.
+
+    A URL is the client address of a node, or several separated by commas. The destination range must be empty at the
+    first start; a later start resumes.
+    """
+    prefixes = {"from": os.fsencode(prefix), "to": os.fsencode(prefix if dest_prefix is None else dest_prefix)}
+    with ExitStack() as stack:
+        output = stack.enter_context(closing(_Output(as_json=as_json)))
+
+        def connect(side: str) -> RemoteEndpoint:
+            endpoint = RemoteEndpoint(sides[f"{side}_urls"], ca=sides[f"{side}_ca"], login=sides[f"{side}_auth"])
+            stack.callback(endpoint.close)
+            try:
+                endpoint.connect(prefix_bounds(prefixes[side])["key"])
+            except EndpointError as error:
+                if "user name is empty" in str(error):
+                    raise Failure(
+                        f"the cluster of --{side} needs a login: use --{side}-auth", "unauthenticated"
+                    ) from None
+                raise
+            return endpoint
+
+        try:
+            mirrored = MirroredRange(
+                connect("from"), connect("to"), prefix=prefixes["from"], destination_prefix=prefixes["to"]
+            )
+            if check:
+                _check(mirrored, output)
+                return
+            signal.signal(signal.SIGTERM, signal.default_int_handler)
+            with suppress(KeyboardInterrupt):  # the normal end
+                Mirror(mirrored, output, owner=secrets.token_hex(8), now=time.monotonic, sleep=time.sleep).run()
+        except MirrorError as error:
+            raise Failure(one_line(str(error)), "conflict") from None
+        except EndpointError as error:
+            raise Failure(one_line(str(error)), "unreachable" if error.is_temporary else "failed") from None
+
+
+def _check(mirrored: MirroredRange, output: _Output) -> None:
+    result = mirrored.compare(time.sleep, output.comparing)
+    count = len(result.differences)
+    verdict = counted(count, "difference") if count else "no difference"
+    summary = (
+        f"{verdict} in {'the first ' if count == MAX_DIFFERENCES else ''}{counted(result.keys, 'key')} "
+        f"(source at revision {result.source_revision}, destination at {result.destination_revision})"
+    )
+    output.show(
+        "\n".join([*(f"{quoted_key(key)}: {reason}" for key, reason in result.differences), summary]),
+        stays=True,
+        keys=result.keys,
+        source_revision=result.source_revision,
+        destination_revision=result.destination_revision,
+        differences=[
+            {"key": key.decode(errors="backslashreplace"), "reason": reason} for key, reason in result.differences
+        ],
+    )
+    if count:
+        raise click.exceptions.Exit(1)

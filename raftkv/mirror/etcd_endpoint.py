@@ -1,0 +1,302 @@
+"""A blocking client for etcd's v3 API, over the JSON gateway or, if the cluster has none, over gRPC.
+
+It logs in, and changes to the next address after a failure. Repeating a failed call is left to the caller.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import queue
+import socket
+import ssl
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, Protocol
+from urllib.parse import urlsplit
+
+import orjson
+
+from raftkv.etcd.etcd_errors import CANCELLED, DEADLINE_EXCEEDED, UNAUTHENTICATED, UNAVAILABLE, UNIMPLEMENTED
+from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
+
+TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call
+
+_BY_NAME: Final = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
+#: etcd sends some of these with the code UNKNOWN.
+_TEMPORARY_TEXTS: Final = ("too many requests", "context canceled", "deadline exceeded", "stopped", "proposal dropped")
+
+
+class EndpointError(Exception):
+    """A call has failed.
+
+    :ivar code: the status code of gRPC.
+    """
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the call may succeed later or at another node. A write may have been applied."""
+        return self.code in (UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED) or str(self).endswith(_TEMPORARY_TEXTS)
+
+
+class WatchResponses(Protocol):
+    """An open watch."""
+
+    def receive(self, timeout_seconds: float) -> Any:
+        """Return the next ``WatchResponse``; ``None`` if there is none in time.
+
+        :raises EndpointError: the watch has ended.
+        """
+
+    def close(self) -> None:
+        """End the watch."""
+
+
+class EtcdEndpoint(Protocol):
+    """A cluster with etcd's API. Both methods raise :class:`EndpointError`."""
+
+    def call(self, name: str, **request: Any) -> Any:
+        """Return the response of a method, such as ``Range``."""
+
+    def watch(self, **request: Any) -> WatchResponses:
+        """Open a watch with the fields of a ``WatchCreateRequest``."""
+
+
+class _ThreadedResponses:
+    """Reads a stream in a thread, a few messages ahead, so that the caller can wait with a time limit."""
+
+    def __init__(self, responses: Iterator[Any], cancel: Callable[[], object]) -> None:
+        self._cancel = cancel
+        self._queue: queue.Queue[Any] = queue.Queue(128)
+        self._has_ended = False
+        threading.Thread(target=self._read, args=(responses,), daemon=True).start()
+
+    def _read(self, responses: Iterator[Any]) -> None:
+        try:
+            for response in responses:
+                self._queue.put(response)
+            raise EndpointError(UNAVAILABLE, "the server has ended the watch")
+        except Exception as error:  # raised again by receive
+            self._queue.put(error)
+
+    def receive(self, timeout_seconds: float) -> Any:
+        try:
+            response = self._queue.get(timeout=timeout_seconds)
+        except queue.Empty:
+            return None
+        if isinstance(response, Exception):
+            self._has_ended = True
+            raise response
+        return response
+
+    def close(self) -> None:
+        self._cancel()
+        while not self._has_ended:
+            self._has_ended = isinstance(self._queue.get(), Exception)
+
+
+class _NoGateway(EndpointError):
+    """The response is not one of etcd's JSON gateway."""
+
+
+class _GatewayChannel:
+    """Calls to one node over HTTP/1.1 with JSON."""
+
+    def __init__(self, url: str, ca: Path | None) -> None:
+        self._url = url
+        self._tls = ssl.create_default_context(cafile=ca) if url.startswith("https:") else None
+        self._connection = self._new_connection()
+
+    def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
+        with self._errors():
+            return self._decode(method, self._post(self._connection, method, request, token).read())
+
+    def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
+        connection = self._new_connection()
+        with self._errors():
+            connection.connect()
+            sock = connection.sock
+            response = self._post(connection, method, request, token)
+        # A watch may be silent for a long time, so only the kernel can notice a lost connection.
+        sock.settimeout(None)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option in ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT"):
+            if hasattr(socket, option):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), 3)
+
+        def responses() -> Iterator[Any]:
+            with self._errors(), contextlib.closing(connection):
+                yield from (self._decode(method, line) for line in response if line.strip())
+
+        def cancel() -> None:
+            with contextlib.suppress(OSError):  # it has ended already
+                sock.shutdown(socket.SHUT_RDWR)
+
+        return _ThreadedResponses(responses(), cancel)
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def _new_connection(self) -> http.client.HTTPConnection:
+        address = urlsplit(self._url).netloc
+        if self._tls is None:
+            return http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)
+        return http.client.HTTPSConnection(address, timeout=TIMEOUT_SECONDS, context=self._tls)
+
+    def _post(
+        self, connection: http.client.HTTPConnection, method: EtcdMethod, request: Mapping[str, Any], token: str
+    ) -> http.client.HTTPResponse:
+        headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
+        if token:
+            headers["Authorization"] = token
+        connection.request("POST", method.gateway_paths[0], orjson.dumps(method.request.to_json(request)), headers)
+        return connection.getresponse()
+
+    def _decode(self, method: EtcdMethod, body: bytes) -> Any:
+        try:
+            document = orjson.loads(body)
+            response = document.get("result", document)
+            if "header" in response:
+                return method.response.from_json(response)
+            error = document["error"] if isinstance(document.get("error"), dict) else document
+            code, message = int(error.get("grpc_code") or error["code"]), error["message"]
+        except (ValueError, LookupError, TypeError, AttributeError):
+            raise _NoGateway(UNAVAILABLE, f"{self._url}: expected etcd's JSON, got {body[:200]!r}") from None
+        raise EndpointError(code, f"{self._url}: {message}")
+
+    @contextlib.contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (http.client.BadStatusLine, ConnectionResetError) as error:  # as from a port with only HTTP/2
+            raise _NoGateway(UNAVAILABLE, f"{self._url}: the connection was closed without a response") from error
+        except (OSError, http.client.HTTPException) as error:
+            raise EndpointError(UNAVAILABLE, f"{self._url}: {getattr(error, 'strerror', None) or error}") from error
+
+
+class _GrpcChannel:
+    """Calls to one node with the optional package grpcio."""
+
+    def __init__(self, url: str, ca: Path | None) -> None:
+        import grpc
+
+        self._url = url
+        self._error_class = grpc.RpcError
+        address = urlsplit(url).netloc
+        options = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0)]
+        if url.startswith("https:"):
+            self._channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(ca and ca.read_bytes()), options)
+        else:
+            self._channel = grpc.insecure_channel(address, options)
+
+    def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
+        responses = list(self._responses(self._start(method, request, token, TIMEOUT_SECONDS)))
+        if not responses:
+            raise EndpointError(UNAVAILABLE, f"{self._url}: the call has ended without a response")
+        return responses[0]
+
+    def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
+        call = self._start(method, request, token, None)
+        return _ThreadedResponses(self._responses(call), call.cancel)
+
+    def close(self) -> None:
+        self._channel.close()
+
+    def _start(self, method: EtcdMethod, request: Mapping[str, Any], token: str, timeout: float | None) -> Any:
+        start = self._channel.unary_stream(method.path, method.request.encode, method.response.decode)
+        return start(request, timeout=timeout, metadata=[("hasleader", "true"), *([("token", token)] if token else [])])
+
+    def _responses(self, call: Any) -> Iterator[Any]:
+        try:
+            yield from call
+        except self._error_class as error:
+            raise EndpointError(error.code().value[0], f"{self._url}: {error.details()}") from None
+
+
+class RemoteEndpoint:
+    """An :class:`EtcdEndpoint` on the network.
+
+    :param urls: of nodes of one cluster.
+    :param ca: file with the CAs to trust; ``None`` for those of the system.
+    :param login: user and password.
+    """
+
+    def __init__(self, urls: Sequence[str], *, ca: Path | None = None, login: tuple[str, str] | None = None) -> None:
+        self._urls = deque(urls)
+        self._ca = ca
+        self._login = login
+        self._token = ""
+        self._channel_class: type[_GatewayChannel | _GrpcChannel] = _GatewayChannel
+        self._channel = self._channel_class(urls[0], ca)
+
+    def connect(self, key: bytes) -> None:
+        """Find a node that answers, and its protocol, by reading a key."""
+        failures = []
+        for _ in range(len(self._urls)):
+            try:
+                self._connect_first(key)
+                return
+            except EndpointError as error:
+                if not error.is_temporary:
+                    raise
+                failures.append(str(error))
+                self._urls.rotate(-1)
+        raise EndpointError(UNAVAILABLE, "; ".join(failures))
+
+    def call(self, name: str, **request: Any) -> Any:
+        """Return the response of a method. After a temporary failure, the next call uses the next node."""
+        try:
+            return self._call_logged_in(_BY_NAME[name], request)
+        except EndpointError as error:
+            if error.is_temporary:
+                self._urls.rotate(-1)
+                self._reopen(self._channel_class)
+            raise
+
+    def watch(self, **request: Any) -> WatchResponses:
+        """Open a watch."""
+        self.call("Range", key=request["key"], count_only=True)  # renews the token, or changes the node
+        return self._channel.stream(_BY_NAME["Watch"], {"create_request": request}, self._token)
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._channel.close()
+
+    def _connect_first(self, key: bytes) -> None:
+        request = {"key": key, "count_only": True}
+        self._reopen(_GatewayChannel)
+        try:
+            self._call_logged_in(_BY_NAME["Range"], request)
+        except _NoGateway as refusal:
+            try:
+                self._reopen(_GrpcChannel)
+                self._call_logged_in(_BY_NAME["Range"], request)
+            except ImportError:
+                advice = "if it serves only gRPC, install the package grpcio"
+                raise EndpointError(UNAVAILABLE, f"{refusal}; {advice}") from None
+            except EndpointError as error:
+                raise refusal if error.is_temporary or error.code == UNIMPLEMENTED else error from None
+
+    def _reopen(self, channel_class: type[_GatewayChannel | _GrpcChannel]) -> None:
+        self._channel.close()
+        self._channel = channel_class(self._urls[0], self._ca)
+        self._channel_class = channel_class
+
+    def _call_logged_in(self, method: EtcdMethod, request: Mapping[str, Any]) -> Any:
+        try:
+            return self._channel.call(method, request, self._token)
+        except EndpointError as error:
+            needs_login = error.code == UNAUTHENTICATED or str(error).endswith(
+                ("user name is empty", "auth store is old", "permission denied")
+            )
+            if self._login is None or not needs_login:
+                raise
+        name, password = self._login
+        self._token = self._channel.call(_BY_NAME["Authenticate"], {"name": name, "password": password}, "").token
+        return self._channel.call(method, request, self._token)

@@ -1,0 +1,261 @@
+"""Copies one revision of a range, and then follows its changes with a watch.
+
+Each transaction compares and writes the checkpoint. So a delayed or repeated transaction has no effect, and a second
+process is noticed. After a failure the mirror does the same as after a restart: it continues from the checkpoint.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from itertools import groupby
+from typing import Any, Final, NoReturn, Protocol
+
+import orjson
+
+from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAUTHENTICATED, UNAVAILABLE
+from raftkv.etcd.etcd_messages import CompareTarget, EventType
+from raftkv.mirror.etcd_endpoint import EndpointError
+from raftkv.mirror.lease_copies import LeaseCopies
+from raftkv.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, prefix_bounds, quoted_key
+
+MAX_CHANGES: Final = 127  #: of a transaction; with the checkpoint, this is etcd's limit of operations
+MAX_BYTES: Final = 1024 * 1024  #: of the changes of a transaction
+
+_RETRY_SECONDS: Final = 0.5
+_WAIT_SECONDS: Final = 0.2  # for events, before leases and lag are checked again
+_SAMPLE_SECONDS: Final = 1.0  # between two measurements of the lag
+
+_Change = tuple[bytes, Any]  # a key of the destination, and the record of the source or None to delete it
+
+
+class MirrorReport(Protocol):
+    """Receives the progress of a mirror."""
+
+    def copying(self, keys: int) -> None:
+        """A copy of the whole range has reached this number of keys."""
+
+    def copied(self, keys: int, written: int, revision: int) -> None:
+        """The destination has all keys of a revision. ``written`` keys had to be set or deleted."""
+
+    def following(self, revision: int, lag_revisions: int, lag_seconds: float) -> None:
+        """The destination is at this revision of the source. Called once a second."""
+
+    def retrying(self, reason: str) -> None:
+        """The mirror is recovering from a failure."""
+
+
+class Mirror:
+    """Keeps the destination of a range equal to its source.
+
+    :param owner: a name that no other process uses.
+    :param now: a monotonic clock, in seconds.
+    """
+
+    def __init__(
+        self,
+        mirrored: MirroredRange,
+        report: MirrorReport,
+        *,
+        owner: str,
+        now: Callable[[], float],
+        sleep: Callable[[float], None],
+    ) -> None:
+        self._range = mirrored
+        self._report = report
+        self._owner = owner
+        self._now = now
+        self._sleep = sleep
+        self._leases = LeaseCopies(mirrored, now)
+        self._is_owner = False
+        self._revision = 0  # of the source, in the checkpoint
+        self._written_at = 0  # mod revision of the checkpoint
+        self._pending: dict[bytes, Any] = {}  # changes for the next transaction
+        self._pending_bytes = 0
+        self._pending_revision = 0  # of the source, after these changes
+        self._samples: deque[tuple[float, int]] = deque()  # times at which the source had revisions not yet copied
+
+    def run(self) -> NoReturn:
+        """Run until interrupted.
+
+        :raises MirrorError: a decision of the user is needed.
+        :raises EndpointError: a call has failed permanently.
+        """
+        while True:
+            try:
+                self._resume()
+                if not self._revision:
+                    self._copy()
+                # One revision early: if etcd has compacted exactly the first revision of a watch, it omits its deletes.
+                self._follow(self._revision)
+            except EndpointError as error:
+                if not error.is_temporary and error.code != UNAUTHENTICATED and "compacted" not in str(error):
+                    raise
+                self._report.retrying(str(error))
+                self._sleep(_RETRY_SECONDS)
+
+    def _resume(self) -> None:
+        """Read the checkpoint, and write it again, which invalidates all transactions that are still on their way."""
+        checkpoint, self._written_at, header = self._range.read_checkpoint()
+        if self._is_owner and checkpoint.owner != self._owner:
+            key = quoted_key(self._range.checkpoint_key)
+            raise MirrorError(f"another mirror has taken over this range, or {key} was deleted in the destination")
+        if not self._written_at and (existing := next(self._range.copies(), None)):
+            raise MirrorError(f"the destination must be empty at the first start, but has {quoted_key(existing.key)}")
+        if checkpoint.revision > (current := self._range.source_revision()):
+            raise MirrorError(
+                f"the source is at revision {current}, but revision {checkpoint.revision} was copied from it. To "
+                f"replace the newer copy, set {quoted_key(self._range.checkpoint_key)} to {{}} in the destination"
+            )
+        # Only a pass over all keys finds the leases of an earlier process, and the keys that have expired since.
+        self._revision = 0 if checkpoint.has_leases and not self._is_owner else checkpoint.revision
+        self._pending, self._pending_bytes, self._pending_revision = {}, 0, self._revision
+        self._commit((), self._revision, is_exact=checkpoint.is_exact)
+        self._is_owner = True
+        if header.cluster_id == self._range.source_cluster_id:
+            self._refuse_loop()
+
+    def _refuse_loop(self) -> None:
+        """Fail if copies would be copied again. Equal ids are no proof: etcd derives them from its configuration."""
+        shorter, longer = sorted((self._range.prefix, self._range.destination_prefix), key=len)
+        if longer.startswith(shorter) and self._range.source.call("Range", key=self._range.checkpoint_key).kvs:
+            self._range.destination.call("DeleteRange", key=self._range.checkpoint_key)
+            raise MirrorError("source and destination are the same cluster, and their prefixes overlap")
+
+    def _copy(self) -> None:
+        """Write all differences between the current revision of the source and the destination."""
+        self._leases.renew()
+        self._leases.was_lost = False
+        revision = self._range.source_revision()
+        keys = written = 0
+        for key, original, copy in self._range.pairs(revision):
+            if not (
+                original
+                and copy
+                and original.value == copy.value
+                and self._leases.holds(original.lease, copy.lease, copy.mod_revision)
+            ):
+                self._add([(key, original)], 0)
+                written += 1
+            keys += original is not None
+            self._report.copying(keys)
+            self._leases.renew()
+        self._pending_revision = revision
+        self._flush()
+        self._report.copied(keys, written, revision)
+
+    def _follow(self, start_revision: int) -> None:
+        """Apply the changes after the checkpoint. Return if the whole range has to be copied again."""
+        bounds = prefix_bounds(self._range.prefix)
+        reason = "a lease has expired in the destination"
+        with closing(self._range.source.watch(**bounds, start_revision=start_revision)) as watch:
+            heard_at = next_sample = self._now()
+            while not self._leases.was_lost:
+                response = watch.receive(0 if self._pending else _WAIT_SECONDS)
+                if response is not None and response.compact_revision:
+                    if response.compact_revision == start_revision == self._revision:
+                        self._follow(start_revision + 1)
+                        return
+                    reason = f"the source has compacted revision {self._revision + 1}"
+                    break
+                if response is not None:
+                    self._apply(response)
+                    heard_at = self._now()
+                is_idle = response is None and not self._pending
+                if self._pending and (response is None or self._now() >= next_sample):
+                    self._flush()
+                if self._now() >= next_sample:
+                    self._report_lag(is_quiet=is_idle and self._now() - heard_at >= _SAMPLE_SECONDS)
+                    next_sample = self._now() + _SAMPLE_SECONDS
+                self._leases.renew()
+        self._report.retrying(f"{reason}; comparing all keys")
+        self._commit((), 0, is_exact=False)
+
+    def _apply(self, response: Any) -> None:
+        if response.canceled:
+            raise EndpointError(UNAVAILABLE, f"the source has canceled the watch: {response.cancel_reason}")
+        for revision, events in groupby(response.events, key=lambda event: event.kv.mod_revision):
+            changes = [
+                (key, event.kv if event.type == EventType.PUT else None)
+                for event in events
+                if (key := self._range.destination_key(event.kv.key)) is not None
+            ]
+            if revision > self._pending_revision:
+                self._add(changes, revision)
+
+    def _report_lag(self, *, is_quiet: bool) -> None:
+        """Report the lag. If the watch is quiet, later revisions have changed only keys outside the range.
+
+        A progress request would prove that, but etcd before 3.4.31 can answer it ahead of earlier events.
+        """
+        current, now = self._range.source_revision(), self._now()
+        lag = 0 if is_quiet else current - self._revision
+        self._samples.append((now, current))
+        while self._samples and self._samples[0][1] <= current - lag:
+            self._samples.popleft()
+        self._report.following(self._revision, lag, now - self._samples[0][0] if self._samples else 0.0)
+        if is_quiet and self._range.read_checkpoint()[1] != self._written_at:
+            raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
+
+    def _add(self, changes: Sequence[_Change], revision: int) -> None:
+        """Queue the changes of a revision. They share a transaction if they fit into one."""
+        sizes = [len(key) + (len(record.value) if record else 0) for key, record in changes]
+        if not self._fits(len(changes), sum(sizes)):
+            self._flush()
+        for (key, record), size_bytes in zip(changes, sizes, strict=True):
+            if not self._fits(1, size_bytes):
+                self._flush(is_exact=False)
+            self._pending[key] = record
+            self._pending_bytes += size_bytes
+        self._pending_revision = revision
+
+    def _fits(self, count: int, size_bytes: int) -> bool:
+        is_within = len(self._pending) + count <= MAX_CHANGES and self._pending_bytes + size_bytes <= MAX_BYTES
+        return is_within or not self._pending
+
+    def _flush(self, *, is_exact: bool = True) -> None:
+        self._write(list(self._pending.items()), self._pending_revision, is_exact=is_exact)
+        self._pending, self._pending_bytes = {}, 0
+        self._leases.renew()
+
+    def _write(self, changes: Sequence[_Change], revision: int, *, is_exact: bool) -> None:
+        """Commit changes. If they are refused, halve them: either a limit is lower than ours, or one key is invalid."""
+        try:
+            self._commit(changes, revision, is_exact=is_exact)
+        except EndpointError as error:
+            if "lease not found" in str(error):
+                self._leases.renew(everything=True)
+                raise EndpointError(UNAVAILABLE, str(error)) from error
+            if error.code != INVALID_ARGUMENT or not changes:
+                raise
+            if len(changes) == 1:
+                self._commit((), 0, is_exact=False)  # else the next start would replay this change
+                raise MirrorError(f"the destination refuses the key {quoted_key(changes[0][0])}: {error}") from error
+            half = len(changes) // 2
+            self._write(changes[:half], self._revision, is_exact=False)
+            self._write(changes[half:], revision, is_exact=is_exact)
+
+    def _commit(self, changes: Sequence[_Change], revision: int, *, is_exact: bool) -> None:
+        operations = [
+            {"request_put": {"key": key, "value": record.value, "lease": self._leases.copy_of(record.lease)}}
+            if record
+            else {"request_delete_range": {"key": key}}
+            for key, record in changes
+        ]
+        was_lost = self._leases.was_lost
+        checkpoint = MirrorCheckpoint(
+            revision=revision,
+            is_exact=is_exact and not was_lost,
+            has_leases=bool(self._leases) or was_lost,
+            owner=self._owner,
+        )
+        key = self._range.checkpoint_key
+        response = self._range.destination.call(
+            "Txn",
+            compare=[{"key": key, "target": CompareTarget.MOD, "mod_revision": self._written_at}],
+            success=[*operations, {"request_put": {"key": key, "value": orjson.dumps(checkpoint)}}],
+        )
+        if not response.succeeded:
+            raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
+        self._revision, self._written_at = revision, response.header.revision

@@ -1,0 +1,104 @@
+"""B108: ``raftkv mirror`` between real nodes of raftkv and of etcd."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import subprocess
+import threading
+
+from raftkv.mirror.etcd_endpoint import RemoteEndpoint
+from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, free_port
+
+
+class MirrorCommandTests(FunctionalTestCase):
+    """The command, with a real etcd on one side."""
+
+    def start_mirror(self, *options: str) -> Node:
+        """Start a mirror, and wait until it follows changes."""
+        mirror = self.make_node(f"mirror{len(self.nodes)}")
+        mirror.command = (*RAFTKV, "mirror", *options)
+        mirror.start()
+        self.wait_until(lambda: "lag" in mirror.log() or not mirror.is_running, "the copy", 60)
+        self.assertTrue(mirror.is_running, mirror.log())
+        return mirror
+
+    def check(self, *options: str, status: int = 0) -> str:
+        """Compare both sides, and return the output."""
+        command = [*RAFTKV, "mirror", "--check", *options]
+        done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=90, check=False)
+        self.assertEqual(done.returncode, status, f"{done.stdout}{done.stderr}{self.logs(8)}")
+        return done.stdout + done.stderr
+
+    def connect(self, node: Node) -> RemoteEndpoint:
+        """Return a client for a node."""
+        endpoint = RemoteEndpoint([node.url])
+        self.addCleanup(endpoint.close)
+        endpoint.connect(b"any")
+        return endpoint
+
+    def test_from_etcd(self) -> None:
+        """Keys move during writes, although the mirror and a node are killed, and etcd compacts and restarts."""
+        etcd, nodes = self.start_etcd(), self.make_cluster()
+        source, writing, stop = self.connect(etcd), self.connect(etcd), threading.Event()
+        source.call("Put", key=b"old/large", value=bytes(range(256)) * 4096)
+        source.call("Put", key=b"old/gone", value=b"soon")
+
+        def write() -> None:
+            for number in itertools.takewhile(lambda _: not stop.wait(0.01), itertools.count()):
+                writing.call("Put", key=b"old/%d" % (number % 50), value=b"%d" % number)
+
+        writer = threading.Thread(target=write)
+        writer.start()
+        self.addCleanup(writer.join)
+        self.addCleanup(stop.set)
+        options = ("--from", etcd.url, "--to", ",".join(node.url for node in nodes), "--prefix", "old/")
+        options += ("--dest-prefix", "new/")
+        mirror = self.start_mirror(*options)
+        self.assertIn("no difference", self.check(*options))
+        stop.set()
+        writer.join()
+        last = source.call("Put", key=b"old/last").header.revision
+        self.wait_until(lambda: f"at revision {last}, lag 0" in mirror.log(), "no lag")
+        mirror.kill()
+
+        source.call("Compact", revision=source.call("DeleteRange", key=b"old/gone").header.revision, physical=True)
+        self.assertIn("'new/gone': only in the destination", self.check(*options, status=1))
+        mirror = self.start_mirror(*options)
+        source.call("Put", key=b"old/leased", value=b"up", lease=source.call("LeaseGrant", TTL=600).ID)
+        self.wait_until(lambda: nodes[1].get("new/leased"), "the key with a lease")
+        nodes[0].kill()
+        etcd.stop()
+        etcd.start()
+        self.wait_until(lambda: etcd.log().count("ready to serve client requests") == 2, "etcd")
+        last = self.connect(etcd).call("Put", key=b"old/last", value=b"again").header.revision
+        self.wait_until(lambda: f"at revision {last}, lag 0" in mirror.log(), "no lag")
+        self.assertEqual([nodes[1].get(key) for key in ("new/gone", "new/last")], [None, "again"])
+        self.check(*options)
+        self.assertEqual(mirror.stop(), 0)
+
+    def test_to_etcd(self) -> None:
+        """Keys move from a node with TLS to an etcd with a login and without a JSON gateway, and back."""
+        etcd, node = self.start_etcd("--enable-grpc-gateway=false"), self.make_node(tls=True)
+        node.start()
+        for command in ("user add root:pass:word", "auth enable"):
+            subprocess.run(["etcdctl", f"--endpoints={etcd.url}", *command.split()], capture_output=True, check=True)
+        login, ca = self.folder / "login", str(self.certs.authority_path)
+        login.write_text("root:pass:word\r\n", encoding="utf-8-sig")
+        self.wait_ready(node)
+        node.request("POST", "/set", {"key": "a/1", "value": "before", "ttl": 600})
+
+        there = ("--from", node.url, "--from-ca", ca, "--to", etcd.url, "--prefix", "a/")
+        self.assertIn("use --to-auth", self.check(*there, status=1))
+        self.start_mirror(*there, "--to-auth", str(login))
+        back = ("--from", etcd.url, "--from-auth", str(login), "--to", node.url, "--to-ca", ca, "--dest-prefix", "b/")
+        self.start_mirror(*back)
+        node.set("a/2", "after")
+        self.wait_until(lambda: node.get("b/a/2") == "after", "the key to return")
+        result = json.loads(self.check(*back, "--json"))
+        self.assertEqual((result["keys"], result["differences"]), (2, []))
+
+    def test_unreachable(self) -> None:
+        """An address without a server is an error at once."""
+        address = f"127.0.0.1:{free_port()}"
+        self.assertIn(f"{address}: Connection refused", self.check("--from", address, "--to", address, status=1))

@@ -1,0 +1,341 @@
+"""B108: a mirror between two simulated clusters."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections import deque
+from random import Random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.etcd.etcd_api import EtcdApi
+from raftkv.etcd.etcd_calls import CallContext
+from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAVAILABLE, EtcdError
+from raftkv.mirror.etcd_endpoint import EndpointError
+from raftkv.mirror.key_mirror import MAX_BYTES, Mirror
+from raftkv.mirror.mirrored_range import MirroredRange, MirrorError, prefix_bounds
+from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
+from raftkv.testing.network import NetworkSettings
+from tests.etcd.etcd_model import BY_NAME
+
+
+class Killed(Exception):
+    """Ends a mirror."""
+
+
+class SimulatedEndpoint:
+    """etcd's API on the leader of a simulated cluster."""
+
+    def __init__(self, seed, sleep):
+        self.cluster = SimulatedCluster(settings=ClusterSettings(), network_settings=NetworkSettings(), seed=seed)
+        self.cluster.start_all()
+        self.sleep = sleep
+        self.random = Random(seed)
+
+    def leader(self):
+        self.cluster.clock.run_while(lambda: self.cluster.leader() is None, limit_seconds=30)
+        name = self.cluster.leader()
+        life, limits = self.cluster.nodes[name].life, self.cluster.config(name).limits
+        api = EtcdApi(key_value=life.replica, node=life.replica, limits=limits, clock=life.clock, random=self.random)
+        return life, api
+
+    def call(self, name, **request):
+        if name == "LeaseKeepAlive":
+            with contextlib.closing(SimulatedStream(self, name, request)) as stream:
+                self.cluster.clock.run_while(lambda: not (stream.responses or stream.has_ended), limit_seconds=30)
+                return stream.receive(0)
+        (life, api), method, outcomes = self.leader(), BY_NAME[name], []
+        life.clock.run(lambda: api.call(method.path, method.request.create(**request), CallContext(), outcomes.append))
+        self.cluster.clock.run_while(lambda: not outcomes, limit_seconds=30)
+        if isinstance(outcomes[0], EtcdError):
+            raise EndpointError(outcomes[0].code, outcomes[0].message)
+        return method.response.create(**outcomes[0])
+
+    def put(self, key, value=b"value", **more):
+        self.call("Put", key=key, value=value, **more)
+
+    def compact(self):
+        self.call("Compact", revision=self.call("Range", key=b"any").header.revision)
+
+    def content(self, prefix):
+        records = self.call("Range", **prefix_bounds(prefix)).kvs
+        return {record.key.removeprefix(prefix): (record.value, bool(record.lease)) for record in records}
+
+    def restart_leader(self):
+        self.leader()
+        name = self.cluster.leader()
+        self.cluster.crash(name, power_loss=True)
+        self.cluster.start(name)
+        self.sleep(3)
+
+
+class SimulatedStream:
+    """Both ends of a stream with one request."""
+
+    def __init__(self, endpoint, name, request):
+        self.method = BY_NAME[name]
+        self.endpoint, self.responses, self.has_ended = endpoint, deque(), False
+        self.life, api = endpoint.leader()
+        self.stream = api.open(self.method.path, CallContext(), self)
+        self.life.clock.run(lambda: self.stream.receive(self.method.request.create(**request)))
+
+    def send(self, response):
+        self.responses.append(self.method.response.create(**response))
+        return True
+
+    def end(self, error):
+        self.has_ended = True
+
+    def receive(self, timeout_seconds):
+        if self.responses:
+            return self.responses.popleft()
+        if self.has_ended or self.endpoint.leader()[0] is not self.life:
+            raise EndpointError(UNAVAILABLE, "connection lost")
+        self.endpoint.sleep(timeout_seconds)
+        return self.responses.popleft() if self.responses else None
+
+    def close(self):
+        self.stream.close()
+
+
+class Intercepted:
+    """An endpoint as the mirror sees it: ``intercept(call, name, request)`` makes each call."""
+
+    def __init__(self, endpoint, intercept):
+        self.call = lambda name, **request: intercept(lambda: endpoint.call(name, **request), name, request)
+        self.watch = lambda **request: SimulatedStream(endpoint, "Watch", {"create_request": request})
+
+
+class MirrorTests(SynchronousTestCase):
+    """A mirror from ``a/`` to ``b/``. The test is also its report."""
+
+    def setUp(self):
+        self.now = 0.0
+        self.source, self.destination = SimulatedEndpoint(1, self.sleep), SimulatedEndpoint(2, self.sleep)
+        self.sleep(5)
+        self.owners = map(str, itertools.count())
+        self.copies, self.retries, self.transactions = [], [], []
+        self.prefixes = {"prefix": b"a/", "destination_prefix": b"b/"}
+
+    def sleep(self, seconds):
+        self.now += seconds
+        for side in (self.source, self.destination):
+            side.cluster.clock.advance(seconds)
+
+    def copying(self, keys):
+        self.assertGreaterEqual(keys, 0)
+
+    def copied(self, keys, written, revision):
+        self.copies.append((keys, written))
+
+    def retrying(self, reason):
+        self.retries.append(reason)
+        self.assertLess(len(self.retries), 300, self.retries[-5:])
+
+    def following(self, revision, lag_revisions, lag_seconds):
+        if not lag_revisions:
+            if not self.steps:
+                raise Killed
+            self.steps.pop(0)()
+
+    def mirror(self, *steps, intercept=lambda call, name, request: call()):
+        """Run a mirror. Each time it reports no lag, take the next step; after the last one, kill it."""
+
+        def record(call, name, request):
+            if name == "Txn" and request["success"][:-1]:
+                self.transactions.append(request["success"][:-1])
+            return intercept(call, name, request)
+
+        self.steps = list(steps)
+        with contextlib.suppress(Killed):
+            sides = (Intercepted(side, record) for side in (self.source, self.destination))
+            mirrored = MirroredRange(*sides, **self.prefixes)
+            Mirror(mirrored, self, owner=next(self.owners), now=lambda: self.now, sleep=self.sleep).run()
+
+    def differences(self):
+        mirrored = MirroredRange(self.source, self.destination, **self.prefixes)
+        return mirrored.compare(self.sleep, self.copying).differences
+
+    def assert_equal(self):
+        source, destination = self.prefixes.values()
+        self.assertEqual(self.destination.content(destination), self.source.content(source))
+        self.assertEqual(self.differences(), [])
+
+    def fill(self, count, start=0):
+        for first in range(start, start + count, 100):
+            keys = [b"a/%03d" % number for number in range(first, min(first + 100, start + count))]
+            self.source.call("Txn", success=[{"request_put": {"key": key, "value": b"\xff" + key}} for key in keys])
+
+    def test_resume(self):
+        """A second start copies only the later changes, and no key outside the prefix."""
+        self.fill(200)
+        self.mirror(lambda: self.source.put(b"outside"))
+        self.source.call("DeleteRange", key=b"a/001")
+        self.mirror(lambda: self.source.put(b"a/empty", b""))
+        self.assertEqual([len(each) for each in self.transactions], [127, 73, 1, 1])
+        self.assertEqual(self.copies, [(200, 200)])
+        self.assert_equal()
+
+    def test_revisions(self):
+        """A revision is split only if it does not fit into one transaction."""
+        self.mirror(lambda: self.fill(200), lambda: self.source.call("DeleteRange", **prefix_bounds(b"a/")))
+        self.assertEqual([len(each) for each in self.transactions], [100, 100, 127, 73])
+        self.assert_equal()
+
+    def test_large_values(self):
+        """Transactions are limited in bytes too."""
+        for key in (b"a/1", b"a/2", b"a/3"):
+            self.source.put(key, bytes(MAX_BYTES * 2 // 5))
+        self.mirror()
+        self.assertEqual([len(each) for each in self.transactions], [2, 1])
+
+    def test_not_empty(self):
+        """The first start refuses a destination with keys, and writes nothing."""
+        self.destination.put(b"b/mine")
+        self.assertIn("'b/mine'", str(self.assertRaises(MirrorError, self.mirror)))
+        self.assertEqual(list(self.destination.content(b"")), [b"b/mine"])
+
+    def test_checkpoints(self):
+        """The checkpoints of other mirrors are not copied."""
+        self.prefixes = {"prefix": b"", "destination_prefix": b""}
+        self.source.put(b"raftkv-mirror/other1")
+        self.mirror(lambda: self.source.put(b"raftkv-mirror/other2"))
+        self.assertEqual(self.transactions, [])
+        self.assertEqual(self.differences(), [])
+
+    def test_loop(self):
+        """Overlapping ranges of one cluster are refused."""
+        self.destination, self.prefixes["destination_prefix"] = self.source, b"a/copy/"
+        self.assertIn("overlap", str(self.assertRaises(MirrorError, self.mirror)))
+        self.assertEqual(self.source.content(b""), {})
+
+    def test_second_process(self):
+        """A mirror ends when another one has started, even if it has nothing to write."""
+
+        def start_another():
+            self.mirror()
+            self.steps = [lambda: None] * 3
+
+        self.assertIn("another mirror", str(self.assertRaises(MirrorError, self.mirror, start_another)))
+
+    def test_compacted(self):
+        """After a compaction of the source, only the differences are written."""
+        self.fill(50)
+        self.mirror()
+        self.source.put(b"a/001", b"changed")
+        self.source.call("DeleteRange", key=b"a/002")
+        self.source.compact()
+        self.mirror(lambda: self.source.put(b"a/later"))
+        self.assertEqual(self.copies, [(50, 50), (49, 2)])
+        self.assert_equal()
+
+    def test_refused_key(self):
+        """The error names a key that the destination refuses; after its removal, the mirror continues."""
+
+        def refuse(call, name, request):
+            if "b/007" in repr(request.get("success")):
+                raise EndpointError(INVALID_ARGUMENT, "request is too large")
+            return call()
+
+        error = self.assertRaises(MirrorError, self.mirror, lambda: self.fill(20), intercept=refuse)
+        self.assertIn("'b/007'", str(error))
+        self.source.call("DeleteRange", key=b"a/007")
+        self.mirror(intercept=refuse)
+        self.assert_equal()
+
+    def test_leases(self):
+        """The copy of a lease has the same keys. It is renewed, restored after a pause, and ends with the original."""
+        lease = self.source.call("LeaseGrant", TTL=5).ID
+        self.source.put(b"a/1", lease=lease)
+
+        def renew():
+            self.source.call("LeaseKeepAlive", ID=lease)
+
+        def pause():
+            for _ in range(7):
+                renew()
+                self.sleep(1)
+            self.assertEqual(self.destination.content(b"b/"), {})
+
+        self.mirror(lambda: self.source.put(b"a/2", lease=lease), *[renew] * 8)
+        (copy,) = self.destination.call("LeaseLeases").leases
+        found = self.destination.call("LeaseTimeToLive", ID=copy.ID, keys=True)
+        self.assertEqual((found.grantedTTL, sorted(found.keys), self.retries), (5, [b"b/1", b"b/2"], []))
+        pause()
+        self.mirror(self.assert_equal, pause, self.assert_equal, *[lambda: None] * 12)
+        self.assertEqual(self.copies, [(1, 1), (2, 2), (2, 2)])
+        self.assertEqual(list(self.destination.call("LeaseLeases").leases), [])
+
+    def test_check(self):
+        """The comparison reports up to ten differences, including changes that a stopped mirror has not copied."""
+        self.fill(3)
+        self.mirror()
+        self.source.put(b"a/000", b"changed")
+        self.source.call("DeleteRange", key=b"a/001")
+        self.fill(20, start=3)
+        found = self.differences()
+        self.assertEqual(
+            found[:3],
+            [(b"b/000", "the values differ"), (b"b/001", "only in the destination"), (b"b/003", "only in the source")],
+        )
+        self.assertEqual(len(found), 10)
+
+    def test_killed_at_each_step(self):
+        """A mirror that is killed after any of its calls is completed by the next one."""
+        for last in itertools.count(1):
+            self.prefixes["destination_prefix"] = b"b%d/" % last
+            self.fill(140)
+            self.source.put(b"a/leased", lease=self.source.call("LeaseGrant", TTL=1000).ID)
+            calls = itertools.count(1)
+
+            def kill(call, name, request, calls=calls, last=last):
+                response = call()
+                if next(calls) == last:
+                    raise Killed
+                return response
+
+            self.mirror(lambda: self.source.call("DeleteRange", key=b"a/005", range_end=b"a/2"), intercept=kill)
+            self.source.call("DeleteRange", key=b"a/000")
+            self.mirror()
+            self.assert_equal()
+            if next(calls) <= last:
+                break
+        self.assertGreater(last, 15)
+
+    def test_faults(self):
+        """Lost and late calls, kills, dead leaders, compactions and expiring leases leave no difference."""
+        random, late = Random(1), []
+
+        def change():
+            key = b"a/%03d" % random.randrange(20)
+            lease = self.source.call("LeaseGrant", TTL=random.choice((3, 1000))).ID if random.random() < 0.1 else 0
+            self.source.put(key, random.randbytes(4), lease=lease)
+            self.source.call("DeleteRange", key=b"a/%03d" % random.randrange(40))
+            if random.random() < 0.1:
+                self.source.compact()
+
+        def disturb(call, name, request):
+            chance = random.random()
+            if chance < 0.1:
+                change()
+            elif chance < 0.11:
+                random.choice((self.source, self.destination)).restart_leader()
+            elif chance < 0.12:
+                raise Killed
+            elif chance < 0.2 and late:
+                with contextlib.suppress(EndpointError):  # its lease may have ended
+                    late.pop(random.randrange(len(late)))()
+            elif chance > 0.75 and name in ("Txn", "LeaseGrant"):
+                late.append(call)
+                if random.random() < 0.5:
+                    call()
+                raise EndpointError(UNAVAILABLE, "request timed out")
+            return call()
+
+        for _ in range(12):
+            self.mirror(*[change] * 6, intercept=disturb)
+            self.sleep(4)
+            self.mirror()
+            self.assert_equal()
+        self.assertTrue(any("compacted" in reason for reason in self.retries))
