@@ -233,7 +233,7 @@ class RemoteEndpoint:
         self._login = login
         self._token = ""
         self._channel_class: type[_GatewayChannel | _GrpcChannel] = _GatewayChannel
-        self._channel = self._channel_class(urls[0], ca)
+        self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], ca)
 
     def connect(self, key: bytes) -> None:
         """Find a node that answers, and its protocol, by reading a key."""
