@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from random import Random
 
 from tests.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
-from tests.functional.processes import FunctionalTestCase
+from tests.functional.processes import FunctionalTestCase, Node, environment
 
 
 class GatewayTests(FunctionalTestCase):
@@ -29,3 +31,31 @@ class GatewayTests(FunctionalTestCase):
             self.assertEqual(comparable(theirs.json), expected, f"etcd: {name} {request}")
             self.assertEqual(comparable(ours.json), expected, f"raftkv: {name} {request}")
             self.assertEqual((ours.status, ours.json.get("code")), (theirs.status, theirs.json.get("code")))
+
+    def test_switched_off(self) -> None:
+        """``/version`` takes no revision, and with ``etcdApi: false`` the routes do not exist."""
+        self.assertEqual((self.node.request("GET", "/version").status, self.node.status()["revision"]), (200, 0))
+        self.node.kill()
+        self.node.configure(etcdApi=False)
+        self.node.start()
+        self.wait_ready(self.node)
+        for method, path in (("GET", "/version"), ("POST", "/v3/kv/range")):
+            self.assertEqual(self.node.request(method, path).status, 404)
+
+
+class ClientTests(FunctionalTestCase):
+    """The programs of :mod:`tests.functional.gateway_clients`."""
+
+    def run_client(self, name: str, node: Node, *arguments: str) -> None:
+        """Run one in a process of its own, since these libraries leave threads behind."""
+        command = [sys.executable, "-m", "tests.functional.gateway_clients", name, str(node.http_port), *arguments]
+        done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=90, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr + self.logs())
+
+    def test_three_nodes(self) -> None:
+        """etcd3gw, tooz and Patroni work unmodified; Patroni keeps its leader key when our leader is killed."""
+        nodes = self.make_cluster()
+        leader = self.leader(nodes)
+        self.run_client("openstack", next(node for node in nodes if node is not leader))
+        assert leader.process is not None
+        self.run_client("patroni", leader, f"victim={leader.process.pid}")

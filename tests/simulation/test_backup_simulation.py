@@ -16,6 +16,7 @@ from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.simulation.backup_simulation import BackupSimulation, run_backup_seed
 from raftkv.simulation.outcome import Outcome
+from raftkv.simulation.program_changes import Downgrade
 from raftkv.snapshot.log_archive import ArchiveWriter
 
 
@@ -89,6 +90,8 @@ class BrokenRuleTests(SynchronousTestCase):
     def test_stale_backup(self) -> None:
         """A backup without entries that were committed before the request is detected."""
         self.patch(Backups, "_until_readable", lambda backups, consistency: _at_once())
+        # A downgrade needs current snapshots too, and would fail first.
+        self.patch(Downgrade, "run", lambda downgrade: None)
         self.assertIn("was committed before", self.first_failure(1).failure)
 
     def test_moving_state(self) -> None:

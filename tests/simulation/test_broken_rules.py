@@ -139,7 +139,9 @@ class BrokenRuleTests(BrokenRuleTestCase):
 
     def test_durable_before_sync(self) -> None:
         """A storage that reports a write before it is synced is detected after a crash (B4)."""
-        self.assert_caught("durable entry lost", "durable hard state lost", start=8, compose=with_storage(HastyStorage))
+        # In some runs the node notices first, when it reads an entry back that is not yet on its disk.
+        rules = ("durable entry lost", "durable hard state lost", "is neither applied nor on our disk")
+        self.assert_caught(*rules, start=8, compose=with_storage(HastyStorage))
 
     def test_vote_forgotten(self) -> None:
         """A vote that is lost in a crash is detected (B1)."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from random import Random
 from typing import Any
 
 from twisted.internet.task import Clock
@@ -13,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.errors import RaftKVError
+from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.kvstore.commands import pack_batch
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.watching import Watches
@@ -111,6 +113,7 @@ class ApiServer:
             clock=self.clock,
             wall_seconds=lambda: WALL_SECONDS,
             backups=self.backups,
+            etcd=EtcdApi(key_value=self.key_value, node=self.node, limits=limits, clock=self.clock, random=Random(1)),
         )
         self.site = ApiSite(reactor=self.clock, api=self.api, uses_direct_path=uses_direct_path)
         self.connect()

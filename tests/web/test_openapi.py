@@ -27,7 +27,9 @@ class OpenApiTests(ApiTestCase):
 
     def test_every_route(self) -> None:
         """Every route is described, and every successful response has a type."""
-        self.assertEqual(set(self.document["paths"]), {route.template for route in self.direct.api.routes[:-1]})
+        templates = {route.template for route in self.direct.api.routes[:-1]}
+        of_etcd = {each for each in templates if each.startswith(("/v3/", "/version"))}
+        self.assertEqual(set(self.document["paths"]), templates - of_etcd)
         for path, methods in self.document["paths"].items():
             for method, operation in methods.items():
                 self.assertTrue(operation["responses"]["200"]["content"], f"{method} {path}")

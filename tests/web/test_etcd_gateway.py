@@ -1,0 +1,111 @@
+"""The HTTP side of etcd's JSON gateway, through both servers."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from raftkv import errors
+from raftkv.kvstore import commands
+from tests.web.api_test_case import ApiServer, Response, WatchApiTestCase, request
+
+
+def chunks(data: bytes) -> list[bytes]:
+    """Return the chunks of a response, whose JSON has no carriage returns."""
+    return data.partition(b"\r\n\r\n")[2].split(b"\r\n")[1::2]
+
+
+class GatewayTests(WatchApiTestCase):
+    """A store with the key ``k``, which is ``aw==``."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.write(commands.put(b"k", b"v"))
+
+    def post(self, path: str, body: bytes, *headers: str) -> Response:
+        """Make a unary call."""
+        return self.ask("POST", f"/v3/{path}", *headers, body=body)
+
+    def test_version(self) -> None:
+        """The versions are those of etcd 3.4."""
+        self.assertEqual(self.ask_json("GET", "/version"), {"etcdserver": "3.4.31", "etcdcluster": "3.4.0"})
+
+    def test_spellings(self) -> None:
+        """Any content type, a byte order mark, camelCase, unknown fields and an empty body are accepted."""
+        found = self.post(
+            "kv/range", b'\xef\xbb\xbf {"key":"aw==","keysOnly":true,"x":1}\r\n', "Content-Type: a/b"
+        ).json()
+        self.assertEqual(found["kvs"], [{"key": "aw==", "create_revision": "1", "mod_revision": "1", "version": "1"}])
+        self.assertEqual(list(self.post("kv/lease/leases", b"").json()), ["header"])
+
+    def test_invalid_bodies(self) -> None:
+        """Invalid JSON is code 3, with the reason."""
+        for body, reason in (
+            (b'{"key":"?"}', "key: expected a string in base64"),
+            (b"{", "line 1"),
+            (b"[]", "expected an object"),
+            (b"{}{}", "several"),
+            (b"\xff", "decode"),
+            (b"[" * 5000, "invalid request"),
+            (b"{}" * 20_000, "request is too large"),
+        ):
+            response = self.post("kv/put", body)
+            self.assertEqual((response.status, response.json()["code"]), (400, 3))
+            self.assertIn(reason, response.json()["error"])
+
+    def test_errors(self) -> None:
+        """Errors of the store have etcd's status, code and text; in streams as an object."""
+        for error, status, code, text in (
+            (errors.NoLeader(), 503, 14, "etcdserver: no leader"),
+            (errors.OutcomeUnknown(), 503, 14, "etcdserver: request timed out"),
+            (errors.Overloaded(), 429, 8, "etcdserver: too many requests"),
+            (errors.DiskFull(), 429, 8, "etcdserver: mvcc: database space exceeded"),
+        ):
+            for server in self.servers:
+                server.key_value.refusal = error
+            response = self.post("kv/put", b'{"key":"aw=="}')
+            self.assertEqual(
+                (response.status, response.json()), (status, {"error": text, "message": text, "code": code})
+            )
+            response = self.post("lease/keepalive", b'{"ID":1}')
+            self.assertEqual(
+                (response.status, response.error["grpc_code"], response.error["message"]), (status, code, text)
+            )
+
+    def test_foreign_origin(self) -> None:
+        """Pages of other origins are refused."""
+        self.assertEqual(self.post("kv/put", b'{"key":"aw=="}', "Origin: http://other.example").status, 403)
+
+    def test_lost_lease(self) -> None:
+        """The keepalive of a lost lease has no TTL, and its stream ends."""
+        line, end = chunks(self.send(request("POST", "/v3/lease/keepalive", body=b'{"ID":"5"}')))
+        self.assertEqual((list(json.loads(line)["result"]), end), (["header", "ID"], b""))
+
+    def test_watch(self) -> None:
+        """Each message is one chunk and one line. A stopping server ends the stream with 14."""
+        data = self.send(request("POST", "/v3/watch", body=b'{"create_request":{"key":"aw=="}}\n' * 2))
+        self.write(commands.delete(b"k"))
+        self.each(lambda server: server.api.open_bodies.stop())
+        *lines, end = chunks(data + self.received())
+        self.assertEqual(([line[-2:] for line in lines], end), ([b"}\n"] * 5, b""))
+        messages: list[Any] = [json.loads(line) for line in lines]
+        self.assertEqual(
+            messages[3]["result"]["events"], [{"type": "DELETE", "kv": {"key": "aw==", "mod_revision": "2"}}]
+        )
+        self.assertEqual(messages[4]["error"]["grpc_code"], 14)
+
+    def test_disconnected_watcher(self) -> None:
+        """A watch ends with its connection."""
+        self.send(request("POST", "/v3/watch", body=b'{"create_request":{"key":"aw=="}}'))
+        self.assertEqual(len(self.direct.key_value.watches), 1)
+        self.each(ApiServer.hang_up)
+        self.assertEqual(len(self.direct.key_value.watches), 0)
+
+    def test_long_ranges(self) -> None:
+        """Long ranges are sent in pieces, also those of transactions."""
+        self.write(*(commands.put(b"%03d" % number, b"") for number in range(900)))
+        operations = [{"request_range": {"key": "AA==", "range_end": "AA==", "limit": limit}} for limit in (0, 1, 500)]
+        pieces = chunks(self.send(request("POST", "/v3/kv/txn", body=json.dumps({"success": operations}).encode())))
+        self.assertGreater(len(pieces), 5)
+        ranges = [each["response_range"]["kvs"] for each in json.loads(b"".join(pieces))["responses"]]
+        self.assertEqual([len({record["key"] for record in each}) for each in ranges], [901, 1, 500])
