@@ -30,6 +30,7 @@ COMMANDS = {
         "cluster": ("cluster_command", "Run a local cluster in the foreground until Ctrl-C."),
         "run": ("run_command", "Run a node in the foreground."),
         "config": ("config_command", "Check a configuration file, or show its settings."),
+        "certs": ("certs_command", "Create, renew and revoke certificates for TLS."),
         "completion": ("completion_command", "Print a script that completes commands and keys in a shell."),
     },
     "Operation": {

@@ -55,7 +55,7 @@ class CertificateFolder:
         self.path = path
         self.authority_path = path / AUTHORITY_FILE
         self.revocation_path = path / REVOCATION_FILE
-        self._now = now
+        self.now = now
 
     def node_path(self, node_id: str) -> Path:
         """Return the path of a node's certificate; its folder is the node's ``tls.dir``."""
@@ -116,14 +116,14 @@ class CertificateFolder:
         renewed = []
         for path in self.certificate_paths():
             old = read_certificates(path)[0]
-            is_due = old.not_valid_after_utc <= self._now + timedelta(days=within_days)
+            is_due = old.not_valid_after_utc <= self.now + timedelta(days=within_days)
             if is_due and old.issuer == authority.subject and not self.is_revoked(old):
                 self._issue(path, old.subject, old.public_key(), names_of(old))
                 renewed.append(path)
         return renewed
 
-    def revoke(self, name: str) -> int:
-        """Revoke all certificates of a node or user, copy the list to the nodes' folders, and return their number.
+    def revoke(self, name: str) -> list[x509.Certificate]:
+        """Revoke all certificates of a node or user, copy the list to the nodes' folders, and return them.
 
         :param name: with ``node:`` or ``user:`` before it, if a node and a user have this name.
         """
@@ -137,15 +137,15 @@ class CertificateFolder:
         if len({each.subject for each in found}) > 1:
             raise ConfigurationError(f"{name!r} is a node and a user; expected node:{name} or user:{name}")
         lists = read_revocation_lists(self.revocation_path)
-        dates = dict.fromkeys((each.serial_number for each in found), self._now)
+        dates = dict.fromkeys((each.serial_number for each in found), self.now)
         for earlier in lists:
             if earlier.issuer == authority.subject:
                 dates.update((entry.serial_number, entry.revocation_date_utc) for entry in earlier)
         builder = (
             x509.CertificateRevocationListBuilder()
             .issuer_name(authority.subject)
-            .last_update(self._now - _CLOCK_SKEW)
-            .next_update(self._now + _AUTHORITY_LIFE)
+            .last_update(self.now - _CLOCK_SKEW)
+            .next_update(self.now + _AUTHORITY_LIFE)
             .add_extension(x509.CRLNumber(len(dates)), critical=False)
         )
         for serial, date in dates.items():
@@ -154,7 +154,7 @@ class CertificateFolder:
         lists = [builder.sign(key, SHA256()), *(each for each in lists if each.issuer != authority.subject)]
         for beside in (self.authority_path, *self.path.glob(f"*/{AUTHORITY_FILE}")):
             _write(beside.with_name(REVOCATION_FILE), b"".join(each.public_bytes(Encoding.PEM) for each in lists))
-        return len(found)
+        return found
 
     def _authority(self) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
         if not self.authority_path.exists():
@@ -208,8 +208,8 @@ class CertificateFolder:
             .subject_name(subject)
             .public_key(public)
             .serial_number(x509.random_serial_number())
-            .not_valid_before(self._now - _CLOCK_SKEW)
-            .not_valid_after(self._now + (_AUTHORITY_LIFE if is_authority else _LIFE))
+            .not_valid_before(self.now - _CLOCK_SKEW)
+            .not_valid_after(self.now + (_AUTHORITY_LIFE if is_authority else _LIFE))
             .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
             .add_extension(usage, critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)

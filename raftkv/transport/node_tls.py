@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
@@ -19,7 +20,7 @@ from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
 
 if TYPE_CHECKING:
-    from raftkv.transport.tls_contexts import TlsContexts
+    from raftkv.transport.tls_contexts import Chain, TlsContexts
 
 CHECK_SECONDS: Final = 2.0  #: between two looks at the files; a change counts when two of them have seen it
 _FILES: Final = ("tls.crt", "tls.key", "http.crt", "http.key", "ca.crt", "crl.pem")
@@ -48,7 +49,7 @@ class NodeTls(Service):
         warn_seldom: Callable[..., None],
     ) -> None:
         self.clock = clock
-        self.encrypted: dict[TlsConnection, ConnectionFacts] = {}
+        self.encrypted: dict[TlsConnection, tuple[Chain, ConnectionFacts]] = {}
         self.plain: WeakSet[Any] = WeakSet()
         self._config = config
         self._wall_seconds = wall_seconds
@@ -136,9 +137,10 @@ class NodeTls(Service):
                 self._set_problem(f"{error}; the previous files stay in use")
 
     def _close_forbidden(self) -> None:
-        for connection, facts in list(self.encrypted.items()):
+        judge = cache(self.contexts.facts)  # thousands of connections may have one certificate
+        for connection, (chain, facts) in list(self.encrypted.items()):
             try:
-                if self.contexts.facts(connection.session, facts.host) != facts:
+                if judge(chain, facts.host) != facts:
                     connection.fail("tls.nodeName has changed what its certificate proves")
             except TlsRefusal as refusal:
                 connection.fail(str(refusal))

@@ -36,6 +36,9 @@ EXPIRY_WARNING: Final = timedelta(days=30)
 # Browsers and curl offer both and need the API, which only HTTP/1.1 serves. gRPC clients offer only h2.
 _HTTP_PROTOCOLS: Final = ("http/1.1", "h2")
 _HANDSHAKE_FLIGHTS: Final = 4
+_MAX_CHAINS: Final = 4096
+
+Chain = tuple[x509.Certificate, ...]  #: a certificate and its issuers
 
 
 class TlsContexts:
@@ -51,6 +54,7 @@ class TlsContexts:
         if not (http.exists() or http.with_suffix(".key").exists()):
             http = own
         self._own_path = own
+        self._chains: dict[bytes, Chain] = {}
         self._certificates = {path: _valid_certificate(path, now) for path in (own, http)}
         self._authorities = read_certificates(folder / AUTHORITY_FILE)
         self.dialing = self._context(own, is_server=False)
@@ -95,22 +99,37 @@ class TlsContexts:
             return ""
         return f"{self._expires_first} {'expires' if now < self.expires else 'expired'} on {date_text(self.expires)}"
 
-    def facts(self, session: ssl.SSLObject, host: str) -> ConnectionFacts:
-        """Return what the certificate of a session proves. An earlier version of the files may have verified it.
+    def chain_of(self, session: ssl.SSLObject) -> Chain:
+        """Return the chain that one of these contexts has verified; empty if the other side has no certificate.
+
+        :raises TlsRefusal: it cannot be read.
+        """
+        certificate = session.getpeercert(binary_form=True)
+        if certificate is None:
+            return ()
+        if session.session_reused:  # TLS 1.2 resumes without tickets, and OpenSSL does not keep the chain
+            if certificate not in self._chains:
+                raise TlsRefusal("its session is too old to be resumed")
+            return self._chains[certificate]
+        try:
+            chain = _verified_chain(session)
+            names_of(chain[0])
+        except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
+            raise TlsRefusal(f"malformed certificate: {error}") from None
+        if len(self._chains) >= _MAX_CHAINS:
+            del self._chains[next(iter(self._chains))]
+        self._chains[certificate] = chain
+        return chain
+
+    def facts(self, chain: Chain, host: str) -> ConnectionFacts:
+        """Return what a chain proves. An earlier version of the files may have verified it.
 
         :raises TlsRefusal: these files reject it.
         """
-        if session.getpeercert(binary_form=True) is None:
+        if not chain:
             return ConnectionFacts(host=host, is_tls=True)
-        try:
-            chain = _verified_chain(session)
-            if not chain:
-                raise TlsRefusal("a session with a certificate cannot be resumed")
-            names = names_of(chain[0])
-            is_revoked = not self._revoked.isdisjoint(map(serial_of, chain))
-        except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
-            raise TlsRefusal(f"malformed certificate: {error}") from None
-        if is_revoked:
+        names = names_of(chain[0])
+        if not self._revoked.isdisjoint(map(serial_of, chain)):
             raise TlsRefusal(f"the certificate of {', '.join(names[:1])!r} is revoked ({REVOCATION_FILE})")
         # By name and key, which a renewed certificate of a CA keeps.
         if not any(
@@ -147,7 +166,7 @@ class TlsContexts:
             raise ConfigurationError(f"{certificate}: cannot be used: {ssl_problem(error)}") from None
         return context
 
-    def _connect_to_self(self) -> list[x509.Certificate]:
+    def _connect_to_self(self) -> Chain:
         """Run the handshake between two members in memory, and return the chain of the node's certificate."""
         there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
         client, server = self.dialing.wrap_bio(back, there), self.listening.wrap_bio(there, back, server_side=True)
@@ -174,7 +193,6 @@ def _valid_certificate(path: Path, now: datetime) -> x509.Certificate:
     return certificate
 
 
-def _verified_chain(session: ssl.SSLObject) -> list[x509.Certificate]:
-    """Return the other side's certificate and its issuers."""
+def _verified_chain(session: ssl.SSLObject) -> Chain:
     chain = session._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # public only since Python 3.13
-    return [x509.load_pem_x509_certificate(each.public_bytes().encode()) for each in chain or ()]
+    return tuple(x509.load_pem_x509_certificate(each.public_bytes().encode()) for each in chain)

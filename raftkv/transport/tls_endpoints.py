@@ -69,6 +69,7 @@ class _NodeConnection(TlsConnection):
         super().__init__()
         self.connection_facts: ConnectionFacts | None = None
         self._tls = tls
+        self._contexts = tls.contexts  # of the handshake; the files may change during it
         self._needs_member = needs_member
 
     def connectionMade(self) -> None:
@@ -82,12 +83,14 @@ class _NodeConnection(TlsConnection):
         super().connectionLost(reason)
 
     def handshake_done(self) -> None:
-        facts = self._tls.contexts.facts(self.session, self._host)
+        chain = self._contexts.chain_of(self.session)
+        facts = self._tls.contexts.facts(chain, self._host)
         if self._needs_member and not facts.has_member_certificate:
             got = f"that of {', '.join(facts.user_names)[:200]!r}" if facts.user_names else "none"
             raise TlsRefusal(f"expected the certificate of a member (tls.nodeName), got {got}")
         self._cancel_timer()
-        self.connection_facts = self._tls.encrypted[self] = facts
+        self.connection_facts = facts
+        self._tls.encrypted[self] = chain, facts
 
     def tls_failed(self, reason: str) -> None:
         self._tls.log_refusal(self._host, reason)
@@ -194,7 +197,7 @@ class _AcceptedConnection(_NodeConnection):
     def _begin(self, data: bytes) -> None:
         if not self.disconnecting:
             self.transport.resumeProducing()
-            contexts = self._tls.contexts
+            contexts = self._contexts
             self.begin_handshake(contexts.http if self._kind == "http" else contexts.listening, data, server_side=True)
 
     def _refuse_plain_text(self, data: bytes) -> None:
@@ -262,7 +265,7 @@ class _DialledConnection(_NodeConnection):
 
     def connectionMade(self) -> None:
         super().connectionMade()
-        self.begin_handshake(self._tls.contexts.dialing)
+        self.begin_handshake(self._contexts.dialing)
 
     def received_before_open(self, data: bytes) -> None:
         self._speaks_tls = self._speaks_tls or data[0] in (_ALERT, _HANDSHAKE)

@@ -89,10 +89,14 @@ class SessionExpiry(LeaderTask):
         self._tick_interval_seconds = tick_interval_seconds
         self._ticks = 0
 
+    @property
+    def _ticks_between_looks(self) -> int:
+        return max(1, round(self._ttl_seconds() / _LOOKS_PER_TTL / self._tick_interval_seconds))
+
     def tick(self) -> None:
         """Check for idle sessions from time to time."""
         self._ticks += 1
-        if self._ticks % max(1, round(self._ttl_seconds() / _LOOKS_PER_TTL / self._tick_interval_seconds)) == 0:
+        if self._ticks % self._ticks_between_looks == 0:
             self._look()
 
     def _look(self) -> None:

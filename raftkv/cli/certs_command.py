@@ -1,0 +1,207 @@
+"""``raftkv certs``: a certificate authority for the nodes and users of a cluster."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import update_wrapper
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from cryptography import x509
+
+from raftkv.cli.client_calls import json_option
+from raftkv.cli.failures import Failure
+from raftkv.cli.printing import counted, json_line, print_table
+from raftkv.config import Address, load_config
+from raftkv.config.node_config import DEFAULT_NODE_NAME
+from raftkv.errors import ConfigurationError
+from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
+from raftkv.transport.certificate_files import member_name, names_of, read_certificates
+from raftkv.transport.tls_connection import ssl_problem
+
+_CONNECT_SECONDS: Final = 10.0
+_COPY: Final = "nodes load changed files within 10 seconds"
+
+
+@dataclass(frozen=True)
+class _Report:
+    """The output of a command: certificates as from :func:`_describe`, and the next step."""
+
+    certificates: Sequence[Mapping[str, Any]]
+    advice: str = ""
+
+
+@click.group()
+def certs() -> None:
+    """Create, renew and revoke certificates for TLS.
+
+    The folder has the CA (ca.crt, ca.key), a tls.dir for each node, and the certificates of users. Keep ca.key secret;
+    no node needs it.
+    """
+
+
+def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
+    """Add ``--dir`` and ``--json`` to a command, pass it the folder, and print its report."""
+
+    def call(folder: Path, as_json: bool, **arguments: Any) -> None:
+        try:
+            report = function(CertificateFolder(folder, now=datetime.now(UTC)), **arguments)
+        except ConfigurationError as error:
+            raise Failure(str(error), "bad_request") from None
+        except OSError as error:
+            raise Failure(f"{error.filename or folder}: {error.strerror}", "failed") from None
+        if as_json:
+            click.echo(json_line({"certificates": report.certificates}), nl=False)
+            return
+        rows = [
+            (each["source"], each["state"], each["expires"][:10], each["issuer"], " ".join(each["names"]) or None)
+            for each in report.certificates
+        ]
+        if rows:
+            print_table(("certificate", "state", "expires", "issuer", "names"), rows)
+        if report.advice:
+            click.echo(report.advice)
+
+    kind = click.Path(file_okay=False, path_type=Path)
+    option = click.option("--dir", "folder", type=kind, default="certs", show_default=True, help="Folder of the files.")
+    return option(json_option(update_wrapper(call, function)))
+
+
+@certs.command(short_help="Create a CA, and certificates for nodes.")
+@click.argument("nodes", nargs=-1, required=True, metavar="(CONFIG | NODE=HOST,...)...")
+@_folder_command
+def create(folder: CertificateFolder, nodes: Sequence[str]) -> _Report:
+    """Create a CA, and a folder with a certificate for each node. Existing files are kept, so nodes can be added.
+
+    Give a node as its configuration file, or as its id with the names and addresses that clients use:
+
+    \b
+      raftkv certs create conf/node*.yaml
+      raftkv certs create node1=kv1.example,10.0.0.1 node2=kv2.example
+    """
+    wanted = {folder.node_path(node.node_id): node for node in _nodes(nodes)}  # checks all before the first file
+    found = [_describe_file(folder, folder.authority_path, "created" if folder.create_authority() else "")]
+    for path, node in wanted.items():
+        is_new = folder.add_node(node.node_id, node.hosts, node_name=node.node_name)
+        found.append(_describe_file(folder, path, "created" if is_new else ""))
+        missing = {member_name(node.node_name, node.node_id), *map(host_name, node.hosts)} - set(found[-1]["names"])
+        if missing:
+            click.echo(f"warning: {path} lacks {', '.join(sorted(missing))}; remove its folder and repeat", err=True)
+    return _Report(
+        found, f"Copy each node's folder to that node, and set tls.dir. Clients need {folder.authority_path}."
+    )
+
+
+@certs.command()
+@click.argument("name")
+@_folder_command
+def user(folder: CertificateFolder, name: str) -> _Report:
+    """Create a certificate with which a user logs in."""
+    path = folder.user_path(name)
+    found = _describe_file(folder, path, "created" if folder.add_user(name) else "")
+    if found["state"] == "revoked":
+        raise ConfigurationError(f"{path} is revoked; for a new certificate, remove it and its key")
+    return _Report([found], f"Use it with --cert {path} --key {path.with_suffix('.key')}")
+
+
+@certs.command()
+@click.option(
+    "--days",
+    type=click.IntRange(0, 36_500),
+    default=RENEWAL_DAYS,
+    show_default=True,
+    help="Renew those with fewer days left.",
+)
+@_folder_command
+def renew(folder: CertificateFolder, days: int) -> _Report:
+    """Renew the certificates that expire soon."""
+    found = [_describe_file(folder, path, "renewed") for path in folder.renew(within_days=days)]
+    nothing = f"No certificate expires within {counted(days, 'day')}."
+    return _Report(found, f"Copy them to their nodes and users; {_COPY}." if found else nothing)
+
+
+@certs.command()
+@click.argument("name")
+@_folder_command
+def revoke(folder: CertificateFolder, name: str) -> _Report:
+    """Revoke all certificates of a node or user."""
+    found = [_describe(each, name, folder.now, "revoked") for each in folder.revoke(name)]
+    return _Report(found, f"Copy {folder.revocation_path} to the tls.dir of every node; {_COPY}.")
+
+
+@certs.command()
+@click.argument("address", required=False, metavar="[HOST:PORT]")
+@_folder_command
+def show(folder: CertificateFolder, address: str | None) -> _Report:
+    """Show the certificates of a folder or a port.
+
+    The folder may also be the tls.dir of a node. The certificate of a port is shown without verifying it.
+    """
+    if address is not None:
+        return _Report([_describe(_certificate_of_port(address), address, folder.now, "unverified")])
+    paths = [*sorted(folder.path.glob("*.crt")), *folder.certificate_paths()]
+    if not paths:
+        raise ConfigurationError(f"{folder.path} has no certificates; give their folder with --dir")
+    return _Report([_describe_file(folder, path) for path in paths])
+
+
+@dataclass(frozen=True)
+class _WantedNode:
+    node_id: str
+    hosts: list[str]
+    node_name: str
+
+
+def _nodes(arguments: Sequence[str]) -> Iterator[_WantedNode]:
+    """Yield the nodes of the arguments. A node that is given twice gets the hosts of both."""
+    found: dict[str, _WantedNode] = {}
+    for argument in arguments:
+        node_id, equals, listed = argument.partition("=")
+        if equals and not Path(argument).exists():
+            hosts, node_name = listed.replace(",", " ").split(), DEFAULT_NODE_NAME
+        else:
+            config = load_config(argument)
+            advertised = (config.http_advertised_addr, config.rpc_advertised_addr, config.raft_advertised_addr)
+            addresses = (*map(Address.parse, advertised), config.http_addr, config.rpc_addr)
+            hosts = [each.host for each in addresses if not each.is_wildcard]
+            node_id, node_name = config.node_id, config.tls_node_name
+        for host in hosts:
+            host_name(host)
+        found.setdefault(node_id, _WantedNode(node_id, [], node_name)).hosts.extend(hosts)
+    yield from found.values()
+
+
+def _certificate_of_port(text: str) -> x509.Certificate:
+    try:
+        address = Address.parse(text.removeprefix("https://").rstrip("/"))
+    except ValueError:
+        raise click.UsageError(f"expected HOST:PORT, got {text!r}; give a folder with --dir") from None
+    try:
+        found = ssl.get_server_certificate((address.host or "localhost", address.port), timeout=_CONNECT_SECONDS)
+    except OSError as error:
+        is_plain = isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+        raise Failure(
+            f"{address}: {'it does not speak TLS' if is_plain else ssl_problem(error)}", "unreachable"
+        ) from None
+    return x509.load_pem_x509_certificate(found.encode())
+
+
+def _describe_file(folder: CertificateFolder, path: Path, state: str = "") -> dict[str, Any]:
+    certificate = read_certificates(path)[0]
+    return _describe(certificate, str(path), folder.now, "revoked" if folder.is_revoked(certificate) else state)
+
+
+def _describe(certificate: x509.Certificate, source: str, now: datetime, state: str) -> dict[str, Any]:
+    expires = certificate.not_valid_after_utc
+    by_time = "expired" if expires < now else "expires soon" if (expires - now).days < RENEWAL_DAYS else "valid"
+    return {
+        "source": source,
+        "state": state or by_time,
+        "expires": f"{expires:%Y-%m-%dT%H:%M:%SZ}",
+        "issuer": certificate.issuer.rfc4514_string().removeprefix("CN="),
+        "names": names_of(certificate),
+    }

@@ -1,0 +1,1 @@
+"""Tests of TLS, certificates and the control socket."""
