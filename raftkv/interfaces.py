@@ -21,6 +21,7 @@ from raftkv.raft.ready import Write
 
 if TYPE_CHECKING:
     from raftkv.kvstore import Store
+    from raftkv.kvstore.callers import Caller, CallerRuns
     from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 Command = tuple[Any, ...]  #: a command of the state machine, see ``raftkv.kvstore.commands``
@@ -376,15 +377,25 @@ class IKeyValue(Interface):
     """
 
     def write(
-        commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None], *, forwarded: bool = False
+        commands: Sequence[Command],
+        done: Callable[[Sequence[Result] | RaftKVError], None],
+        *,
+        forwarded: bool = False,
+        caller: Caller = ...,
+        callers: CallerRuns = (),
     ) -> None:
         """Replicate commands in one log entry, and return one result for each.
 
         :param done: called with the results in order, or with one error that applies to all commands.
         :param forwarded: whether another node has forwarded the request; it is never forwarded again (B64).
+        :param caller: the leader checks its rights, and executes the commands in its namespace. A refusal is the result
+            of one command. The default is the node itself, which has all rights.
+        :param callers: replaces ``caller`` in a forwarded write; empty for ``anonymous``.
         """
 
-    def acquire(command: Command, done: Callable[[Result | RaftKVError], None]) -> Callable[[], None]:
+    def acquire(
+        command: Command, done: Callable[[Result | RaftKVError], None], *, caller: Caller = ...
+    ) -> Callable[[], None]:
         """Acquire a lock, waiting as long as the command says.
 
         :param command: a ``LOCK``, with or without a session or fence.
@@ -553,9 +564,12 @@ class IForwarder(Interface):
     """Sends requests to the RPC port of other nodes."""
 
     def write(
-        rpc_addr: str, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
+        rpc_addr: str,
+        commands: Sequence[Command],
+        done: Callable[[Sequence[Result] | RaftKVError], None],
+        callers: CallerRuns = (),
     ) -> None:
-        """Send a write to the leader, marked as forwarded.
+        """Send a write with its callers to the leader, marked as forwarded.
 
         If the connection is lost after sending, the error is :exc:`raftkv.errors.OutcomeUnknown`; if it cannot be
         established, :exc:`raftkv.errors.NoLeader`.

@@ -80,7 +80,7 @@ class LayeringTests(SynchronousTestCase):
             *("bufferlimit", "transport"),
         },
         "membership": {"errors", "interfaces", "raft", "protocols", "config"},
-        "offline": {"errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot"},
+        "offline": {"errors", "reading", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot"},
         "server": {
             *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),
             *("offline", "protocols", "transport", "watches", "__version__"),
@@ -130,7 +130,16 @@ class LayeringTests(SynchronousTestCase):
     def test_commands_are_vocabulary(self) -> None:
         """Clients and servers use the formats of commands and results, and not the state machine."""
         vocabulary = {
-            f"raftkv.kvstore.{name}" for name in ("commands", "command_checks", "feature_levels", "read_results")
+            f"raftkv.kvstore.{name}"
+            for name in (
+                "commands",
+                "command_checks",
+                "feature_levels",
+                "read_results",
+                "callers",
+                "account_commands",
+                "namespaces",
+            )
         }
         for name in ("reading", "protocols", "client", "web", "bench"):
             for path in modules(PACKAGE / name):

@@ -157,6 +157,7 @@ class NodeConfig:
     clock_drift_bound: float = 0.05
     http_access_log: bool = False
     control_socket: str = ""
+    auth_initial: str = ""
     tls_dir: str = ""
     tls_mode: TlsMode = ""
     tls_node_name: str = DEFAULT_NODE_NAME

@@ -135,6 +135,14 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=CertificateName(),
         doc="The name that makes a certificate that of member `{id}`. Without `{id}`, one certificate serves all.",
     ),
+    # -- auth: accounts
+    Setting(
+        key="auth.initial",
+        field="auth_initial",
+        kind=Text("the path of a file"),
+        derived="none: starts open",
+        doc="YAML file of users, roles and namespaces with which a new cluster starts closed. Set it on all founders.",
+    ),
     # -- raft: the node, its cluster, its data directory, its log and its clocks
     Setting(
         key="raft.nodeID",

@@ -86,7 +86,7 @@ class YamlDocument:
         :param name: of the file, for messages.
         :raises FileMistake: it is not valid YAML, or not a mapping.
         """
-        return cls(name, _compose(text, name))
+        return cls(name, compose_mapping(text, name))
 
     def values(self, *, literal: Collection[str]) -> dict[str, Any]:
         """Return all valid values of the file by key, converted to the types of their settings.
@@ -190,7 +190,11 @@ def _expanded_scalar(node: yaml.Node) -> yaml.Node:
         raise InvalidValue(node, str(expected)) from None
 
 
-def _compose(data: bytes | str, name: str) -> yaml.MappingNode:
+def compose_mapping(data: bytes | str, name: str) -> yaml.MappingNode:
+    """Return the corrected content of a file.
+
+    :raises FileMistake: it is not valid YAML, or not a mapping.
+    """
     text = decode(data)
     try:
         if UNDECODABLE in text:

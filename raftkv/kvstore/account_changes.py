@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, Final
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.accounts import OPEN_ANONYMOUS, AccountChange, Accounts, Token, User, role_of, token_id
+from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, AccountChange, Accounts, Token, User, role_of, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.digest import DigestedTable
@@ -25,7 +25,6 @@ KEPT_CHANGES: Final = 10_000  #: in the audit trail
 MAX_TOKENS: Final = 10_000  #: of one user
 _LOGINS_ENDED_AT_ONCE: Final = 100  # the oldest ones, if a user has too many tokens
 FREED_REVISION: Final = "freed_revision"  #: counter: from this revision on, the history has no removed namespace
-LAST_CHANGE: Final = "last_change"  #: counter
 _LAST_NAMESPACE: Final = "last_namespace"
 
 _Fields = tuple[tuple[str, Any], ...]

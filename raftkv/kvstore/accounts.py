@@ -15,6 +15,7 @@ from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.namespaces import DEFAULT, Namespace
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, Grant, Permissions, Role
 
+LAST_CHANGE: Final = "last_change"  #: the name of a counter
 _CACHED_PERMISSIONS: Final = 4096
 
 
@@ -143,6 +144,11 @@ class Accounts:
     def counter(self, name: str) -> int:
         """Return one of the :attr:`counters`; 0 at first."""
         return self.counters.rows.get(name, (name, 0))[1]
+
+    @property
+    def last_change(self) -> int:
+        """The number of the last :class:`AccountChange`."""
+        return self.counter(LAST_CHANGE)
 
     def in_use(self) -> tuple[str, ...]:
         """Return the kinds of data that need feature level 2."""

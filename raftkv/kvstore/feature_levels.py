@@ -30,7 +30,7 @@ from raftkv.kvstore.commands import (
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 HIGHEST_LEVEL: Final = 2  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 1  #: the highest level that nodes announce: one that is complete
+ANNOUNCED_LEVEL: Final = 2  #: the highest level that nodes announce: one that is complete
 
 _LENGTHS: Final = {GRANT: 3, INCREMENT: 4, DELETE_RANGE: 4}  # of these commands at level 0
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE_USER
 from raftkv.kvstore.commands import DELETE_RANGE, FENCED, OK, RANGE, SESSION, TXN, Command, Compare, Result
 
 _MARK: Final = b"\xff"
@@ -19,6 +19,7 @@ PREFIX_BYTES: Final = 5
 #: Begins the stored id of a session with an owner. It is long, since client ids may be random bytes.
 OWNED_SESSION: Final = b"\xffowner\xff"
 
+_WITHOUT_ACCOUNT: Final = (ANONYMOUS_USER, NODE_USER)
 _WITH_KEY: Final = frozenset((commands.PUT, commands.DELETE, commands.GET, commands.INCREMENT, commands.UNLOCK))
 
 
@@ -96,9 +97,9 @@ def stored_command(namespace: Namespace, user: int, command: Command) -> Command
 def stored_client_id(namespace: int, user: int, client_id: bytes) -> bytes:
     """Return the id of a session as it is stored, so that users and namespaces do not share sessions (B98).
 
-    Anonymous clients of ``default`` keep their ids, and so their sessions from before feature level 2.
+    In ``default``, anonymous clients and nodes keep their ids, and so their sessions from before feature level 2.
     """
-    if user or namespace or client_id.startswith(OWNED_SESSION):
+    if user not in _WITHOUT_ACCOUNT or namespace or client_id.startswith(OWNED_SESSION):
         return b"%b%d,%d,%b" % (OWNED_SESSION, namespace, user, client_id)
     return client_id
 

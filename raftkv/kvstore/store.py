@@ -815,6 +815,10 @@ class Store:
         :return: whether all commands were applied.
         :raises InvariantViolation: as :meth:`apply`.
         """
+        return all(list(self.apply_in_steps(index, payload, last_revision)))
+
+    def apply_in_steps(self, index: int, payload: bytes, last_revision: float = float("inf")) -> Iterator[bool]:
+        """Do the same, and yield ``True`` after each command, or ``False`` in place of the first one that is left."""
         if index <= self._applied_index:
             self._refuse_again(index)
         done = 0
@@ -824,11 +828,12 @@ class Store:
             self._cluster_time_ms = max(self._cluster_time_ms, cluster_time_ms)
             for command in commands:
                 if self.revision >= last_revision:
+                    yield False
                     break
                 self._execute_authored((command,), each_author[done : done + 1])
                 done += 1
+                yield True
         except (ValueError, TypeError, LookupError, OverflowError) as error:
             raise InvariantViolation(f"entry {index} cannot be applied: {error!r}") from error
         self._applied_index = index
         self._end_entry(len(payload), done)
-        return done == len(commands)

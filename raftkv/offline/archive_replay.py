@@ -266,7 +266,7 @@ def rebuild_state(
         reader = base.open_snapshot()
         reader.close()
         cluster_id = reader.info.cluster_id
-    bases = _find_bases(archives) if base is None else []
+    bases = find_bases(archives) if base is None else []
     entries = find(archives, lambda name: parse_name(name) is not None)
     log = ArchivedLog(entries, [info for info, _place in bases], cluster_id)
     if base is None:
@@ -314,7 +314,7 @@ def _load(place: StoredFile, progress: Progress) -> RebuiltState:
     return RebuiltState(store=store, cluster_id=info.cluster_id, term=info.meta.term, base=place.path)
 
 
-def _find_bases(archives: Sequence[IDisk]) -> list[tuple[SnapshotInfo, StoredFile]]:
+def find_bases(archives: Sequence[IDisk]) -> list[tuple[SnapshotInfo, StoredFile]]:
     """Return the readable snapshots in the archives; only head and tail are checked."""
     found: list[tuple[SnapshotInfo, StoredFile]] = []
     for place in find(archives, lambda name: _SNAPSHOT_NAME.fullmatch(name) is not None):

@@ -10,12 +10,13 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.errors import BadRequest, Compacted
-from raftkv.kvstore.account_changes import LAST_CHANGE
 from raftkv.kvstore.namespaces import Namespace, number_of
-from raftkv.kvstore.store import Store
+
+if TYPE_CHECKING:
+    from raftkv.kvstore.store import Store
 
 _MAX_LOOKS: Final = 5_000  # entries that one page checks: some milliseconds
 _CHANGES_AT_ONCE: Final = 1_000
@@ -137,7 +138,7 @@ def _key_changes(store: Store, start: Position) -> Iterator[AuditEntry]:
 
 
 def _account_changes(store: Store, start: Position) -> Iterator[AuditEntry]:
-    changes, stop = store.accounts.changes.rows, store.accounts.counter(LAST_CHANGE) + 1
+    changes, stop = store.accounts.changes.rows, store.accounts.last_change + 1
     numbers = range(stop - len(changes), stop)
     for number in numbers[bisect_left(numbers, start, key=lambda each: (changes[each].revision, 1, each)) :]:
         change = changes[number]

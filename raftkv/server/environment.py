@@ -31,7 +31,7 @@ class Environment:
     :ivar random: the only source of random numbers: for election timeouts and the first read context.
     :ivar steady_seconds: a monotonic clock for leases and the age of the state. It continues while the machine sleeps,
         which the reactor's clock may not.
-    :ivar wall_seconds: returns Unix time; used only for display.
+    :ivar wall_seconds: returns Unix time; for display and the end of tokens.
     :ivar disk: the data directory, already locked.
     :ivar log_worker: the thread that writes and syncs the log.
     :ivar log_reader: the thread that reads log entries from disk, so that reads do not delay writes.

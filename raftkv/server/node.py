@@ -22,6 +22,7 @@ from raftkv.membership import (
     NewerConfiguration,
     RemovalWatch,
 )
+from raftkv.offline.accounts_file import initial_commands
 from raftkv.offline.cluster_recovery import finish_recovery
 from raftkv.persistence.data_directory import (
     RemovedNode,
@@ -57,7 +58,8 @@ from raftkv.server.snapshots.log_archiver import Archiver, ArchiveSettings
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink, SnapshotSource
 from raftkv.server.snapshots.snapshotter import SnapshotSettings, Snapshotter
-from raftkv.server.state.leader_tasks import Compaction, LeaseExpiry, SessionExpiry
+from raftkv.server.state.initial_accounts import InitialAccounts
+from raftkv.server.state.leader_tasks import AccountCleanup, Compaction, LeaseExpiry, SessionExpiry
 from raftkv.server.state.quarantine import Quarantine
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
@@ -262,6 +264,14 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         limits=limits,
         no_leader=reachability.error,
         levels=levels,
+        barrier=lambda consistency, done: replica.barrier(consistency, done),
+    )
+    initial_accounts = InitialAccounts(
+        node=raft,
+        store=store,
+        proposals=proposals,
+        read=partial(initial_commands, config.auth_initial) if config.auth_initial else None,
+        is_new=not raft.last_index and (joined is None or joined.is_founder),
     )
     reads = Reads(
         node=raft,
@@ -373,7 +383,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     watches = Watches(
         store=store,
         barrier=lambda done: replica.barrier("linearizable", done),
-        refusal=quarantine.refusal,
+        refusal=lambda: quarantine.refusal() or initial_accounts.refusal(),
         has_leader=lambda: raft.leader is not None,
         clock=clock,
         limits=limits,
@@ -403,6 +413,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             archiver=archiver,
             backups=backups,
             proposals=proposals,
+            initial_accounts=initial_accounts,
             reads=reads,
             lock_waiters=lock_waiters,
             watches=watches,
@@ -431,6 +442,8 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             tick_interval_seconds=config.tick_interval_seconds,
         ),
         LeaseExpiry(node=raft, store=store, now_ms=proposals.cluster_time_ms, submit=proposals.submit),
+        initial_accounts,
+        AccountCleanup(node=raft, store=store, wall_seconds=environment.wall_seconds, submit=proposals.submit),
         Compaction(
             node=raft,
             store=store,

@@ -36,6 +36,7 @@ from raftkv.interfaces import (
     Result,
 )
 from raftkv.kvstore import Store
+from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
 from raftkv.raft.messages import SnapshotMeta
@@ -49,6 +50,7 @@ from raftkv.server.requests.proposals import Proposals
 from raftkv.server.requests.read_barriers import Reads
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshotter import Snapshotter
+from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.quarantine import Quarantine
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
@@ -72,6 +74,7 @@ class NodeParts:
     archiver: Archiver | None
     backups: IBackups
     proposals: Proposals
+    initial_accounts: InitialAccounts
     reads: Reads
     lock_waiters: LockWaiters
     watches: Watches
@@ -232,25 +235,39 @@ class Replica(Service):
         done: Callable[[Sequence[Result] | RaftKVError], None],
         *,
         forwarded: bool = False,
+        caller: Caller = NODE,
+        callers: CallerRuns = (),
     ) -> None:
         refusal = self._refusal()
         if refusal is not None:
             done(refusal)
         else:
-            self._parts.proposals.submit(commands, done, forwarded=forwarded)
+            self._parts.proposals.submit(commands, done, forwarded=forwarded, caller=caller, callers=callers)
 
-    def acquire(self, command: Command, done: Callable[[Result | RaftKVError], None]) -> Callable[[], None]:
+    def acquire(
+        self, command: Command, done: Callable[[Result | RaftKVError], None], *, caller: Caller = NODE
+    ) -> Callable[[], None]:
         refusal = self._refusal()
         if refusal is None:
-            return self._parts.lock_waiters.acquire(command, done)
+            return self._parts.lock_waiters.acquire(command, done, caller=caller)
         done(refusal)
         return lambda: None
 
     def _refusal(self, consistency: Consistency | None = None) -> RaftKVError | None:
         if self._parts.removal.is_removed:
             return Removed()
+        if self._config.auth_initial and (error := self._parts.initial_accounts.refusal()):
+            return error
         quarantine = self.quarantine
         return quarantine.refusal(consistency) if quarantine.is_fenced or quarantine.is_tied else None
+
+    def awaits_accounts(self) -> bool:
+        """Return whether ``auth.initial`` is set, but not in force yet; the state looks open meanwhile."""
+        return self._parts.initial_accounts.refusal() is not None
+
+    def on_accounts_changed(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` after an entry or a snapshot has changed the accounts, before watches get its events."""
+        self.state_machine.on_accounts_changed(listener)
 
     def barrier(
         self,
@@ -507,6 +524,8 @@ class Replica(Service):
         heard = node.term_at(node.commit_index) == node.current_term
         if not heard or store.applied_index < node.commit_index or not self._parts.catch_up_check.is_done:
             return False, f"applied index {store.applied_index} is behind the cluster's"
+        if awaited := self._parts.initial_accounts.refusal():
+            return False, str(awaited)
         return True, "ready"
 
     def counters(self) -> Mapping[str, float]:

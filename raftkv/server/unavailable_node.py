@@ -12,6 +12,7 @@ from raftkv import __version__
 from raftkv.errors import NoLeader, RaftKVError
 from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Leadership, Record, Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.resync import SEND_STATE
@@ -92,10 +93,14 @@ class UnavailableNode:
         done: Callable[[Sequence[Result] | RaftKVError], None],
         *,
         forwarded: bool = False,
+        caller: Caller = NODE,
+        callers: CallerRuns = (),
     ) -> None:
         done(self._refusal())
 
-    def acquire(self, command: Command, done: Callable[[Result | RaftKVError], None]) -> Callable[[], None]:
+    def acquire(
+        self, command: Command, done: Callable[[Result | RaftKVError], None], *, caller: Caller = NODE
+    ) -> Callable[[], None]:
         done(self._refusal())
         return lambda: None
 

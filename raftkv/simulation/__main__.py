@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
+from raftkv.simulation.account_simulation import run_account_seed
 from raftkv.simulation.address_changes import run_address_change_seed
 from raftkv.simulation.backup_simulation import run_backup_seed
 from raftkv.simulation.outcome import Outcome
@@ -32,6 +33,8 @@ def main(arguments: list[str] | None = None) -> int:
     seeds = range(options.start, options.start + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
     run = run_backup_seed if options.backups else run_address_change_seed if options.moves else run_seed
+    if options.accounts:
+        run = run_account_seed
     if options.trace:
         return _print_traces(seeds, reduction, run)
     began = time.monotonic()
@@ -50,6 +53,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--json", action="store_true", help="print the summary as JSON")
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--backups", action="store_true", help="include backups and archives")
+    parser.add_argument("--accounts", action="store_true", help="change accounts and namespaces while users write")
     parser.add_argument("--moves", action="store_true", help="restart nodes at other addresses")
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")
     parser.add_argument("--without", type=_numbers, default=frozenset(), help="faults to leave out, such as 2,5,1006")

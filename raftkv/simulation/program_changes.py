@@ -98,7 +98,7 @@ class ProgramChanges(FaultSchedule):
         elif kind == "alarm":
             self._count("changes of alarms")
             command = set_alarm(rng.randrange(3), 1, active=rng.random() < 0.5)
-            _run_in(self._cluster, rng.choice(names), lambda replica: replica.write([command], lambda outcome: None))
+            run_in(self._cluster, rng.choice(names), lambda replica: replica.write([command], lambda outcome: None))
 
     def _upgrade(self, name: str) -> None:
         cluster, node = self._cluster, self._cluster.nodes[name]
@@ -152,10 +152,10 @@ class Downgrade:
 
     def _clear_alarms(self, name: str, done: Callable[[Any], None]) -> None:
         commands = [set_alarm(*alarm, active=False) for alarm in sorted(self._cluster.replay.reference.alarms)]
-        _run_in(self._cluster, name, lambda replica: replica.write(commands, done) if commands else done(None))
+        run_in(self._cluster, name, lambda replica: replica.write(commands, done) if commands else done(None))
 
     def _take_snapshot(self, name: str, done: Callable[[Any], None]) -> None:
-        _run_in(
+        run_in(
             self._cluster,
             name,
             lambda replica: replica.backups.take("linearizable").addErrback(_error_of).addCallback(done),
@@ -164,7 +164,7 @@ class Downgrade:
 
 def lower_feature_level(cluster: CheckedCluster, name: str, done: Callable[[Any], None]) -> None:
     """Ask a node to lower the feature level to 0; ``done`` gets the response or the error."""
-    _run_in(cluster, name, lambda replica: replica.lower_feature_level(0).addErrback(_error_of).addCallback(done))
+    run_in(cluster, name, lambda replica: replica.lower_feature_level(0).addErrback(_error_of).addCallback(done))
 
 
 def _error_of(failure: Failure) -> Any:
@@ -172,7 +172,7 @@ def _error_of(failure: Failure) -> Any:
     return failure.value
 
 
-def _run_in(cluster: CheckedCluster, name: str, call: Callable[[Any], None]) -> None:
+def run_in(cluster: CheckedCluster, name: str, call: Callable[[Any], None]) -> None:
     """Call a function with the replica of a node, in its process, if it runs."""
     life = cluster.nodes[name].life
     replica = life.replica if life is not None else None

@@ -15,6 +15,7 @@ from zope.interface import implementer
 
 from raftkv.errors import NoLeader, OutcomeUnknown, RaftKVError, StorageError
 from raftkv.interfaces import Command, Identity, IForwarder, IPeerReceiver, IPeerTransport, Result
+from raftkv.kvstore.callers import CallerRuns
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import InstallSnapshot, Message, SnapshotMeta
@@ -162,12 +163,15 @@ class SimulatedForwarder:
         self._process = process
 
     def write(
-        self, rpc_addr: str, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
+        self,
+        rpc_addr: str,
+        commands: Sequence[Command],
+        done: Callable[[Sequence[Result] | RaftKVError], None],
+        callers: CallerRuns = (),
     ) -> None:
-
         def ask(process: ProcessConnections, answer: Callable[[Any], None]) -> None:
             if process.key_value is not None:
-                process.key_value.write(commands, answer, forwarded=True)
+                process.key_value.write(commands, answer, forwarded=True, callers=callers)
 
         self._call(rpc_addr, ask, done)
 

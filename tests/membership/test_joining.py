@@ -35,7 +35,7 @@ class Cluster:
             (fired.errback if isinstance(answer, Exception) else fired.callback)(answer)
         return fired
 
-    def write(self, rpc_addr: str, commands: Any, done: Any) -> None:
+    def write(self, rpc_addr: str, commands: Any, done: Any, callers: Any = ()) -> None:
         raise AssertionError("a node that joins writes nothing")
 
     def prepare(self, rpc_addr: str) -> None:

@@ -214,7 +214,7 @@ MUTANTS = (
         name="revision-overshot",
         rule="A replay up to a revision stops after the command that creates it.",
         reference="our design",
-        edits=(Edit(STORE, "                if self.revision >= last_revision:\n                    break\n", ""),),
+        edits=(Edit(STORE, "if self.revision >= last_revision:", "if False:"),),
         hints=(*ANEW_TESTS, *RESTORING_TESTS),
     ),
     Mutant(

@@ -201,7 +201,7 @@ MUTANTS = (
         name="refusal-after-the-proposal",
         rule="Writes that need space are separated from the others before they are proposed.",
         reference="B50",
-        edits=(Edit(PROPOSALS, "if lacks_room and needs_room(write.commands):", "if False:"),),
+        edits=(Edit(PROPOSALS, "if lacks_room and needs_room(write.proposed):", "if False:"),),
         hints=DOOR,
     ),
     Mutant(

@@ -136,7 +136,7 @@ MUTANTS = (
         edits=(
             Edit(
                 FORWARDING,
-                "connection.write(commands, done, forwarded=True)",
+                "connection.write(commands, done, forwarded=True, callers=callers)",
                 "connection.write(commands, done, forwarded=False)",
             ),
         ),

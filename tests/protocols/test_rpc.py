@@ -1005,6 +1005,9 @@ class ErrorTests(SynchronousTestCase):
         samples = [
             errors.BadRequest("no"),
             errors.Forbidden("no"),
+            errors.MissingRight("no", {"right": "read", "namespace": "default", "key": "k"}),
+            errors.Unauthenticated(),
+            errors.QuotaExceeded("no"),
             errors.KeyNotFound(b"k"),
             errors.NotFound("no"),
             errors.MethodNotAllowed("PUT", ("GET",)),

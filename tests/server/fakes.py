@@ -61,7 +61,11 @@ class FakeForwarder:
         self.sent: list[tuple[str, Sequence[Command], Callable[[Sequence[Result] | RaftKVError], None]]] = []
 
     def write(
-        self, rpc_addr: str, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
+        self,
+        rpc_addr: str,
+        commands: Sequence[Command],
+        done: Callable[[Sequence[Result] | RaftKVError], None],
+        callers: Any = (),
     ) -> None:
         self.sent.append((rpc_addr, commands, done))
 

@@ -114,6 +114,8 @@ class NewLeaderTests(SynchronousTestCase):
         changes = LevelChanges(store=lambda: store, members_without=lambda level: ("n3",))
         write = PendingWrite(
             commands=[grant(5, 6)],
+            proposed=[grant(5, 6)],
+            callers=(),
             done=lambda outcome: None,
             forwarded=False,
             size_bytes=0,

@@ -55,7 +55,7 @@ class TicketsTests(SynchronousTestCase):
         )
         self.apply(lock(b"l", ttl_ms=60_000))
 
-    def submit(self, commands: Sequence[Command], done: Callable[[Any], None]) -> None:
+    def submit(self, commands: Sequence[Command], done: Callable[[Any], None], caller: Any) -> None:
         """Take a write."""
         (command,) = commands
         self.submitted.append((command, done))

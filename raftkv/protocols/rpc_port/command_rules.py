@@ -12,8 +12,11 @@ from typing import Any, Final
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
+from raftkv.kvstore.account_commands import check_account_command
+from raftkv.kvstore.callers import Caller, CallerRuns
 from raftkv.kvstore.command_checks import NUMBER_LIMIT, CommandChecker, CommandLimits, check_number
 from raftkv.kvstore.commands import (
+    ACCOUNT_CODES,
     EXPIRE,
     EXPIRE_SESSIONS,
     FINGERPRINT_BYTES,
@@ -110,7 +113,7 @@ class CommandRules:
         types = tuple(map(type, command))
         if types == _SESSION_TYPES and command[0] == SESSION:
             return self._check_session(command)
-        if types[:1] == (int,) and types == _NODES_TYPES.get(command[0]):
+        if types[:1] == (int,) and (types == _NODES_TYPES.get(command[0]) or command[0] in ACCOUNT_CODES):
             if not from_node:
                 raise BadRequest("clients may not use this command")
             _check_nodes_command(command)
@@ -127,7 +130,25 @@ class CommandRules:
         return len(client_id) + self._checker.check(inner)
 
 
+def checked_callers(runs: tuple[Any, ...], commands: int) -> CallerRuns:
+    """Return the callers of a forwarded write with so many commands.
+
+    :raises BadRequest: they are malformed.
+    """
+    for run in runs:
+        if type(run) is not tuple or tuple(map(type, run)) != (tuple, int) or run[1] < 1:
+            raise BadRequest("callers: expected pairs of a caller and its number of commands")
+        if tuple(map(type, run[0])) != (int, str, str, str):
+            raise BadRequest("callers: expected a user, a token, an address and a namespace")
+    if sum([count for _, count in runs]) != commands:
+        raise BadRequest(f"callers: expected those of {commands} commands")
+    return [(Caller._make(caller), count) for caller, count in runs]
+
+
 def _check_nodes_command(command: tuple[Any, ...]) -> None:
+    if command[0] in ACCOUNT_CODES:
+        check_account_command(command)
+        return
     code, number = command[:2]
     if code == EXPIRE:
         check_number(number, "limit", lowest=1)

@@ -14,8 +14,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
-from raftkv.errors import OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
+from raftkv.errors import LevelNotSupported, OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
 from raftkv.interfaces import Command, Consistency, Identity
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE, CallerRuns
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import TERMINATOR, FrameLimits, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose
@@ -103,17 +105,27 @@ class RpcClientProtocol(HandshakeProtocol):
         """The number of pending requests."""
         return len(self._pending)
 
-    def write(self, commands: Sequence[Command], done: Done, *, forwarded: bool = False) -> None:
+    def write(
+        self, commands: Sequence[Command], done: Done, *, forwarded: bool = False, callers: CallerRuns = ()
+    ) -> None:
         """Send commands that are replicated together.
 
         :param commands: 1 to ``MAX_ITEMS``.
         :param done: gets a tuple of results, or one error for all.
         :param forwarded: this node forwards the write, and the other one must not forward it again.
+        :param callers: of a forwarded write.
         """
         if len(commands) > MAX_ITEMS:
             done(TooLarge(f"{len(commands)} commands in one request, at most {MAX_ITEMS} are allowed"))
             return
-        self._ask(WRITE, (commands, FORWARDED if forwarded else 0), done, changes=True, items=len(commands))
+        if callers and self.peer_hello is not None and self.peer_hello.identity.feature_level < ACCOUNTS_LEVEL:
+            # Its cluster is open, and its program would close the connection after an unknown element.
+            if any(caller.namespace != DEFAULT_NAMESPACE for caller, _ in callers):
+                done(LevelNotSupported(ACCOUNTS_LEVEL, (self.peer_hello.identity.node_id,)))
+                return
+            callers = ()
+        rest = (commands, FORWARDED if forwarded else 0)
+        self._ask(WRITE, (*rest, callers) if callers else rest, done, changes=True, items=len(commands))
 
     def get(
         self, keys: Sequence[bytes], consistency: Consistency, done: Done, *, max_stale_seconds: float | None = None

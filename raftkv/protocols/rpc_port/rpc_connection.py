@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, ClassVar, Final
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
@@ -38,6 +39,7 @@ from raftkv.kvstore.command_checks import size_of
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.protocols.rpc_port.command_rules import checked_callers
 from raftkv.protocols.rpc_port.rpc_calls import CLIENT_CALLS, Call, age_ms, check_weight
 from raftkv.protocols.rpc_port.rpc_errors import RemoteError, encode_error
 from raftkv.protocols.rpc_port.rpc_limits import (
@@ -66,7 +68,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
 )
 from raftkv.sending import limit_silence
 
-_WRITE_TYPES: Final = (int, int, tuple, int)
+_WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple))
 _GET_TYPES: Final = (int, int, tuple, int)
 _STALE_GET_TYPES: Final = ((int, int, tuple, int, int), (int, int, tuple, int, type(None)))
 _CALL_TYPES: Final = (int, int, str, dict)
@@ -197,8 +199,8 @@ class RpcServerProtocol(HandshakeProtocol):
             self._respond_error(request_id, ShuttingDown())
             return
         try:
-            if kind == WRITE and types == _WRITE_TYPES:
-                self._take_write(request_id, message[2], message[3])
+            if kind == WRITE and types in _WRITE_TYPES:
+                self._take_write(request_id, *message[2:])
             elif kind == GET and (types == _GET_TYPES or types in _STALE_GET_TYPES):
                 self._take_get(request_id, message[2], message[3:])
             elif kind == CALL and types == _CALL_TYPES:
@@ -219,8 +221,10 @@ class RpcServerProtocol(HandshakeProtocol):
 
     # -- writes ------------------------------------------------------------------------------------------------------
 
-    def _take_write(self, request_id: int, commands: tuple[Any, ...], flags: int) -> None:
+    def _take_write(self, request_id: int, commands: tuple[Any, ...], flags: int, runs: tuple[Any, ...] = ()) -> None:
         forwarded = flags == FORWARDED
+        if runs and not (forwarded and self._from_node):
+            raise Forbidden("callers: only a node that forwards a write may name its callers")  # B88
         if flags and not forwarded:
             raise BadRequest(f"flags: unknown value {flags}")
         if forwarded and not self._from_node:
@@ -228,6 +232,14 @@ class RpcServerProtocol(HandshakeProtocol):
         if not 0 < len(commands) <= MAX_ITEMS:
             raise BadRequest(f"commands: expected 1 to {MAX_ITEMS}, got {len(commands)}")
         size_bytes = self._check_commands(commands, from_node=self._from_node)
+        if runs:
+            # Not combined with others: the sender has done that, and keeps a change of the accounts by itself.
+            callers, count = checked_callers(runs, len(commands)), len(commands)
+            self._start_writes()
+            self._outstanding += count
+            written = partial(self._written, [(request_id, count)], count)
+            self._key_value.write(commands, written, forwarded=True, callers=callers)
+            return
         if forwarded != self._write_forwarded:
             self._start_writes()
             self._write_forwarded = forwarded

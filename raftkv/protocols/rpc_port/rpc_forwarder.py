@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from raftkv.errors import Overloaded, RaftKVError, ShuttingDown
 from raftkv.interfaces import Command, Identity, IForwarder, Result
+from raftkv.kvstore.callers import CallerRuns
 from raftkv.protocols.connecting import ProtocolFactory, Unreachable, connection_problem
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import Purpose
@@ -194,7 +195,11 @@ class RpcForwarder:
         self._stopping = False
 
     def write(
-        self, rpc_addr: str, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
+        self,
+        rpc_addr: str,
+        commands: Sequence[Command],
+        done: Callable[[Sequence[Result] | RaftKVError], None],
+        callers: CallerRuns = (),
     ) -> None:
         """Forward a write to the leader, in several requests if it has more than ``MAX_ITEMS`` commands.
 
@@ -202,19 +207,21 @@ class RpcForwarder:
             after sending, :exc:`~raftkv.errors.NoLeader` if the write could not be sent.
         """
         if len(commands) <= MAX_ITEMS:
-            self._write_part(rpc_addr, commands, done)
+            self._write_part(rpc_addr, commands, done, callers)
             return
         starts = range(0, len(commands), MAX_ITEMS)
         split = _SplitWrite(len(starts), done)
+        each_caller = [(caller, 1) for caller, count in callers for _ in range(count)]
         for number, start in enumerate(starts):
-            self._write_part(rpc_addr, commands[start : start + MAX_ITEMS], split.part(number))
+            part = slice(start, start + MAX_ITEMS)
+            self._write_part(rpc_addr, commands[part], split.part(number), each_caller[part])
 
-    def _write_part(self, rpc_addr: str, commands: Sequence[Command], done: Done) -> None:
+    def _write_part(self, rpc_addr: str, commands: Sequence[Command], done: Done, callers: CallerRuns) -> None:
         def request(connection: RpcClientProtocol | None, error: RaftKVError | None) -> None:
             if connection is None:
                 done(error)
             else:
-                connection.write(commands, done, forwarded=True)
+                connection.write(commands, done, forwarded=True, callers=callers)
 
         self._use(rpc_addr, request)
 

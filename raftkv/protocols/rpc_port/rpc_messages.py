@@ -2,8 +2,8 @@
 
 The sender chooses a number for each request, and the response repeats it. Responses may arrive in any order.
 
-Clients write with WRITE, which takes every command of :mod:`raftkv.kvstore.commands` except ``EXPIRE`` and
-``EXPIRE_SESSIONS``. They read keys with GET. All other reads are a CALL with one of these names:
+Clients write with WRITE, which takes every command of :mod:`raftkv.kvstore.commands` for keys, leases and
+locks. They read keys with GET. All other reads are a CALL with one of these names:
 
 - ``record``: ``key`` (bin), ``revision`` -> ``record`` or nil; for stale reads also ``staleness_ms``.
 - ``range``: ``prefix``, or ``start`` and ``end`` (bin); ``delimiter`` (bin), ``limit``, ``continue`` (str),
@@ -39,6 +39,7 @@ from raftkv.protocols.rpc_port.rpc_errors import encode_error
 
 # Requests. 0 and 1 are reserved for the handshake.
 WRITE: Final = 2  # (WRITE, request_id, commands, flags)       -> one result for each command
+#                   (WRITE, request_id, commands, FORWARDED, ((caller, number of commands), ...)), at feature level 2
 GET: Final = 3  # (GET, request_id, keys, consistency)         -> one record for each key, or nil
 #                 (GET, request_id, keys, stale, max_stale_ms or nil) -> the same, with the maximum age of the state
 CALL: Final = 4  # (CALL, request_id, name, arguments)         -> the value that the call returns

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from raftkv.errors import LevelNotSupported
 from raftkv.kvstore import Store
+from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import SET_FEATURE_LEVEL, set_feature_level
 from raftkv.server.requests.write_batches import PendingWrite
 
@@ -26,7 +27,7 @@ class LevelChanges:
     def begin_term(self, last_index: int) -> None:
         """Begin to lead. The log may have changes by former leaders that are not applied here yet.
 
-        :param last_index: of the log. Until it is applied, writes that need a level are preceded by a change to it.
+        :param last_index: of the log. Until it is applied, the level is unknown, and writes that need one wait.
         """
         self._changed_index, self._changed_level = last_index, 0
 
@@ -62,7 +63,7 @@ class LevelChanges:
         """
         level, writes, has_changed = self.level(), [], False
         for write in batch:
-            code, *arguments = write.commands[0]
+            code, *arguments = write.proposed[0]
             if code == SET_FEATURE_LEVEL:  # always alone in its write
                 (level,), has_changed = arguments, True
             elif write.feature_level > level:
@@ -73,8 +74,11 @@ class LevelChanges:
 
 
 def _level_change(level: int) -> PendingWrite:
+    commands = (set_feature_level(level),)
     return PendingWrite(
-        commands=(set_feature_level(level),),
+        commands=commands,
+        proposed=commands,
+        callers=((NODE, 1),),
         done=lambda outcome: None,
         forwarded=True,  # it is not repeated if the entry is lost
         size_bytes=0,

@@ -16,11 +16,12 @@ from twisted.logger import Logger
 from raftkv.errors import OutcomeUnknown, RaftKVError, RequestTimeout, ShuttingDown
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.callers import NODE, Caller
 from raftkv.kvstore.commands import FENCED, LEASE_NOT_FOUND, LOCK_HELD, OK, SESSION, unlock
 from raftkv.raft.ready import SoftState
 
 Done = Callable[[Result | RaftKVError], None]
-Submit = Callable[[Sequence[Command], Callable[[Sequence[Result] | RaftKVError], None]], None]
+Submit = Callable[..., None]
 Barrier = Callable[[Consistency, Callable[[RaftKVError | None], None]], None]
 
 
@@ -29,16 +30,17 @@ class _Request:
 
     :ivar done: called with the result; ``None`` once that was done or the client has gone.
     :ivar in_session: whether a repeated request would get the same place in the queue.
-    :ivar name: of the lock.
+    :ivar name: of the lock in ``namespace``, as the client knows both.
     :ivar lease: the lease that holds the lock; 0 for a new one.
     :ivar wait_seconds: maximum wait, in cluster time.
     :ivar arrived: time of arrival on the monotonic clock.
     :ivar ticket: number of its place in the queue; 0 while unknown.
     """
 
-    __slots__ = ("arrived", "done", "in_session", "lease", "name", "ticket", "wait_seconds")
+    __slots__ = ("arrived", "done", "in_session", "lease", "name", "namespace", "ticket", "wait_seconds")
 
-    def __init__(self, command: Command, done: Done, arrived: float) -> None:
+    def __init__(self, command: Command, namespace: str, done: Done, arrived: float) -> None:
+        self.namespace = namespace
         self.in_session = command[0] == SESSION
         while command[0] in (SESSION, FENCED):
             command = command[4]
@@ -80,20 +82,20 @@ class LockWaiters:
         self._unconfirmed: dict[
             int, bool
         ] = {}  # tickets that seem to hold their lock, and whether a confirmation is pending
-        self._leaving: dict[int, bytes] = {}  # tickets whose removal has to be retried, and their locks
+        self._leaving: dict[int, _Request] = {}  # by ticket; its removal has to be retried
         self._deadlines: list[tuple[float, int, _Request]] = []
         self._tie_breaks = count()
         self._is_refusing = False
 
     # -- asking --------------------------------------------------------------------------------------------------
 
-    def acquire(self, command: Command, done: Done) -> Callable[[], None]:
+    def acquire(self, command: Command, done: Done, *, caller: Caller = NODE) -> Callable[[], None]:
         """Request a lock; see :meth:`raftkv.interfaces.IKeyValue.acquire`."""
-        request = _Request(command, done, self._seconds())
+        request = _Request(command, caller.namespace, done, self._seconds())
         if self._is_refusing:
             self._finish(request, ShuttingDown())
         else:
-            self._submit((command,), lambda outcome: self._asked(request, outcome))
+            self._submit((command,), lambda outcome: self._asked(request, outcome), caller=caller)
         return lambda: self._abandon(request)
 
     def _asked(self, request: _Request, outcome: Sequence[Result] | RaftKVError) -> None:
@@ -112,7 +114,7 @@ class LockWaiters:
         elif request.done is None:
             self._leave(request)
         elif not request.wait_seconds:  # another request waits with the same lease
-            self._finish(request, (LOCK_HELD, self._holder(request.name)))
+            self._finish(request, (LOCK_HELD, self._holder(request)))
         else:
             self._wait(request)
 
@@ -179,10 +181,12 @@ class LockWaiters:
             elif request.lease and store.lease(request.lease) is None:
                 self._finish(request, (LEASE_NOT_FOUND, request.lease))
             else:
-                self._finish(request, (LOCK_HELD, self._holder(request.name)))
+                self._finish(request, (LOCK_HELD, self._holder(request)))
 
-    def _holder(self, name: bytes) -> int:
-        lock = self._store().lock(name)
+    def _holder(self, request: _Request) -> int:
+        store = self._store()
+        namespace = store.accounts.namespace(request.namespace)
+        lock = None if namespace is None else store.lock(namespace.key(request.name))
         return 0 if lock is None else lock.token
 
     # -- the driver's turn ---------------------------------------------------------------------------------------
@@ -196,9 +200,9 @@ class LockWaiters:
             if not is_asking:
                 self._confirm(ticket)
         leaving, self._leaving = self._leaving, {}
-        for ticket, name in leaving.items():
+        for ticket, request in leaving.items():
             if self._store().ticket(ticket) is not None:
-                self._unlock(ticket, name)
+                self._unlock(request)
         now = self._seconds()
         while self._deadlines and (self._deadlines[0][0] <= now or self._deadlines[0][2].done is None):
             request = heapq.heappop(self._deadlines)[2]
@@ -210,7 +214,7 @@ class LockWaiters:
 
         def left(error: RaftKVError | None) -> None:
             if error is None:
-                self._finish(request, (LOCK_HELD, self._holder(request.name)))
+                self._finish(request, (LOCK_HELD, self._holder(request)))
             else:
                 message = (
                     f"the lock was not free within {request.wait_seconds:g} seconds, and may still be acquired: {error}"
@@ -243,17 +247,22 @@ class LockWaiters:
         if request.ticket in self._waiting:
             left(None)
         else:
-            self._unlock(request.ticket, request.name, left)
+            self._unlock(request, left)
 
-    def _unlock(self, ticket: int, name: bytes, left: Callable[[RaftKVError | None], None] = lambda _: None) -> None:
+    def _unlock(self, request: _Request, left: Callable[[RaftKVError | None], None] = lambda _: None) -> None:
+        """Give up a ticket in the name of the node, since the client may have lost its right."""
+        ticket = request.ticket
+
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
             error = outcome if isinstance(outcome, RaftKVError) else None
             if error is not None:
-                self._leaving[ticket] = name  # the next tick tries again
+                self._leaving[ticket] = request  # the next tick tries again
                 self._log.debug("ticket {index} for a lock is given up later: {reason}", index=ticket, reason=error)
             left(error)
 
-        self._submit((unlock(name, ticket=ticket),), answered)
+        self._submit(
+            (unlock(request.name, ticket=ticket),), answered, caller=NODE._replace(namespace=request.namespace)
+        )
 
     # -- stopping ------------------------------------------------------------------------------------------------
 

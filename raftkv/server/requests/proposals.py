@@ -1,8 +1,9 @@
 """Pending writes: collected into one log entry per turn, or forwarded to the leader, and answered when applied.
 
-A write is in one of three places: in ``_arrived`` (it arrived in this turn) or ``_waiting`` (no leader is known), in
-``_proposed`` (it is in this node's log, at an index and a term), or with the forwarder. In every case ``done`` is
-called exactly once: with the results, or with an error whose ``outcome`` is correct.
+A write is in one of three places: in ``_arrived`` (it arrived in this turn) or ``_waiting`` (no leader is known, or
+rights are changing), in ``_proposed`` (it is in this node's log, at an index and a term), or with the forwarder. A
+refused one waits for a read barrier. In every case ``done`` is called exactly once: with the results, or with an error
+whose ``outcome`` is correct.
 """
 
 from __future__ import annotations
@@ -29,20 +30,26 @@ from raftkv.errors import (
     ShuttingDown,
     TooLarge,
 )
-from raftkv.interfaces import Command, IForwarder, Result
+from raftkv.interfaces import Command, Consistency, IForwarder, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import SESSION, pack_batch
+from raftkv.kvstore.callers import ANONYMOUS, ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller, CallerRuns
+from raftkv.kvstore.commands import RATE_EXCEEDED, SESSION, pack_batch
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.namespaces import stored_client_id
 from raftkv.protocols.rpc_port.rpc_messages import MAX_ITEMS
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.requests.level_changes import LevelChanges
+from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.server.requests.write_batches import (
     MAX_ENTRY_BYTES,
     MAX_WRITE_BYTES,
     Done,
     PendingWrite,
+    authors_of,
     batches,
+    callers_of,
     commands_of,
     makes_lease,
     makes_ticket,
@@ -62,7 +69,7 @@ class ClusterClock:
     still while there is no leader: a lease or a session can only last longer, never shorter.
 
     :param monotonic: seconds on a clock that never goes back.
-    :param wall: Unix time in seconds; used only for display.
+    :param wall: Unix time in seconds; for display and the end of tokens.
     :param applied_ms: returns the cluster time of the state machine.
     """
 
@@ -115,6 +122,7 @@ class Proposals:
     :param wake: requests a turn of the driver.
     :param no_leader: returns the error for writes that did not find a leader, or no connection to it, in time.
     :param levels: changes the feature level.
+    :param barrier: waits until the state can be read; see :meth:`raftkv.interfaces.IKeyValue.barrier`.
     """
 
     _log = Logger()
@@ -132,6 +140,7 @@ class Proposals:
         limits: Limits,
         no_leader: Callable[[], NoLeader] = NoLeader,
         levels: LevelChanges | None = None,
+        barrier: Callable[[Consistency, Callable[[RaftKVError | None], None]], None] = lambda _, done: done(None),
     ) -> None:
         self._node = node
         self._store = store
@@ -143,6 +152,8 @@ class Proposals:
         self._limits = limits
         self._no_leader = no_leader
         self._levels = levels or LevelChanges(store=store, members_without=lambda level: ())
+        self._barrier = barrier
+        self._authorization = WriteAuthorization(store=store, seconds=seconds, wall_ms=cluster_clock.wall_ms)
         self._arrived: list[PendingWrite] = []
         self._waiting: list[PendingWrite] = []
         self._proposed: dict[int, _Proposed] = {}
@@ -166,7 +177,15 @@ class Proposals:
         """The number of accepted commands without a response."""
         return self._pending_commands
 
-    def submit(self, commands: Sequence[Command], done: Done, *, forwarded: bool = False) -> None:
+    def submit(
+        self,
+        commands: Sequence[Command],
+        done: Done,
+        *,
+        forwarded: bool = False,
+        caller: Caller = NODE,
+        callers: CallerRuns = (),
+    ) -> None:
         """Accept a write; see :meth:`raftkv.interfaces.IKeyValue.write`."""
         size_bytes, weight_bytes, feature_level = measure(commands)
         refusal = self._refusal(len(commands), size_bytes, weight_bytes)
@@ -184,6 +203,8 @@ class Proposals:
                 weight_bytes=weight_bytes,
                 feature_level=feature_level,
                 arrived=self._seconds(),
+                callers=callers or ((ANONYMOUS if forwarded else caller, len(commands)),),
+                proposed=commands,
             )
         )
         self._wake()
@@ -267,6 +288,9 @@ class Proposals:
 
     def _propose(self, writes: list[PendingWrite]) -> None:
         self._continue_cluster_time()
+        writes, refused, waiting = self._authorization.decide(writes)
+        if waiting:
+            self._waiting += waiting  # also while the node stops, since the wait is short
         lacks_room = self._node.cluster_lacks_room
         if lacks_room or self._is_at_limit:
             writes = [s for s in writes if self._admit(s, lacks_room=lacks_room)]
@@ -274,6 +298,34 @@ class Proposals:
             writes = self._supported(writes, self._levels.refusal)
         for batch in self._batches(writes, self._limits.max_batch_commands):
             self._propose_batch(batch, lacks_room=lacks_room)
+        for write in refused:
+            self._answer_refused(write)
+
+    def is_settled(self) -> bool:
+        """Return whether the applied accounts are those at the end of the log; valid only while this node leads."""
+        self._continue_cluster_time()
+        return self._store().applied_index >= self._authorization.unsettled_index
+
+    def _answer_refused(self, write: PendingWrite) -> None:
+        """Answer a write without any allowed command.
+
+        Another leader may have granted the right without this node's knowledge (B77), so the write is authorized again
+        after a barrier. A write with allowed commands needs none: their commit proves that this node led.
+        """
+
+        def passed(error: RaftKVError | None) -> None:
+            if error is None:
+                write.has_passed_barrier = True
+                self._wait([write])
+                self._try_again()
+            else:
+                self._answer(write, error)
+
+        refusals = write.client_results(()) if write.client_results else ()
+        if write.has_passed_barrier or all(refusal[0] == RATE_EXCEEDED for refusal in refusals):
+            self._answer(write, refusals)
+        else:
+            self._barrier("linearizable", passed)
 
     def _continue_cluster_time(self) -> None:
         # Called from two places, and done once for each term: the first entries can be proposed in the turn in which
@@ -282,6 +334,7 @@ class Proposals:
             self._clock_term = self._node.current_term
             self._cluster_clock.restart()
             self._levels.begin_term(self._node.last_index)
+            self._authorization.unsettled_index = self._node.last_index
 
     def cluster_time_ms(self) -> int:
         """Return the timestamp that an entry would get now; valid only while this node leads."""
@@ -306,10 +359,11 @@ class Proposals:
 
     def _propose_batch(self, batch: list[PendingWrite], *, lacks_room: bool) -> None:
         writes, level = batch, None
-        if any(write.feature_level for write in batch):
+        has_levels = any(write.feature_level for write in batch)
+        if has_levels:
             writes, level = self._levels.complete(batch)
         commands = commands_of(writes)
-        payload = pack_batch(self._cluster_clock.now_ms(), self._cluster_clock.wall_ms(), commands)
+        payload = pack_batch(self._cluster_clock.now_ms(), self._cluster_clock.wall_ms(), commands, authors_of(writes))
         if len(payload) > MAX_ENTRY_BYTES:
             self._propose_in_parts(batch, len(payload), lacks_room=lacks_room)
             return
@@ -325,6 +379,8 @@ class Proposals:
             self._proposed[entry.index] = _Proposed(entry.term, writes)
             if level is not None:
                 self._levels.proposed(entry.index, level)
+            if has_levels and any(map(self._authorization.changes_rights, batch)):
+                self._authorization.unsettled_index = entry.index
             self._pending_commands += len(writes) - len(batch)
             self.proposed_entries += 1
             self.proposed_commands += len(commands)
@@ -363,7 +419,7 @@ class Proposals:
             self._wake()
 
     def _admit(self, write: PendingWrite, *, lacks_room: bool) -> bool:
-        if lacks_room and needs_room(write.commands):
+        if lacks_room and needs_room(write.proposed):
             self._finish([write], DiskFull())
             return False
         shortage = self._exceeded_limit(write)
@@ -384,8 +440,8 @@ class Proposals:
     def _exceeded_limit(self, write: PendingWrite) -> str:
         """Return the kind of object that would exceed its limit, and that limit; empty if all limits are kept."""
         store, limits = self._store(), self._limits
-        commands = write.commands
-        if store.session_count >= limits.max_sessions and self._begins_session(commands):
+        commands = write.proposed
+        if store.session_count >= limits.max_sessions and self._begins_session(write):
             return f"session; the limit is {limits.max_sessions} (limits.maxSessions)"
         if store.lease_count >= limits.max_leases and any(map(makes_lease, commands)):
             return f"lease; the limit is {limits.max_leases} (limits.maxLeases)"
@@ -395,6 +451,8 @@ class Proposals:
 
     def applied(self, entry: Entry, results: Sequence[Result]) -> None:
         """An entry was applied: answer its clients, if this node proposed that very entry (B65)."""
+        if self._waiting and entry.index == self._authorization.unsettled_index:
+            self._try_again()
         proposed = self._proposed.pop(entry.index, None)
         if proposed is None:
             return
@@ -453,7 +511,7 @@ class Proposals:
             if isinstance(outcome, NoLeader) and outcome.outcome == "not_applied":
                 self._wait(writes)
             elif isinstance(outcome, DiskFull):
-                self._forward_without(needs_room, address, writes, outcome)
+                self._forward_without(lambda write: needs_room(write.commands), address, writes, outcome)
             elif isinstance(outcome, Overloaded) and outcome.outcome == "not_applied":
                 self._forward_without(self._creates_limited, address, writes, outcome)
             elif (
@@ -467,7 +525,12 @@ class Proposals:
             else:
                 self._answer_each(writes, outcome)
 
-        self._forwarder.write(address, commands, answered)
+        callers = callers_of(writes)
+        if self._store().feature_level < ACCOUNTS_LEVEL and all(
+            caller.user == ANONYMOUS_USER and caller.namespace == DEFAULT_NAMESPACE for caller, _ in callers
+        ):
+            callers = ()  # the leader assumes these
+        self._forwarder.write(address, commands, answered, callers)
 
     def _forward_in_parts(self, address: str, writes: list[PendingWrite]) -> None:
         """Split a batch that the leader rejects as a whole: it may exceed a message or an entry (see
@@ -480,7 +543,7 @@ class Proposals:
 
     def _forward_without(
         self,
-        is_refused: Callable[[Sequence[Command]], bool],
+        is_refused: Callable[[PendingWrite], bool],
         address: str,
         writes: list[PendingWrite],
         error: DiskFull | Overloaded,
@@ -488,36 +551,48 @@ class Proposals:
         """The leader rejected a batch because of a limit or a full disk: send the writes that do not need more space
         again.
 
-        :param is_refused: returns whether commands need a resource that the leader has used up.
+        :param is_refused: returns whether a write needs a resource that the leader has used up.
         """
         frugal: list[PendingWrite] = []
         refused: list[PendingWrite] = []
         for write in writes:
-            (refused if is_refused(write.commands) else frugal).append(write)
+            (refused if is_refused(write) else frugal).append(write)
         self._finish(refused or frugal, error)
         if refused and frugal:
             self._forward(address, frugal)
 
-    def _creates_limited(self, commands: Sequence[Command]) -> bool:
-        """Return whether commands create a session, a lease or a lock; the leader may allow fewer of them than this
+    def _creates_limited(self, write: PendingWrite) -> bool:
+        """Return whether a write creates a session, a lease or a lock; the leader may allow fewer of them than this
         node.
         """
-        return any(makes_lease(each) or makes_ticket(each) for each in commands) or self._begins_session(commands)
+        return any(makes_lease(each) or makes_ticket(each) for each in write.commands) or self._begins_session(write)
 
-    def _begins_session(self, commands: Sequence[Command]) -> bool:
-        has_session = self._store().has_session
-        return any(command[0] == SESSION and not has_session(command[1]) for command in commands)
+    def _begins_session(self, write: PendingWrite) -> bool:
+        store = self._store()
+        callers = (caller for caller, count in write.callers for _ in range(count))
+        for caller, command in zip(callers, write.commands, strict=True):
+            namespace = store.accounts.namespace(caller.namespace)
+            if command[0] == SESSION and namespace is not None:
+                client_id = command[1]
+                if store.feature_level >= ACCOUNTS_LEVEL:
+                    client_id = stored_client_id(namespace.number, caller.user, client_id)
+                if not store.has_session(client_id):
+                    return True
+        return False
 
     def _answer_each(self, writes: list[PendingWrite], results: Sequence[Result]) -> None:
         start = 0
         for write in writes:
-            stop = start + len(write.commands)
-            self._answer(write, results[start:stop])
+            stop = start + len(write.proposed)
+            own = results[start:stop]
+            self._answer(write, own if write.client_results is None else write.client_results(own))
             start = stop
 
     # -- waiting and giving up -----------------------------------------------------------------------------------
 
     def _wait(self, writes: list[PendingWrite]) -> None:
+        for write in writes:  # the next leader authorizes them again
+            write.proposed, write.authors, write.client_results = write.commands, (), None
         if self._refusal_class is not None:
             self._finish(writes, self._refusal_class())
         else:

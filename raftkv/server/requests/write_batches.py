@@ -8,18 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from operator import attrgetter
+from typing import Final, TypeVar
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
+from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
 from raftkv.kvstore.command_checks import size_of as size_of_command
 from raftkv.kvstore.commands import (
+    ACCOUNT_CODES,
     COMPACT,
     DELETE,
     DELETE_RANGE,
     EXPIRE,
     EXPIRE_SESSIONS,
-    FENCED,
     GET,
     GRANT,
     INCREMENT,
@@ -33,10 +35,12 @@ from raftkv.kvstore.commands import (
     SET_FEATURE_LEVEL,
     TXN,
     UNLOCK,
+    innermost,
 )
 from raftkv.kvstore.feature_levels import level_of
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 
+_Sender = TypeVar("_Sender")
 Done = Callable[[Sequence[Result] | RaftKVError], None]
 
 #: Maximum payload of an entry: it must fit into one message between nodes, with its envelope.
@@ -46,6 +50,7 @@ _FRUGAL: Final = frozenset(
     (
         *(GET, RANGE, DELETE, DELETE_RANGE, COMPACT, KEEPALIVE, REVOKE, EXPIRE, EXPIRE_SESSIONS, UNLOCK),
         *(SET_ALARM, SET_FEATURE_LEVEL),
+        *ACCOUNT_CODES,  # small; and operators must be able to log in and to revoke rights (B74)
     )
 )
 #: Memory of a command besides its keys and values, and of each operation and comparison of a transaction: the array
@@ -65,6 +70,10 @@ class PendingWrite:
     :ivar weight_bytes: memory while it is pending: the same and :data:`COMMAND_BYTES` for each of its parts.
     :ivar feature_level: the highest that one of its commands needs.
     :ivar arrived: time of arrival on the monotonic clock.
+    :ivar proposed: the commands for the log: on the leader, the allowed ones with stored keys.
+    :ivar authors: of these; empty below feature level 2.
+    :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
+    :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
     """
 
     commands: Sequence[Command]
@@ -74,6 +83,11 @@ class PendingWrite:
     weight_bytes: int
     feature_level: int
     arrived: float
+    callers: CallerRuns
+    proposed: Sequence[Command]
+    authors: AuthorRuns = ()
+    client_results: Callable[[Sequence[Result]], Sequence[Result]] | None = None
+    has_passed_barrier: bool = False
 
 
 def batches(writes: Sequence[PendingWrite], *, max_bytes: int, max_commands: int) -> Iterator[list[PendingWrite]]:
@@ -93,7 +107,30 @@ def batches(writes: Sequence[PendingWrite], *, max_bytes: int, max_commands: int
 
 def commands_of(batch: Sequence[PendingWrite]) -> list[Command]:
     """Return the commands of a batch, in order."""
-    return [command for write in batch for command in write.commands]
+    return [command for write in batch for command in write.proposed]
+
+
+def authors_of(batch: Sequence[PendingWrite]) -> AuthorRuns:
+    """Return the authors of these commands; empty if none has one."""
+    if not any(map(attrgetter("authors"), batch)):
+        return ()
+    return _joined([run for write in batch for run in write.authors or ((NODE_AUTHOR, len(write.proposed)),)])
+
+
+def callers_of(batch: Sequence[PendingWrite]) -> CallerRuns:
+    """Return the callers of a batch."""
+    return _joined([run for write in batch for run in write.callers])
+
+
+def _joined(runs: list[tuple[_Sender, int]]) -> list[tuple[_Sender, int]]:
+    """Return runs in which neighbours with the same caller or author are one."""
+    joined = runs[:1]
+    for run in runs[1:]:
+        if run[0] == joined[-1][0]:
+            joined[-1] = (run[0], joined[-1][1] + run[1])
+        else:
+            joined.append(run)
+    return joined
 
 
 def measure(commands: Sequence[Command]) -> tuple[int, int, int]:
@@ -120,7 +157,7 @@ def _arrays_in(command: Command) -> int:
 
 def makes_lease(command: Command) -> bool:
     """Return whether a command can create a lease."""
-    inner = _innermost(command)
+    inner = innermost(command)
     code = inner[0]
     if code == TXN:
         return any(map(makes_lease, (*inner[3], *inner[4])))
@@ -130,7 +167,7 @@ def makes_lease(command: Command) -> bool:
 
 def makes_ticket(command: Command) -> bool:
     """Return whether a command requests a lock."""
-    return bool(_innermost(command)[0] == LOCK)
+    return bool(innermost(command)[0] == LOCK)
 
 
 def needs_room(commands: Sequence[Command]) -> bool:
@@ -139,7 +176,7 @@ def needs_room(commands: Sequence[Command]) -> bool:
     Commands that end or delete something are accepted, and so are keepalives: without them, the keys of leases would be
     deleted.
     """
-    for command in map(_innermost, commands):
+    for command in map(innermost, commands):
         if command[0] == TXN:
             if needs_room(command[3]) or needs_room(command[4]):
                 return True
@@ -152,9 +189,10 @@ def must_be_alone(commands: Sequence[Command]) -> bool:
     """Return whether a write must be forwarded alone.
 
     That is so if its response can fill a message, like that of a transaction with reads, and for a change of the
-    feature level.
+    feature level or the accounts.
     """
-    return commands[0][0] == SET_FEATURE_LEVEL or any(map(_reads, map(_innermost, commands)))
+    code = commands[0][0]
+    return code == SET_FEATURE_LEVEL or code in ACCOUNT_CODES or any(map(_reads, map(innermost, commands)))
 
 
 def _reads(operation: Command) -> bool:
@@ -162,9 +200,3 @@ def _reads(operation: Command) -> bool:
     if code == TXN:
         return any(map(_reads, (*operation[3], *operation[4])))
     return code in (GET, RANGE) or (code == DELETE_RANGE and len(operation) > 4)
-
-
-def _innermost(command: Command) -> Command:
-    while command[0] in (SESSION, FENCED):
-        command = command[4]
-    return command

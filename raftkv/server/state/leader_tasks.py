@@ -1,4 +1,5 @@
-"""Periodic cleanup that the leader proposes: idle sessions, expired leases, and old revisions.
+"""Periodic cleanup that the leader proposes: idle sessions, expired leases and tokens, removed namespaces, and old
+revisions.
 
 The cleanup is a command in the log, so that all nodes remove the same data at the same index. Only the time of the
 proposal is decided here, by cluster time. Each node frees the memory of removed revisions by itself.
@@ -15,6 +16,7 @@ from twisted.logger import Logger
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.account_commands import expire_tokens, free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
@@ -157,6 +159,36 @@ class LeaseExpiry(LeaderTask):
             self._log.debug("ended {count} leases and waits", count=ended)
         if more and self._may_propose:
             self._propose(expire(_ENDED_AT_ONCE), self._expired)
+
+
+class AccountCleanup(LeaderTask):
+    """Removes expired tokens, and frees the data of removed namespaces in slices.
+
+    :param wall_seconds: returns Unix time.
+    """
+
+    POSTPONED = "expired tokens and removed namespaces are freed later: {reason}"
+
+    def __init__(
+        self,
+        *,
+        node: RaftNode,
+        store: Callable[[], Store],
+        wall_seconds: Callable[[], float],
+        submit: Callable[..., None],
+    ) -> None:
+        super().__init__(node=node, store=store, submit=submit)
+        self._wall_seconds = wall_seconds
+
+    def tick(self) -> None:
+        """Check for work."""
+        if not self._may_propose:
+            return
+        accounts = self._store().accounts
+        if 0 < accounts.next_expiry_ms() <= self._wall_seconds() * 1000:
+            self._propose(expire_tokens(_ENDED_AT_ONCE), lambda result: None)
+        elif accounts.removed_namespaces.rows:
+            self._propose(free_namespace(_ENDED_AT_ONCE), lambda result: self.tick())
 
 
 class Compaction(LeaderTask):

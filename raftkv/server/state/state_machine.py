@@ -66,6 +66,8 @@ class StateMachine:
         self._digest_listeners: list[Callable[[int, str], None]] = []
         self._listeners: list[AppliedListener] = []
         self._tickets_changed: Callable[[Sequence[int]], None] = lambda tickets: None
+        self._account_listeners: list[Callable[[], None]] = []
+        self._accounts_version = store.accounts.version
         self._restored: list[Callable[[int], None]] = []
         self._caught_up: Callable[[], None] = lambda: None
         self._loading: Deferred[Store] | None = None
@@ -92,6 +94,15 @@ class StateMachine:
     def on_changed_tickets(self, listener: Callable[[Sequence[int]], None]) -> None:
         """Call ``listener`` with the tickets that acquired their lock or ended, if an entry has changed any."""
         self._tickets_changed = listener
+
+    def on_accounts_changed(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` after an entry or a snapshot has changed the accounts, before the other listeners."""
+        self._account_listeners.append(listener)
+
+    def _report_accounts(self) -> None:
+        self._accounts_version = self.store.accounts.version
+        for listener in self._account_listeners:
+            listener()
 
     def on_digest(self, listener: Callable[[int, str], None]) -> None:
         """Call ``listener`` with each index at which a digest is recorded, and the digest."""
@@ -155,6 +166,8 @@ class StateMachine:
             digest = self.store.digest()
             for record in self._digest_listeners:
                 record(entry.index, digest)
+        if self.store.accounts.version is not self._accounts_version:
+            self._report_accounts()
         for listener in self._listeners:
             listener(entry, results)
         if changed := self.store.take_changed_tickets():
@@ -205,6 +218,7 @@ class StateMachine:
             revision=store.revision,
         )
         try:
+            self._report_accounts()
             for listener in self._restored:
                 listener(snapshot.index)
         except Exception as error:

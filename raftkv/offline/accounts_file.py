@@ -1,0 +1,115 @@
+"""Reads a YAML file of namespaces, roles and users, for ``auth.initial`` and ``raftkv auth apply``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from raftkv.config.yaml_document import compose_mapping
+from raftkv.errors import BadRequest, ConfigurationError
+from raftkv.kvstore import Store
+from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
+from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
+from raftkv.kvstore.commands import OK, Command, pack_batch, set_feature_level
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+
+_SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
+_TYPED_FIELDS: Final = (*NAMESPACE_FIELDS, "disabled")  # all other scalars are texts, also 2024 and no
+_TAG: Final = "tag:yaml.org,2002:"
+_MAX_DEPTH: Final = 4  # a role, its grants, a grant, its rights
+MAX_INITIAL_ACCOUNTS: Final = 1000  #: they must fit into one entry of the log
+
+
+def read_accounts_file(path: str | Path) -> dict[str, dict[str, dict[str, Any]]]:
+    """Return the documents of the HTTP API by section and name, in an order in which they can be created.
+
+    :raises ConfigurationError: the file cannot be read or has a mistake; the message names its line.
+    """
+    found: dict[str, dict[str, dict[str, Any]]] = {section: {} for section in _SECTIONS}
+    line, where = 0, ""
+    try:
+        for section, line, objects in _entries(_root(Path(path))):  # the message uses the last line
+            where = f"{section!r:.80}: "
+            if section not in _SECTIONS:
+                raise BadRequest(f"unknown section; expected any of {', '.join(_SECTIONS)}")
+            where = f"{section}: "
+            for name, line, node in _entries(objects):  # noqa: B007  # likewise
+                where = f"{section}.{name:.80}: " if name.isprintable() else f"{section}: "
+                document = {field: _value(each, field, 1) for field, _, each in _entries(node)}
+                if "password" in document:
+                    raise BadRequest("password: expected password_hash, as 'raftkv user hash' prints it")
+                _SECTIONS[section](name, document)
+                found[section][name] = document
+    except BadRequest as mistake:
+        raise ConfigurationError(f"{path}, line {line + 1}: {where}{mistake}") from None
+    return found
+
+
+def initial_commands(path: str | Path) -> list[Command]:
+    """Return the commands that give a new cluster the accounts of a file and close it.
+
+    :raises ConfigurationError: as :func:`read_accounts_file`, or one of the commands would fail.
+    """
+    named = [
+        (f"{section}.{name}", _SECTIONS[section](name, document))
+        for section, documents in read_accounts_file(path).items()
+        for name, document in documents.items()
+    ]
+    if len(named) > MAX_INITIAL_ACCOUNTS:
+        raise ConfigurationError(
+            f"{path}: found {len(named)} users, roles and namespaces, expected at most {MAX_INITIAL_ACCOUNTS}; "
+            "add the others with 'raftkv auth apply'"
+        )
+    named.append(("users", set_open(False)))
+    commands = [command for _, command in named]
+    results = Store().apply(1, pack_batch(0, 0, [set_feature_level(ACCOUNTS_LEVEL), *commands]))
+    for (where, _), result in zip(named, results[1:], strict=True):
+        if result[0] != OK:
+            raise ConfigurationError(f"{path}: {where}: {result[1]}")
+    return commands
+
+
+def _root(path: Path) -> yaml.Node | None:
+    try:
+        data = path.read_bytes()
+    except OSError as error:
+        raise ConfigurationError(f"{path}: the accounts file cannot be read: {error.strerror}") from None
+    try:
+        root: yaml.Node | None = yaml.compose(data, Loader=yaml.SafeLoader)
+    except (yaml.YAMLError, RecursionError):
+        # This corrects spaces or explains the mistake. It comes second, since a key may contain any character.
+        return compose_mapping(data, str(path))
+    return root
+
+
+def _entries(node: yaml.Node | None) -> Iterator[tuple[str, int, yaml.Node]]:
+    """Return the keys of a map, each with its line (from 0) and its value."""
+    if node is None or node.tag == f"{_TAG}null":
+        return iter(())
+    if not isinstance(node, yaml.MappingNode) or not all(isinstance(key, yaml.ScalarNode) for key, _ in node.value):
+        raise BadRequest("expected a map of names and values")
+    lines: dict[str, int] = {}
+    for key, _ in node.value:
+        if key.value in lines:
+            raise BadRequest(f"{key.value!r:.80} is in the lines {lines[key.value] + 1} and {key.start_mark.line + 1}")
+        lines[key.value] = key.start_mark.line
+    return ((key.value, key.start_mark.line, value) for key, value in node.value)
+
+
+def _value(node: yaml.Node, field: str, depth: int) -> Any:
+    if isinstance(node, yaml.ScalarNode):
+        kind = node.tag.removeprefix(_TAG)
+        if field not in _TYPED_FIELDS or kind not in ("int", "float", "bool"):
+            return None if kind == "null" else node.value
+        try:
+            return yaml.constructor.SafeConstructor().construct_object(node)
+        except (ValueError, LookupError):
+            return node.value  # the check of the field says what it expects
+    if depth >= _MAX_DEPTH:
+        raise BadRequest(f"{field!r:.80}: too many nested values")
+    if isinstance(node, yaml.SequenceNode):
+        return [_value(each, field, depth + 1) for each in node.value]
+    return {key: _value(each, key, depth + 1) for key, _, each in _entries(node)}

@@ -1,0 +1,198 @@
+"""The leader's last step before the log: authorizes writes, limits their rate, and moves them into their namespaces.
+
+The applied accounts decide. They are those in force at the end of the log only if no entry in between changes them, so
+writes wait while the log may have such an entry (B77): one of this leader, or any entry of an earlier one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore import Store
+from raftkv.kvstore.accounts import Accounts, User
+from raftkv.kvstore.authorization import refusal_of
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Author, Caller
+from raftkv.kvstore.commands import (
+    ACCOUNT_CODES,
+    ACCOUNT_CONFLICT,
+    ADD_TOKEN,
+    EXPIRE_TOKENS,
+    FORBIDDEN,
+    FREE_NAMESPACE,
+    PUT,
+    SESSION,
+    SET_FEATURE_LEVEL,
+    UNAUTHENTICATED,
+)
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.namespaces import DEFAULT, Namespace, client_result, stored_command
+from raftkv.kvstore.rate_limits import RateLimits
+from raftkv.kvstore.rights import WRITE, Permissions
+from raftkv.server.requests.write_batches import PendingWrite
+
+#: Commands after which other writes wait. A new token is not among them, since its client learns it only afterwards.
+_CHANGING_RIGHTS: Final = (ACCOUNT_CODES | {SET_FEATURE_LEVEL}) - {ADD_TOKEN, EXPIRE_TOKENS, FREE_NAMESPACE}
+_CACHED_CALLERS: Final = 4096
+_NO_RIGHTS: Final = Permissions(())
+
+
+class _KnownCaller(NamedTuple):
+    """What the accounts say about a caller. One with an unknown user, token or namespace has no permissions."""
+
+    permissions: Permissions
+    namespace: Namespace
+    user: User | None
+    author: Author
+    has_rate: bool
+
+
+class Decisions(NamedTuple):
+    """Writes by their next step.
+
+    :ivar allowed: to be proposed; at least one command of each is allowed.
+    :ivar refused: with a refusal for each command.
+    :ivar waiting: to be authorized after the entries that may change rights.
+    """
+
+    allowed: list[PendingWrite]
+    refused: list[PendingWrite]
+    waiting: list[PendingWrite]
+
+
+class WriteAuthorization:
+    """Authorizes the writes that one node proposes.
+
+    :param store: returns the current state.
+    :param seconds: the monotonic clock, for rates.
+    :param wall_ms: returns Unix time, for the end of tokens.
+    :ivar unsettled_index: the last entry of the log that may change rights; the proposer sets it.
+    """
+
+    def __init__(self, *, store: Callable[[], Store], seconds: Callable[[], float], wall_ms: Callable[[], int]) -> None:
+        self.unsettled_index = 0
+        self._store = store
+        self._seconds = seconds
+        self._wall_ms = wall_ms
+        self._rates = RateLimits()
+        self._callers: dict[Caller, _KnownCaller] = {}
+        self._version: object = None  # of the accounts in the cache
+
+    def decide(self, writes: list[PendingWrite]) -> Decisions:
+        """Sort writes, and set the fields that say what to propose for each."""
+        store = self._store()
+        has_accounts = store.feature_level >= ACCOUNTS_LEVEL
+        is_settled = store.applied_index >= self.unsettled_index
+        if self._version is not store.accounts.version:
+            self._callers, self._version = {}, store.accounts.version
+        decisions = allowed, refused, waiting = Decisions([], [], [])
+        wall_ms = self._wall_ms() if has_accounts else 0
+        for write in writes:
+            if not has_accounts and not write.feature_level and len(write.callers) == 1:
+                caller = write.callers[0][0]
+                if caller is NODE or (is_settled and caller[0] <= ANONYMOUS_USER and caller[3] == DEFAULT_NAMESPACE):
+                    allowed.append(write)  # without accounts, these callers have all rights to keys
+                    continue
+            if not is_settled:
+                waiting.append(write)
+                continue
+            self._authorize(store, write, wall_ms)
+            if not write.proposed:
+                refused.append(write)
+                continue
+            allowed.append(write)
+            if not has_accounts and write.feature_level < ACCOUNTS_LEVEL:
+                write.authors = ()  # the entry keeps the format of its level
+            if write.feature_level:
+                is_settled = not self.changes_rights(write)
+        return decisions
+
+    def changes_rights(self, write: PendingWrite) -> bool:
+        """Return whether other writes must wait until this one is applied."""
+        if write.feature_level >= ACCOUNTS_LEVEL > self._store().feature_level:
+            return True
+        return any(command[0] in _CHANGING_RIGHTS for command in write.proposed)
+
+    def _authorize(self, store: Store, write: PendingWrite, wall_ms: int) -> None:
+        """Authorize each command by itself, since those of different clients travel together (B100)."""
+        proposed: list[Command] = []
+        authors: list[tuple[Author, int]] = []
+        exceptions: dict[int, Result | Namespace] = {}
+        is_mixed = bool(write.feature_level) and _is_mixed(write)
+        has_accounts, place = store.feature_level >= ACCOUNTS_LEVEL, 0
+        for caller, count in write.callers:
+            known = self._callers.get(caller) or self._look_up(store.accounts, caller)
+            permissions, namespace, _, author, has_rate = known
+            has_expired, before = 0 < permissions.expires_ms <= wall_ms, len(proposed)
+            for command in write.commands[place : place + count]:
+                inner = command[4] if command[0] == SESSION else command
+                refusal: Result | None = None
+                if has_expired:
+                    refusal = (UNAUTHENTICATED, caller.user)
+                elif len(inner) != 4 or inner[0] != PUT or not permissions.allows_key(WRITE, caller[3], inner[2]):
+                    refusal = _refusal(store, caller, command, is_mixed=is_mixed)
+                    if namespace.number:
+                        exceptions[place] = namespace
+                if has_rate and refusal is None:
+                    refusal = self._count(known, command)
+                if refusal is None:
+                    proposed.append(stored_command(namespace, caller[0], command) if has_accounts else command)
+                else:
+                    exceptions[place] = refusal
+                place += 1
+            if len(proposed) > before:
+                authors.append((author, len(proposed) - before))
+        write.proposed, write.authors = proposed, authors
+        write.client_results = partial(_client_results, write.commands, exceptions) if exceptions else None
+
+    def _count(self, known: _KnownCaller, command: Command) -> Result | None:
+        if command[0] not in ACCOUNT_CODES:
+            return self._rates.take(self._seconds(), known.user, known.namespace)
+        # An administrator can always raise a limit.
+        return None if known.permissions.is_admin else self._rates.take(self._seconds(), known.user, None)
+
+    def _look_up(self, accounts: Accounts, caller: Caller) -> _KnownCaller:
+        permissions, namespace = accounts.permissions(caller.user, caller.token), accounts.namespace(caller.namespace)
+        if permissions is None or namespace is None:
+            return _KnownCaller(_NO_RIGHTS, DEFAULT, None, (*caller[:3], 0, False), False)
+        user = accounts.user_by_number(caller.user)
+        has_rate = user is not None and bool(user.requests_per_second or namespace.requests_per_second)
+        if len(self._callers) >= _CACHED_CALLERS:
+            self._callers.clear()
+        author = (*caller[:3], namespace.number, permissions.is_admin)
+        known = self._callers[caller] = _KnownCaller(permissions, namespace, user, author, has_rate)
+        return known
+
+
+def _is_mixed(write: PendingWrite) -> bool:
+    """Return whether a write could have commands after a change of the rights that they were checked against."""
+    return len(write.commands) > 1 and (
+        len(write.callers) > 1 or any(command[0] not in ACCOUNT_CODES for command in write.commands)
+    )
+
+
+def _refusal(store: Store, caller: Caller, command: Command, *, is_mixed: bool) -> Result | None:
+    if is_mixed and command[0] in _CHANGING_RIGHTS:
+        return (ACCOUNT_CONFLICT, "a change of the accounts or the feature level must be a write of its own")
+    try:
+        return refusal_of(store, caller, command)
+    except ValueError:
+        return (FORBIDDEN, f"for the unknown command {command[0]}", "", b"", b"")  # B90
+
+
+def _client_results(
+    commands: Sequence[Command], exceptions: dict[int, Result | Namespace], applied: Sequence[Result]
+) -> list[Result]:
+    """Return a result for each command of a write, from those of the proposed commands.
+
+    :param exceptions: by the place of a command, in order: its refusal, or the namespace of the keys in its result.
+    """
+    results = list(applied)
+    for place, exception in exceptions.items():
+        if isinstance(exception, Namespace):
+            results[place] = client_result(exception, commands[place], results[place])
+        else:
+            results.insert(place, exception)
+    return results

@@ -1,0 +1,258 @@
+"""Simulates a cluster whose accounts and namespaces change while its users write, under the faults of a normal run.
+
+A small model follows the log. No write may be in the log at a place where the model forbids it, and none may be refused
+if the model allowed it during the whole request (B77). The checks of the cluster compare the digests (B76).
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raftkv.errors import RaftKVError
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore import Store, account_commands, commands
+from raftkv.kvstore.accounts import token_id
+from raftkv.kvstore.callers import CONTROL_USER, Caller
+from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, OK, UNAUTHENTICATED
+from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
+from raftkv.raft.messages import Entry, EntryKind
+from raftkv.server.node import assemble
+from raftkv.simulation.checked_cluster import CheckedCluster
+from raftkv.simulation.checkers import Violation
+from raftkv.simulation.final_checks import describe_event
+from raftkv.simulation.outcome import Outcome
+from raftkv.simulation.program_changes import run_in
+from raftkv.simulation.shrinking import COMPLETE, Reduction
+from raftkv.simulation.simulation import Simulation
+from raftkv.testing.cluster import ClusterObserver, Composition
+
+_USERS: Final = ("u1", "u2")  # each has the role with its name
+_NAMESPACES: Final = ("default", "a", "b")
+_MAX_KEYS: Final = 3
+_CONTROL: Final = Caller(CONTROL_USER)
+
+
+class RightsModel:
+    """Which token may write in which namespace, after each change in the log.
+
+    :ivar tokens: the name of the user by id.
+    :ivar allowed: for each state so far, the pairs of token and namespace.
+    """
+
+    def __init__(self) -> None:
+        self.tokens: dict[str, str] = {}
+        self.allowed: list[set[tuple[str, str]]] = [set()]
+        self._granted: dict[str, set[str]] = {}
+        self._is_enabled: dict[str, bool] = {}
+        self._namespaces = {"default"}
+
+    def change(self, command: Command) -> None:
+        """Follow a successful change of the accounts."""
+        code, name, *rest = command
+        if code == commands.SET_ROLE:
+            self._granted[name] = {grant[0] for grant in rest[0][0]}
+        elif code == commands.SET_USER and rest[0] is None:
+            self.tokens = {token: user for token, user in self.tokens.items() if user != name}
+        elif code == commands.SET_USER:
+            self._is_enabled[name] = not dict(rest[0])["disabled"]
+        elif code == commands.ADD_TOKEN:
+            self.tokens[token_id(name)] = command[5]  # the note
+        elif code == commands.REVOKE_TOKEN:
+            self.tokens.pop(name, None)
+        elif code == commands.SET_NAMESPACE:
+            (self._namespaces.discard if rest[0] is None else self._namespaces.add)(name)
+        self.allowed.append(
+            {
+                (token, namespace)
+                for token, user in self.tokens.items()
+                for namespace in self._granted[user] & self._namespaces
+                if self._is_enabled[user]
+            }
+        )
+
+
+class AccountWorkload(ClusterObserver):
+    """An administrator who changes accounts, and users who write, each at any node.
+
+    :ivar counts: number of changes, and of writes by outcome.
+    """
+
+    def __init__(self, cluster: CheckedCluster, rng: random.Random) -> None:
+        self.counts: Counter[str] = Counter()
+        self._cluster = cluster
+        self._rng = rng
+        self._model = RightsModel()
+        self._index = 0
+        self._is_over = False
+        self._callers: list[Caller] = []  # with the tokens that the administrator has received
+        self._writes: dict[str, Caller] = {}  # by a unique address, which the log has as a part of the author
+        self._logged: set[str] = set()
+        self._refused: set[str] = set()
+        cluster.observers.append(self)
+
+    def step(self) -> None:
+        """Send a change between some writes, and continue until :meth:`stop`."""
+        if not self._is_over:
+            self._write()
+            self._change()
+            self._write()
+            self._cluster.clock.callLater(self._rng.expovariate(10), self.step)
+
+    def stop(self) -> None:
+        """Send no more requests."""
+        self._is_over = True
+
+    def _send(self, command: Command, caller: Caller, done: Callable[[Result], None]) -> None:
+        def answered(outcome: Sequence[Result] | RaftKVError) -> None:
+            if not isinstance(outcome, RaftKVError):
+                self._cluster.clock.callLater(0, done, outcome[0])  # outside the node, which would catch a violation
+
+        name = self._rng.choice(self._cluster.names)
+        run_in(self._cluster, name, lambda replica: replica.write([command], answered, caller=caller))
+
+    def _change(self) -> None:
+        rng = self._rng
+        name, namespace = rng.choice(_USERS), rng.choice(_NAMESPACES[1:])
+        store = self._store(rng.choice(self._cluster.names))
+        user = None if store is None else store.accounts.user(name)
+        grants = [Grant(each, b"own/", b"own0", RANGE_RIGHTS) for each in _NAMESPACES if rng.random() < 0.7]
+        weights = {
+            account_commands.set_role(name, grants): 10.0,
+            account_commands.set_user(name, roles=[name], disabled=rng.random() < 0.15): 5,
+            account_commands.remove_user(name): 0.3,
+            account_commands.set_namespace(namespace, max_keys=_MAX_KEYS): 3,
+            account_commands.remove_namespace(namespace, force=True): 0.5,
+        }
+        if user is not None:
+            weights[account_commands.add_token(rng.randbytes(32), user.number, note=name)] = 4
+        if self._callers:
+            weights[account_commands.revoke_token(rng.choice(self._callers[-3:]).token)] = 1
+        (command,) = rng.choices(list(weights), list(weights.values()))
+
+        def changed(result: Result) -> None:
+            if command[0] == commands.ADD_TOKEN and result[0] == OK:
+                self._callers.append(Caller(command[2], token_id(command[1])))
+            self._write()  # a new right must work at once, at any node
+
+        self._send(command, _CONTROL, changed)
+
+    def _write(self) -> None:
+        if not self._callers or self._is_over:
+            return
+        rng, model, address = self._rng, self._model, f"w{len(self._writes)}"
+        caller = rng.choice(self._callers[-3:])._replace(address=address, namespace=rng.choice(_NAMESPACES))
+        self._writes[address], first_state = caller, len(model.allowed) - 1
+        key, other = (b"own/%d" % number for number in rng.sample(range(5), 2))
+        command = rng.choice(
+            (
+                commands.put(key, b"v"),
+                commands.in_session(b"c", len(self._writes), commands.put(key, b"v")),
+                commands.put(key, b"leased", ttl_ms=1000),
+                commands.delete(key),
+                commands.transaction([], [commands.put(key, b"t"), commands.put(other, b"t")]),
+                commands.lock(b"own/lock", ttl_ms=1000, wait_ms=2000, key=key, value=b"holder"),
+            )
+        )
+
+        def answered(result: Result) -> None:
+            if result[0] in (FORBIDDEN, UNAUTHENTICATED, NAMESPACE_NOT_FOUND):
+                self.counts["writes_refused"] += 1
+                self._refused.add(address)
+                if all((caller.token, caller.namespace) in state for state in model.allowed[first_state:]):
+                    raise Violation("refused with the right", f"{caller} got {result} for {command}")
+            elif address not in self._logged:
+                raise Violation("wrong answer", f"{caller} got {result} for {command}, which is not in the log")
+            self.counts["writes_over_quota"] += result[0] == commands.QUOTA_EXCEEDED
+
+        self._send(command, caller, answered)
+
+    def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
+        """Check each new entry against the model, and the usage of the namespaces after it."""
+        if entry.index <= self._index or entry.kind is not EntryKind.COMMANDS:
+            return
+        self._index = entry.index
+        _, _, batch, authors = commands.unpack_payload(entry.payload)
+        addresses = [author[2] for author, count in authors for _ in range(count)] or [""] * len(batch)
+        for command, address, result in zip(batch, addresses, results, strict=True):
+            if command[0] in commands.ACCOUNT_CODES and result[0] == OK:
+                self.counts["account_changes"] += 1
+                self._model.change(command)
+            elif address:
+                self.counts["writes_authorized"] += 1
+                self._logged.add(address)
+                caller = self._writes[address]
+                if (caller.token, caller.namespace) not in self._model.allowed[-1]:
+                    raise Violation("written without the right", f"entry {entry.index} has {command} of {caller}")
+        self._check_usage(name)
+
+    def check(self) -> None:
+        """Check an idle cluster: refused writes are not in the log, and each member has all valid tokens (B78)."""
+        if both := self._refused & self._logged:
+            raise Violation("applied after all", f"the log has the refused write of {self._writes[min(both)]}")
+        for name in sorted(self._cluster.committed_configuration().members):
+            store = self._store(name)
+            if store is not None and {token.id for token in store.accounts.tokens()} != set(self._model.tokens):
+                raise Violation("wrong state", f"{name} has {store.accounts.tokens()}, not {self._model.tokens}")
+            self._check_usage(name)
+
+    def has_freed_namespaces(self) -> bool:
+        """Return whether all keys of the leader belong to existing namespaces."""
+        leader = self._cluster.leader()
+        store = None if leader is None else self._store(leader)
+        return store is not None and len(store) == sum(store.usage(each)[0] for each in store.accounts.namespaces())
+
+    def _check_usage(self, name: str) -> None:
+        store = self._store(name)
+        if store is None:
+            return
+        for namespace in store.accounts.namespaces():
+            items = list(store.scan(*namespace.range(b"", b""), len(store)))
+            usage = (len(items), sum(len(namespace.strip(key)) + len(record[0]) for key, record in items))
+            if store.usage(namespace) != usage or 0 < namespace.max_keys < len(items):
+                raise Violation("quota", f"{namespace} of {name} has {usage}, and reports {store.usage(namespace)}")
+
+    def _store(self, name: str) -> Store | None:
+        life = self._cluster.nodes[name].life
+        return None if life is None or life.replica is None else life.replica.state_machine.store
+
+
+class AccountSimulation(Simulation):
+    """One run with accounts. It has no reference store, and so neither watchers nor corrupted states."""
+
+    def _simulate(self) -> None:
+        cluster, live = self.cluster, self.liveness
+        cluster.starts_empty = False
+        if self.watchers.expected in cluster.observers:
+            cluster.observers.remove(self.watchers.expected)
+        accounts = AccountWorkload(cluster, random.Random(f"accounts {self.seed}"))
+        self.checked = accounts.counts
+        self.losses.start_all()
+        for started in (self.workload, self.faults, self.churn, self.storage_faults, self.program_changes):
+            started.start()
+        accounts.step()
+        cluster.clock.run_until(self.fault_seconds)
+        self.losses.end()
+        self.storage_faults.end()
+        self.faults.end_all()
+        self.churn.end()
+        self.program_changes.end()
+        self.workload.stop()
+        cluster.clock.run_until(self.fault_seconds + 2 * cluster.settings.request_timeout_seconds)
+        accounts.stop()
+        live.require(live.has_stable_members, "the members are running, and no change of them is in progress")
+        live.require(live.has_answered_all_writes, "every accepted write is answered")
+        live.require(accounts.has_freed_namespaces, "the keys of removed namespaces are deleted")
+        live.require(live.is_in_sync, "all nodes have the same leader and the same log")
+        accounts.check()
+        if self._logged.events:
+            raise Violation("logged failure", "; ".join(map(describe_event, self._logged.events)))
+
+
+def run_account_seed(
+    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
+) -> Outcome:
+    """Simulate one seed with accounts."""
+    return AccountSimulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()
