@@ -88,9 +88,10 @@ class LayeringTests(SynchronousTestCase):
         "watches": {"errors"},
         "http2": set(),
         "etcd": {
-            *("errors", "interfaces", "kvstore", "reading", "watches", "config", "http2", "sending", "bufferlimit"),
+            *("errors", "interfaces", "kvstore", "reading", "watches", "config"),
         },
         "web": {
+            "http2",
             "etcd",
             *("errors", "interfaces", "kvstore", "reading", "sending", "descriptors", "watches", "wrongport"),
             *("alarms", "bufferlimit", "config", "transport", "__version__"),
@@ -107,7 +108,7 @@ class LayeringTests(SynchronousTestCase):
     }
 
     # The libraries that the parts without I/O may import, besides the standard library without IMPURE.
-    PURE: ClassVar[dict[str, set[str]]] = {"raft": set(), "kvstore": {"msgpack"}}
+    PURE: ClassVar[dict[str, set[str]]] = {"raft": set(), "http2": set(), "kvstore": {"msgpack"}}
     IMPURE: ClassVar[set[str]] = {"time", "random", "os", "socket", "threading", "asyncio", "datetime", "secrets"}
 
     # Top level: they may import every part, and no part imports them.

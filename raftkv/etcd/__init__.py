@@ -1,1 +1,1 @@
-"""etcd's v3 API: its messages, their meaning for raftkv's store, and gRPC. The JSON gateway is in :mod:`raftkv.web`."""
+"""etcd's v3 API: its messages and their meaning for the store. gRPC and the JSON gateway are in :mod:`raftkv.web`."""

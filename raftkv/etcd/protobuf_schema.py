@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final
@@ -125,6 +125,16 @@ def _for_each(convert: _Convert) -> _Convert:
     return lambda values: list(map(convert, values))
 
 
+def varint(number: int) -> bytearray:
+    """Return a number in protobuf's encoding of variable length."""
+    encoded = bytearray()
+    while number > 127:
+        encoded.append(number & 127 | 128)
+        number >>= 7
+    encoded.append(number)
+    return encoded
+
+
 class MessageType:
     """One type of message, in protobuf's binary form and in JSON.
 
@@ -139,11 +149,26 @@ class MessageType:
         self._readers: dict[str, tuple[str, Callable[..., Any], bool, bool]] = {}
         self._writers: dict[str, _Convert] = {}
         self._sent_if_empty: set[str] = set()
+        self._nested: dict[str, tuple[bytearray, MessageType]] = {}  # tag and type by name
 
     def encode(self, fields: Mapping[str, Any]) -> bytes:
         """Return the binary form of a message."""
         encoded: bytes = self.create(**fields).SerializeToString()
         return encoded
+
+    def encode_in_steps(self, fields: Mapping[str, Any], output: bytearray) -> Iterator[None]:
+        """Append the binary form of a message that may be very large, and yield after each message within it."""
+        output += self.encode({name: value for name, value in fields.items() if name not in self._nested})
+        for name, (tag, nested) in self._nested.items():
+            value = fields.get(name)
+            for item in [value] if isinstance(value, dict) else value or ():
+                start = len(output)
+                if nested._nested:
+                    yield from nested.encode_in_steps(item, output)
+                else:
+                    output += nested.encode(item)
+                output[start:start] = tag + varint(len(output) - start)
+                yield
 
     def to_json(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Return the JSON object for a message: without defaults, 64-bit numbers as strings, bytes in base64."""
@@ -228,6 +253,7 @@ def message_types(table: Mapping[str, str], enums: Iterable[type[IntEnum]]) -> d
         for field in fields:
             if nested := types.get(field.type_name):
                 types[name]._add_field(field, nested._read, nested.to_json, nested=True)
+                types[name]._nested[field.name] = (varint(field.number << 3 | 2), nested)
             else:
                 types[name]._add_field(field, *converters[field.type_name], nested=False)
     return types

@@ -34,7 +34,7 @@ from raftkv.web.routes import HttpRoute, RouteMethod
 
 GATEWAY_PREFIX: Final = b"/v3/"
 
-_STATUSES: Final = {
+HTTP_STATUSES: Final = {
     etcd_errors.INVALID_ARGUMENT: 400,
     etcd_errors.OUT_OF_RANGE: 400,
     etcd_errors.UNAUTHENTICATED: 401,
@@ -134,7 +134,7 @@ class EtcdGateway:
 def gateway_error(error: EtcdError) -> HttpResponse:
     """Return the response of a failed unary call."""
     document = {"error": error.message, "message": error.message, "code": error.code}
-    return json_response(document, _STATUSES.get(error.code, 500))
+    return json_response(document, HTTP_STATUSES.get(error.code, 500))
 
 
 def _documents(body: bytes) -> Iterator[Any]:
@@ -198,7 +198,7 @@ class _JsonLines(BodySource):
 
     def end(self, error: EtcdError | None) -> None:
         if error is not None:
-            status = HTTPStatus(_STATUSES.get(error.code, 500))
+            status = HTTPStatus(HTTP_STATUSES.get(error.code, 500))
             fields = {"grpc_code": error.code, "http_code": status.value, "message": error.message}
             document = {"error": {**fields, "http_status": status.phrase}}
             if self._exchange.is_answered:

@@ -8,6 +8,7 @@ can contain several nodes.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import Any, Final
@@ -87,7 +88,7 @@ class RequestMetrics(Collector):
         """
         self._seconds = seconds
         self._requests: dict[tuple[str, bytes, int], int] = {}
-        self._latencies: dict[tuple[str, bytes], _Durations] = {}
+        self._latencies: dict[tuple[str, bytes], _Durations] = defaultdict(_Durations)
         self.connections = 0
 
     def observe(self, exchange: Exchange, status: int) -> None:
@@ -95,10 +96,11 @@ class RequestMetrics(Collector):
         route = exchange.route
         method = exchange.method if exchange.method in _METHODS else b"other"
         self.count(route, method, status)
-        latency = self._latencies.get((route, method))
-        if latency is None:
-            latency = self._latencies[route, method] = _Durations()
-        latency.add(self._seconds() - exchange.started)
+        self._latencies[route, method].add(self._seconds() - exchange.started)
+
+    def add_duration(self, route: str, method: bytes, seconds: float) -> None:
+        """Record the duration of a request that has been counted."""
+        self._latencies[route, method].add(seconds)
 
     def count(self, route: str, method: bytes, status: int) -> None:
         """Count a response without a duration, to a request that was refused before it was complete."""

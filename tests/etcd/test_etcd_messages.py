@@ -60,6 +60,8 @@ class MessageTableTests(SynchronousTestCase):
                 ours, fields = MESSAGES[name], random_fields(descriptor, random)
                 theirs = GetMessageClass(descriptor)(**fields)
                 self.assertEqual(ours.encode(fields), theirs.SerializeToString())
+                list(ours.encode_in_steps(fields, output := bytearray()))
+                self.assertEqual(type(theirs).FromString(bytes(output)), theirs)
                 document = json_format.MessageToDict(theirs, preserving_proto_field_name=True)
                 self.assertEqual(ours.to_json(fields), document)
                 for form in (document, json_format.MessageToDict(theirs, use_integers_for_enums=True)):

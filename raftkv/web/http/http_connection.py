@@ -27,6 +27,7 @@ from raftkv import wrongport
 from raftkv.bufferlimit import BufferLimit
 from raftkv.config import LIMIT_KEYS
 from raftkv.errors import BadRequest, Overloaded, RaftKVError, TooLarge
+from raftkv.http2.http2_frames import PREFACE
 from raftkv.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
 from raftkv.web.http.error_responses import SlowRequest, error_response
@@ -67,9 +68,33 @@ _KEEP_ALIVE: Final = b"Connection: keep-alive\r\n"
 _JSON_LINES: Final = header_lines(JSON)
 _NO_HEADERS: Final = parse_headers(b"")
 _FORGOTTEN: Final = b"\r\n"  # instead of a header block; equals none
+_HTTP2_LINE: Final = PREFACE.partition(b"SM")[0]  # looks like a request without headers
 _NOT_FOR_NODES: Final = wrongport.refusal(
     "this is the HTTP port (httpAddr); expected the RPC port (rpcAddr) or the Raft port"
 )
+
+
+class SiteConnection(typing.Protocol):
+    """What a site uses of its connections, with HTTP/1.1 or HTTP/2. :class:`HttpConnection` describes the members."""
+
+    deadline: float | None
+
+    @property
+    def spared_until(self) -> float: ...
+
+    @property
+    def is_idle(self) -> bool: ...
+
+    @property
+    def is_choked(self) -> bool: ...
+
+    def expire(self) -> None: ...
+
+    def close_if_idle(self) -> None: ...
+
+    def close(self) -> None: ...
+
+    def abort(self) -> None: ...
 
 
 class ConnectionSite(typing.Protocol):
@@ -88,7 +113,7 @@ class ConnectionSite(typing.Protocol):
     uses_direct_path: bool
     now_seconds: float
     is_stopping: bool
-    unread: BufferLimit[HttpConnection]
+    unread: BufferLimit[SiteConnection]
 
     def add_connection(self, connection: HttpConnection) -> str:
         """Count a new connection.
@@ -96,7 +121,10 @@ class ConnectionSite(typing.Protocol):
         :return: why it must be refused; empty if it is served.
         """
 
-    def remove_connection(self, connection: HttpConnection) -> None:
+    def switch_to_http2(self, connection: HttpConnection, refusal: str) -> Protocol | None:
+        """Return the protocol that is counted in place of a connection; ``None`` if the port has no HTTP/2."""
+
+    def remove_connection(self, connection: SiteConnection) -> None:
         """Stop counting a connection, which has closed."""
 
     def add_buffered(self, added_bytes: int) -> bool:
@@ -111,6 +139,9 @@ class ConnectionSite(typing.Protocol):
 
     def note_protocol(self, protocol: wrongport.Protocol, host: str) -> None:
         """Log, at most once an hour, that a client speaks another protocol than HTTP."""
+
+    def note_violation(self, host: str, reason: str) -> None:
+        """Log, at most once an hour for a host, why its HTTP/2 connection is closed."""
 
 
 @implementer(IPushProducer)
@@ -142,6 +173,8 @@ class HttpConnection(Protocol):
         self._is_advancing = False
         self._is_reading = True
         self._has_dropped = False  # input after the last request
+        self._is_first_request = True
+        self._http2: Protocol | None = None  # receives everything after the preface of HTTP/2
         # time
         self.deadline: float | None = None
         self._expired: Callable[[], None] = self.abort
@@ -187,11 +220,17 @@ class HttpConnection(Protocol):
             self._wait(self._limits.idle_timeout_seconds, self.close)
 
     def dataReceived(self, data: bytes) -> None:
+        if self._http2 is not None:
+            self._http2.dataReceived(data)
+            return
         self._buffer = self._buffer + data if self._buffer else data
         self._advance()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel the request that is being served."""
+        if self._http2 is not None:
+            self._http2.connectionLost(reason)
+            return
         self._read = self._discard
         self.deadline = None
         self._drop_input()
@@ -308,6 +347,8 @@ class HttpConnection(Protocol):
         try:
             self._method, self._target, self._minor, authority = parse_request_line(buffer, start, line_end)
         except BadRequest:
+            if self._is_first_request and buffer.startswith(_HTTP2_LINE) and self._switch_to_http2():
+                return False
             self._method = self._target = b"-"  # in the access log, not those of the previous request
             raise
         block = buffer[line_end + 2 : end]
@@ -320,6 +361,18 @@ class HttpConnection(Protocol):
             self._block = _FORGOTTEN
         self._position = end + 4
         return self._begin(self._head)
+
+    def _switch_to_http2(self) -> bool:
+        """Hand the transport over to gRPC, if the port serves it."""
+        self._http2 = self._site.switch_to_http2(self, str(self._refusal or ""))
+        if self._http2 is None:
+            return False
+        data = self._buffer
+        self._drop_input()
+        self._tcp.unregisterProducer()
+        self._http2.makeConnection(self._tcp)
+        self._http2.dataReceived(data)
+        return True
 
     def _await_head(self, start: int) -> bool:
         """Wait for the rest of the headers, unless the data can never become a valid request."""
@@ -497,6 +550,7 @@ class HttpConnection(Protocol):
             self._advance()
 
     def _next_request(self) -> None:
+        self._is_first_request = False
         if self._block is _FORGOTTEN:
             self._head = _NO_HEADERS  # too large to keep while the connection is idle
             self._block = b""

@@ -21,7 +21,9 @@ from twisted.python.failure import Failure
 from raftkv.bufferlimit import BufferLimit
 from raftkv.config import LIMIT_KEYS
 from raftkv.descriptors import ConnectionQuota
-from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection
+from raftkv.reading.turn_budget import TurnBudget
+from raftkv.web.http.grpc_connection import GrpcConnection
+from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection, SiteConnection
 from raftkv.web.http_api import Api
 from raftkv.wrongport import Protocol, SeldomLog
 
@@ -53,13 +55,14 @@ class ApiSite(Factory):
         self.uses_direct_path = uses_direct_path
         self.now_seconds = reactor.seconds()
         self.is_stopping = False
-        self._connections: dict[HttpConnection, None] = {}  # not a set: simulations need a fixed order
-        self._closing_for_others: set[HttpConnection] = set()
+        self._connections: dict[SiteConnection, None] = {}  # not a set: simulations need a fixed order
+        self._closing_for_others: set[SiteConnection] = set()
         self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
         self._buffered_bytes = 0
-        self.unread: BufferLimit[HttpConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
+        self.unread: BufferLimit[SiteConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
+        self._turns = TurnBudget(reactor)
         self._sweeping = LoopingCall(self._sweep)
         self._sweeping.clock = reactor
         self._drained: list[Deferred[None]] = []
@@ -88,7 +91,15 @@ class ApiSite(Factory):
             return f"{count - 1} connections are open; the node's limit of open files allows no more"
         return ""
 
-    def remove_connection(self, connection: HttpConnection) -> None:
+    def switch_to_http2(self, connection: HttpConnection, refusal: str) -> GrpcConnection | None:
+        if self.api.etcd is None:
+            return None
+        successor = GrpcConnection(self, self.api.etcd, self._turns, refusal)
+        del self._connections[connection]
+        self._connections[successor] = None
+        return successor
+
+    def remove_connection(self, connection: SiteConnection) -> None:
         self.unread.update(connection, 0)
         self._connections.pop(connection, None)
         self._quota.closed()
@@ -114,6 +125,10 @@ class ApiSite(Factory):
         if self._protocol_log.is_due(protocol, host, now=self._reactor.seconds()):
             self._log.warn("{peer} speaks {what} on the HTTP port (httpAddr)", peer=host, what=protocol)
 
+    def note_violation(self, host: str, reason: str) -> None:
+        if self._protocol_log.is_due("HTTP/2", host, now=self._reactor.seconds()):
+            self._log.warn("closed an HTTP/2 connection of {peer}: {reason}", peer=host, reason=reason)
+
     # -- limits -------------------------------------------------------------------------------------------------------
 
     def _close_idle_for_others(self) -> None:
@@ -133,7 +148,7 @@ class ApiSite(Factory):
             self._quota.closing_count += 1
             connection.close()
 
-    def _drop_reader(self, connection: HttpConnection) -> None:
+    def _drop_reader(self, connection: SiteConnection) -> None:
         self._dropped_readers += 1
         connection.abort()
 

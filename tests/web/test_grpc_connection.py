@@ -1,0 +1,245 @@
+"""gRPC on the HTTP port, with ``h2`` as the peer (B107)."""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted.logger import capturedLogs, formatEvent
+
+from raftkv.etcd.etcd_errors import EtcdError
+from raftkv.etcd.etcd_messages import MESSAGES
+from raftkv.http2.http2_frames import PREFACE
+from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.web.http.http_server import FAREWELL_SECONDS
+from tests.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, message, request_headers
+
+
+class HandOverTests(GrpcTestCase):
+    """From HTTP/1.1 to HTTP/2."""
+
+    def test_byte_by_byte(self) -> None:
+        """The preface and a request may arrive in any pieces, with padding, priority and CONTINUATION."""
+        client = self.connect(greets=False)
+        client.h2.send_headers(1, request_headers(PUT, {"long": "~" * 11000}))
+        client.h2.send_headers(3, request_headers(PUT), priority_weight=7)
+        for number in (1, 3):
+            client.h2.send_data(number, message(PUT, key=b"%d" % number), pad_length=9)
+            client.h2.end_stream(number)
+        for byte in client.h2.data_to_send():
+            client.connection.dataReceived(bytes([byte]))
+        self.assertEqual([call.requests[0].key for call in self.calls], [b"1", b"3"])
+
+    def test_only_at_the_start(self) -> None:
+        """After a request, the preface is an error: a proxy that shares the connection expects HTTP/1.1."""
+        client = self.connect(greets=False)
+        client.connection.dataReceived(b"GET /get?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        client.connection.dataReceived(PREFACE)
+        self.assertIn(b"HTTP/1.1 400", client.transport.value())
+
+    def test_switched_off(self) -> None:
+        """Without etcd's API, the port does not speak HTTP/2."""
+        self.server.api.etcd = None
+        client = self.connect(greets=False)
+        client.connection.dataReceived(PREFACE)
+        self.assertIn(b"HTTP/1.1 400", client.transport.value())
+
+
+class CallTests(GrpcTestCase):
+    """Calls with one request."""
+
+    def test_responses_share_a_write(self) -> None:
+        """Responses may come in any order, and those of one turn are sent together."""
+        streams = [self.client.call(PUT, lease=number) for number in range(3)]
+        self.client.transport.writes.clear()
+        for call in reversed(self.calls):
+            call.reply({"header": {"revision": call.requests[0].lease}})
+        self.client.exchange()
+        self.assertEqual([stream.responses()[0].header.revision for stream in streams], [0, 1, 2])
+        self.assertEqual(len(self.client.transport.writes), 1)
+
+    def test_metadata(self) -> None:
+        """Each call has its own token and leader requirement, and the certificate of its connection."""
+        client = self.connect(greets=False)
+        facts = client.transport.connection_facts = ConnectionFacts(user_names=("dns:a",))
+        for headers in ({"token": "a"}, {}, {"hasleader": "true"}, {"authorization": "b"}):
+            client.call(PUT, headers)
+        self.assertEqual(
+            [(call.context.token, call.context.requires_leader, call.context.peer) for call in self.calls],
+            [(b"a", False, facts), (b"", False, facts), (b"", True, facts), (b"b", False, facts)],
+        )
+
+    def test_error_text(self) -> None:
+        """Any text of an error arrives as text; a long one is cut."""
+        for text in ("50%41 ü\r\nx: y", "😀" * 9000):
+            stream = self.client.call(PUT)
+            self.calls[-1].reply(EtcdError(9, text))
+            self.client.exchange()
+            self.assertEqual(stream.status, (9, text[:500]))
+
+    def test_refused(self) -> None:
+        """An invalid call gets its status without reaching the API, and the connection continues."""
+        valid = message(PUT, key=b"k")
+        for headers, data, http_status, code in [
+            ({":path": "/etcdserverpb.KV/RangeStream"}, valid, "200", 12),
+            ({"origin": "http://x"}, valid, "200", 7),
+            ({"content-type": "application/json"}, valid, "415", 3),
+            ({"content-type": "application/grpc-web"}, valid, "415", 3),
+            ({":method": "GET"}, b"", "415", 3),
+            ({"grpc-timeout": "soon"}, valid, "200", 13),
+            ({"grpc-encoding": "gzip"}, b"\x01" + valid[1:], "200", 12),
+            *(({}, bad, "200", 13) for bad in (b"", valid[:-1], valid * 2, b"\0\0\0\0\x01\xff")),
+        ]:
+            stream = self.client.send(self.client.open(PUT, headers), data, ends=True)
+            self.assertEqual((stream.headers[":status"], stream.status[0]), (http_status, code), (headers, data))
+        self.assertEqual(self.calls, [])
+        self.assert_serves(self.client)
+
+    def test_deadline(self) -> None:
+        """When the client's deadline has passed, the call is cancelled and has status 4."""
+        stream = self.client.call(PUT, {"grpc-timeout": "1500m"})
+        self.wait(1)
+        self.assertIsNone(stream.status)
+        self.wait(1)
+        self.assertEqual((stream.status, self.calls[0].events), ((4, "context deadline exceeded"), ["close"]))
+
+    def test_cancelled(self) -> None:
+        """A reset cancels its call, and a lost connection all others."""
+        self.client.h2.reset_stream(self.client.call(PUT).number)
+        self.client.call(WATCH)
+        self.assertEqual([call.events for call in self.calls], [["close"], []])
+        self.client.hang_up()
+        self.assertEqual([call.events for call in self.calls], [["close"], ["close"]])
+
+    def test_invalid_response(self) -> None:
+        """A response that cannot be encoded fails its call, and not the state machine that has caused it."""
+        stream = self.client.call(PUT)
+        self.calls[0].reply({"unknown": 1})
+        self.client.exchange()
+        self.assertEqual((stream.status[0], len(self.flushLoggedErrors(ValueError))), (13, 1))
+
+    def test_reported(self) -> None:
+        """Calls appear in the access log and in the metrics, and unknown paths do not become labels."""
+        self.configure(access_log=True)
+        with capturedLogs() as logs:
+            self.assert_serves(self.client)
+            self.client.call(PUT, {":path": "/x"})
+        self.assertIn(f"POST {PUT} 200", formatEvent(logs[0]))
+        labels = [sample.labels for family in self.server.api.metrics.collect() for sample in family.samples]
+        self.assertEqual({each["route"] for each in labels if "route" in each}, {PUT, "other"})
+
+    def test_long_response(self) -> None:
+        """Many records are encoded over several turns, also within a transaction."""
+        fields = {"succeeded": True, "responses": [{"response_range": {"kvs": [{"key": b"k" * 200}] * 1000}}] * 2}
+        stream = self.client.call("/etcdserverpb.KV/Txn")
+        self.calls[0].reply(fields)
+        self.assertTrue(0 < self.server.site.unread.total_bytes < 100_000)
+        self.client.exchange()
+        self.assertEqual(stream.responses(), [MESSAGES["TxnResponse"].create(**fields)])
+        self.assertEqual(self.server.site.unread.total_bytes, 0)
+
+    def test_too_long_response(self) -> None:
+        """A range is refused when it reaches ``limits.maxUnreadBytes``, and the connection continues."""
+        self.configure(max_unread_bytes=2**22)
+        stream = self.client.call(RANGE)
+        self.calls[0].reply({"kvs": [{"value": bytes(10**6)}] * 100})
+        self.assert_serves(self.client)
+        self.assertEqual((stream.status[0], self.server.site.unread.total_bytes), (8, 0))
+
+    def test_larger_than_the_windows(self) -> None:
+        """A request may be larger than the windows that the server announces."""
+        self.client.call(PUT, value=b"v" * 5_000_000)
+        self.assertEqual(len(self.calls[0].requests[0].value), 5_000_000)
+
+
+class StreamTests(GrpcTestCase):
+    """Streams and flow control."""
+
+    def test_both_directions(self) -> None:
+        """Messages are independent of frames, and responses continue after the last request."""
+        data = b"".join(message(WATCH, cancel_request={"watch_id": number}) for number in (1, 2, 3))
+        stream = self.client.send(self.client.open(WATCH), data[:11])
+        self.client.send(stream, data[11:], ends=True)
+        (call,) = self.calls
+        self.assertEqual([request.cancel_request.watch_id for request in call.requests], [1, 2, 3])
+        call.reply.send({"watch_id": 7})
+        call.reply.end(EtcdError(14, "gone"))
+        self.client.exchange()
+        self.assertEqual((stream.responses()[0].watch_id, stream.status), (7, (14, "gone")))
+        self.assertEqual(call.events, ["half_close"])
+
+    def test_back_pressure(self) -> None:
+        """A closed window or a full transport pauses a watch until its queue is sent."""
+        for window_bytes, room_bytes in ((0, 2**62), (2**30, 1000)):
+            client = self.connect(room_bytes)
+            client.h2.increment_flow_control_window(2**30)
+            client.set_window(window_bytes)
+            stream, call, count = client.call(WATCH), self.calls[-1], 1
+            while call.reply.send({"cancel_reason": "x" * 10_000}):
+                self.server.clock.advance(0)
+                count += 1
+                self.assertLess(count, 25)
+            self.wait(1)
+            self.assertEqual(call.events, [])
+            client.set_window(2**30)
+            self.assertEqual((call.events, len(stream.responses())), (["resume"], count))
+
+    def test_small_response_passes(self) -> None:
+        """A small response does not wait for the end of a large one."""
+        large, small = self.client.call(RANGE), self.client.call(PUT)
+        self.client.opens_windows = False
+        self.calls[0].reply({"kvs": [{"value": bytes(10**6)}]})
+        self.calls[1].reply({})
+        self.client.exchange()
+        self.assertEqual((large.status, small.status), (None, (0, "")))
+
+    def test_random_windows(self) -> None:
+        """Under changing windows, also negative ones, and resets, every other stream gets its messages in order."""
+        for seed in range(10):
+            random, client = Random(seed), self.connect(20_000)
+            client.opens_windows = False
+            watches = [(client.call(WATCH), self.calls[-1], []) for _ in range(6)]
+            for step in range(100):
+                stream, call, sent = random.choice(watches)
+                sent.append(str(step) * random.choice((0, 1, 50, 8190, 20_000)))
+                call.reply.send({"cancel_reason": sent[-1]})
+                client.h2.increment_flow_control_window(random.randint(1, 30_000), random.choice((None, stream.number)))
+                if step % 40 == 39:
+                    client.h2.reset_stream(watches.pop()[0].number)
+                if random.random() < 0.3:
+                    client.set_window(random.choice((0, 10, 70_000)))
+            for _, call, _ in watches:
+                call.reply.end(None)
+            client.h2.increment_flow_control_window(2**30)
+            client.set_window(2**30)
+            for stream, _, sent in watches:
+                self.assertEqual([each.cancel_reason for each in stream.responses()], sent)
+                self.assertEqual(stream.status, (0, ""))
+
+
+class StopTests(GrpcTestCase):
+    """The server stops."""
+
+    def test_calls_in_progress(self) -> None:
+        """A write is answered, watches and waiting locks end with 14, and a later call is not served."""
+        put, *waiting = (self.client.call(path) for path in (PUT, WATCH, "/v3lockpb.Lock/Lock"))
+        drained = self.server.site.drain()
+        self.server.clock.advance(FAREWELL_SECONDS)
+        self.client.call(PUT)
+        self.assertEqual(self.client.goaway, (5, 0, "the node is stopping"))
+        self.assertEqual([stream.status[0] for stream in waiting], [14, 14])
+        self.assertEqual([call.events for call in self.calls], [[], ["close"], ["close"]])
+        self.wait(2)
+        self.assertFalse(self.client.transport.disconnecting)
+        self.calls[0].reply({})
+        self.wait(2)
+        self.assertEqual((put.status, self.client.transport.disconnecting), ((0, ""), True))
+        self.client.hang_up()
+        self.successResultOf(drained)
+
+    def test_quiet_connection(self) -> None:
+        """A connection with only a watch does not delay the stop."""
+        self.client.call(WATCH)
+        self.wait(2)
+        self.server.site.drain()
+        self.server.clock.advance(FAREWELL_SECONDS)
+        self.assertTrue(self.client.transport.disconnecting)
