@@ -133,14 +133,21 @@ class FlavouredTestCase(SynchronousTestCase):
     driver_class: type[Driver]
 
     def setUp(self) -> None:
-        self.cluster = FakeCluster()
-        self.addCleanup(self.cluster.close)
+        self.cluster = self.new_cluster()
         self.driver = self.driver_class()
         self.addCleanup(self.driver.stop)
         self.client = self.make()
 
+    def new_cluster(self) -> Any:
+        cluster = FakeCluster()
+        self.addCleanup(cluster.close)
+        return cluster
+
+    def new_client(self, **options: Any) -> Any:
+        return self.driver.make(*self.cluster.addresses, **options)
+
     def make(self, **options: Any) -> Any:
-        client = self.driver.make(*self.cluster.addresses, **options)
+        client = self.new_client(**options)
         self.addCleanup(lambda: self.driver.run(client.close))
         return client
 

@@ -23,9 +23,10 @@ class LeaseTests(FlavouredTestCase):
         self.run_call(lambda: client.set("a", "1", lease=lease.id))
         self.cluster.do(lambda contract: contract.advance(4))
         info = self.run_call(lambda: client.lease_info(lease.id))
-        self.assertEqual((info.ttl, info.remaining, info.count, info.keys), (10, 6, 1, ("a",)))
+        self.assertEqual((info.ttl, info.count, info.keys), (10, 1, ("a",)))
+        self.assertApproximates(info.remaining, 6, 1.5)  # a real node advances cluster time in steps
         self.assertEqual(self.run_call(lambda: client.keep_alive(lease.id)), lease)
-        self.assertEqual(self.run_call(lambda: client.lease_info(lease.id)).remaining, 10)
+        self.assertGreater(self.run_call(lambda: client.lease_info(lease.id)).remaining, 8)
         self.assertEqual(self.run_call(lambda: client.revoke_lease(lease.id)).deleted, 1)
         for call in (client.keep_alive, client.revoke_lease, client.lease_info):
             self.fails(errors.LeaseNotFound, lambda call=call: call(lease.id))

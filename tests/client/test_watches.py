@@ -99,7 +99,7 @@ class WatchTests(WatchingTestCase):
         for value in ("1", "2", "3"):
             self.put("k", value)
         self.run_call(lambda: self.client.compact(3))
-        watch = self.watch(from_revision=2)
+        watch = self.client.watch(from_revision=2)
         self.assertEqual(self.fails(errors.Compacted, self.step(watch)).compact_revision, 3)
         self.assertEqual(self.keys(self.watch(from_revision=3), 1), [("k", 3)])
 

@@ -212,6 +212,8 @@ class KVClient(CallsHandle):
     :raises ValueError: an address or a number is invalid.
     """
 
+    _runtime_class = TwistedRuntime
+
     def __init__(
         self,
         addresses: str | Iterable[str],
@@ -228,7 +230,7 @@ class KVClient(CallsHandle):
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         engine = make_engine(
-            partial(TwistedRuntime, without_global(reactor), requester=treq_client, tls=tls),
+            partial(self._runtime_class, without_global(reactor), requester=treq_client, tls=tls),
             addresses,
             *more_addresses,
             timeout=timeout,

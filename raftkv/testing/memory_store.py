@@ -1,0 +1,211 @@
+"""Clients on a store in memory, for the tests of programs that use raftkv.
+
+The store is a real node with the real HTTP API, on a simulated disk and clock, so it behaves like a cluster. It has no
+port, file or thread: it runs whenever one of its clients waits for it.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, TypeVar, overload
+
+from twisted.internet.address import IPv4Address
+from twisted.internet.protocol import connectionDone
+from twisted.internet.testing import StringTransport
+
+from raftkv.client import sync
+from raftkv.client.answers import Answer
+from raftkv.client.handles import CallsHandle
+from raftkv.client.http_call import HTTPRequest
+from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
+from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped
+from raftkv.config import NodeConfig
+from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
+from raftkv.testing.network import NetworkSettings
+from raftkv.web import Api, ApiSite
+
+Client = TypeVar("Client", bound=CallsHandle)
+
+_POLL_SECONDS: Final = 0.02  # how often a waiting client runs the node's timers
+_CATCH_UP_SECONDS: Final = 1.0  # timers run for the end of a leap in time; before that, the node is suspended
+_LOOPBACK: Final = IPv4Address("TCP", "127.0.0.1", 0)
+
+
+class MemoryStore:
+    """An empty store. Any number of clients and threads can share it, and it need not be closed."""
+
+    def __init__(self) -> None:
+        settings = ClusterSettings(nodes=1, disk_delay_seconds=0.0, segment_bytes=1024 * 1024)
+        self._cluster = SimulatedCluster(settings=settings, network_settings=NetworkSettings(), seed=0)
+        config = NodeConfig(node_id="n1", data_dir="n1", disk_reserve_bytes=0)
+        self._cluster.adapt = lambda _: config
+        self._cluster.start_all()
+        life = self._cluster.nodes["n1"].life
+        assert life is not None  # for mypy
+        assert life.replica is not None
+        self._clock, self._replica = life.clock, life.replica
+        node = life.replica
+        api = Api(key_value=node, node=node, limits=config.limits, clock=life.clock, wall_seconds=time.time)
+        self._site = ApiSite(reactor=life.clock, api=api)
+        self._lock = threading.Lock()
+        self._inbox: deque[Callable[[], object]] = deque()  # from clients; also the garbage collector can append
+        self._outbox: list[_Link] = []  # whose clients have to be woken
+        self._last_run = time.monotonic()
+        self.advance(_CATCH_UP_SECONDS)
+
+    @overload
+    def client(self, **options: Any) -> sync.KVClient: ...
+
+    @overload
+    def client(self, flavour: type[Client], **options: Any) -> Client: ...
+
+    def client(self, flavour: Any = sync.KVClient, **options: Any) -> Any:
+        """Return a new client.
+
+        :param flavour: one of the three classes ``KVClient``.
+        :param options: its keywords.
+        """
+        runtime = type("MemoryRuntime", (_MemoryExchanges, flavour._runtime_class), {"store": self})
+        return type("KVClient", (flavour,), {"_runtime_class": runtime})("http://localhost", **options)
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass at once. Keys, leases and locks expire as if all clients had been suspended for so long."""
+        if not 0 <= seconds < math.inf:
+            raise ValueError(f"seconds: found {seconds!r}, expected a number from 0")
+        world = self._cluster.clock
+        with self._lock:
+            before, self._last_run = self._last_run, time.monotonic()
+            seconds += self._last_run - before
+            if seconds > _CATCH_UP_SECONDS:
+                self._clock.pause()
+                world.advance(seconds - _CATCH_UP_SECONDS)
+                self._clock.resume()
+            world.advance(min(seconds, _CATCH_UP_SECONDS))
+            while self._inbox:
+                self._inbox.popleft()()
+                world.advance(0)
+            woken, self._outbox = self._outbox, []
+        for link in woken:  # without the lock: Twisted's client continues at once
+            link.news.set()
+        if self._cluster.failure is not None:
+            raise RuntimeError("the store has failed") from self._cluster.failure
+
+
+class _ServerEnd(StringTransport):
+    """The transport of the node's end of a link."""
+
+    bufferSize = 2**62  # Twisted's name
+
+    def __init__(self, link: _Link) -> None:
+        super().__init__(_LOOPBACK, _LOOPBACK, lenient=True)
+        self._link = link
+
+    def write(self, data: bytes) -> None:
+        if data:
+            self._link.deliver(data)
+
+    def writeSequence(self, data: Any) -> None:
+        self.write(b"".join(data))
+
+    def loseConnection(self) -> None:
+        self.disconnecting = True
+        self._link.close()
+
+    def abortConnection(self) -> None:
+        self.loseConnection()
+
+
+class _Link:
+    """The connection of one request; a :class:`~raftkv.client.http_connections.Pipe`.
+
+    :ivar news: set when the node has sent data.
+    """
+
+    def __init__(self, store: MemoryStore, runtime: Runtime, timeout_seconds: float, stop: Flag) -> None:
+        self._store = store
+        self._runtime = runtime
+        self._received: deque[bytes] = deque()
+        self._protocol: Any = None
+        self.news = Flag()
+        self.limit(timeout_seconds, stop)
+
+    def limit(self, timeout_seconds: float, stop: Flag) -> None:
+        """Limit the next reads."""
+        self._deadline = self._runtime.now() + timeout_seconds
+        self._stop = stop
+
+    async def dial(self, origin: Origin) -> _Link:
+        if await self._runtime.wait(self._stop, 0):  # lets other tasks run, as a real request does
+            raise Stopped
+        return self
+
+    async def write(self, data: bytes) -> None:
+        self._store._inbox.append(partial(self._serve, data))
+
+    async def read(self) -> bytes:
+        while not self._stop.is_set:
+            self.news = Flag()
+            self._store.advance(0)
+            if self._received:
+                return self._received.popleft()
+            left = self._deadline - self._runtime.now()
+            if left <= 0:
+                raise ExchangeFailed("no response in time", maybe_received=True, timed_out=True)
+            await self._runtime.wait(self.news, min(left, _POLL_SECONDS))
+        raise Stopped
+
+    def is_quiet(self) -> bool:
+        return not self._received
+
+    def close(self) -> None:
+        self._store._inbox.append(self._disconnect)
+
+    # -- with the lock of the store ------------------------------------------------------------------------------------
+
+    def deliver(self, data: bytes) -> None:
+        """Pass data to the client; empty at the end."""
+        self._received.append(data)
+        self._store._outbox.append(self)
+
+    def _serve(self, request: bytes) -> None:
+        self._protocol = self._store._site.buildProtocol(_LOOPBACK)
+        self._protocol.makeConnection(_ServerEnd(self))
+        self._protocol.dataReceived(request)
+
+    def _disconnect(self) -> None:
+        protocol, self._protocol = self._protocol, None
+        if protocol is not None:
+            protocol.connectionLost(connectionDone)
+            self.deliver(b"")
+
+
+class _MemoryStream:
+    """A :class:`~raftkv.client.runtime.Stream` on a link."""
+
+    def __init__(self, link: _Link, stream: WireStream) -> None:
+        self._link = link
+        self._stream = stream
+        self.status, self.headers, self.close = stream.status, stream.headers, stream.close
+
+    async def read(self, timeout_seconds: float, stop: Flag) -> bytes:
+        self._link.limit(timeout_seconds, stop)
+        return await self._stream.piece()
+
+
+class _MemoryExchanges:
+    """Replaces the methods of a flavour's runtime that use the network."""
+
+    store: MemoryStore
+
+    async def exchange(self: Any, send: HTTPRequest, stop: Flag) -> Answer:
+        link = _Link(self.store, self, send.timeout_seconds, stop)
+        return await Connections(link.dial, max_idle=0).exchange(send, Progress())
+
+    async def open(self: Any, send: HTTPRequest, stop: Flag) -> _MemoryStream:
+        link = _Link(self.store, self, send.timeout_seconds, stop)
+        return _MemoryStream(link, await Connections(link.dial, max_idle=0).open(send, Progress()))
