@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Iterable
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 _SCHEMES: Final = ("http", "https")
+_NAMESPACE_PATH: Final = re.compile(r"(/ns/[^/]+)?")
+UNIX_SCHEME: Final = "http+unix"  #: of URLs whose host is the percent-encoded path of a socket
 
 
 def parse_addresses(addresses: str | Iterable[str]) -> tuple[str, ...]:
     """Parse the URLs of a cluster.
 
     :param addresses: one URL such as ``http://localhost:8080``, several separated by commas, or a list of either.
+        A URL can end with ``/ns/NAME``; ``unix:PATH`` is a socket.
     :return: the URLs, without a final slash.
     :raises ValueError: an address is invalid.
     """
@@ -27,24 +32,60 @@ def parse_addresses(addresses: str | Iterable[str]) -> tuple[str, ...]:
     return tuple(parsed)
 
 
+def split_namespace(addresses: Iterable[str], namespace: str | None) -> tuple[list[str], str | None]:
+    """Return parsed addresses without ``/ns/NAME``, and their namespace.
+
+    :param namespace: the client's keyword.
+    :raises ValueError: they do not agree.
+    """
+    bare, names = [], set() if namespace is None else {namespace}
+    for address in addresses:
+        path = "" if address.startswith("unix:") else urlsplit(address).path
+        bare.append(address.removesuffix(path))
+        names.add(path.removeprefix("/ns/") or namespace or "default")
+    if len(names) > 1:
+        raise ValueError(f"namespace: found {' and '.join(sorted(names))}, expected the same for all addresses")
+    return bare, None if names == {"default"} else names.pop()
+
+
+def url_of_socket(address: str) -> str:
+    """Return the URL for ``unix:PATH``, to which the path of a request can be appended."""
+    return f"{UNIX_SCHEME}://{quote(os.fsencode(address.removeprefix('unix:')), safe='')}"
+
+
+def path_of_socket(host: str | bytes) -> str:
+    """Return the path of a socket, given the host in its URL."""
+    return os.fsdecode(unquote_to_bytes(host))
+
+
 def leader_address(named: str, *, asked: str) -> str | None:
     """Return the URL of the leader.
 
     :param named: the value of ``X-Raft-Leader``: ``host:port``, or empty. An invalid address counts as empty.
     :param asked: the URL of the node that responded, which has the same scheme.
     """
-    if not named:
+    scheme = urlsplit(asked).scheme
+    if not named or scheme == "unix":  # the rights of a control socket do not extend to the leader's port
         return None
     try:
-        return _parse_address(named if "://" in named else f"{urlsplit(asked).scheme}://{named}")
+        # Always the same scheme, so that credentials never move from TLS to plain text.
+        return _parse_address(f"{scheme}://{named.rpartition('://')[2]}")
     except ValueError:
         return None
 
 
 def _parse_address(text: str) -> str:
     def wrong(problem: str) -> ValueError:
-        return ValueError(f"address {text!r}: {problem}; expected something like 'http://localhost:8080'")
+        shown = re.sub(r"(^\w+://|^).*@", r"\1***@", text)
+        return ValueError(f"address {shown!r}: {problem}; expected something like 'http://localhost:8080'")
 
+    if text.startswith("unix:"):
+        path = text.removeprefix("unix:").removeprefix("//")
+        if not path or "\0" in path:
+            raise ValueError(f"address {text!r}: expected something like 'unix:/var/lib/raftkv/control.sock'")
+        return f"unix:{path}"
+    if "@" in text:
+        raise wrong("a user name or password is not supported in an address")
     if "://" not in text:
         raise wrong("the scheme is missing")
     try:
@@ -58,13 +99,11 @@ def _parse_address(text: str) -> str:
         raise wrong("the host is missing")
     if port == 0:
         raise wrong("port 0 cannot be connected to")
-    if parts.username is not None or parts.password is not None:
-        raise wrong("a user name or password is not supported")
-    if parts.query or parts.fragment or parts.path.strip("/"):
+    if parts.query or parts.fragment or not _NAMESPACE_PATH.fullmatch(parts.path.rstrip("/")):
         raise wrong("unexpected text after the host and port")
     if any(character.isspace() or not character.isprintable() for character in text) or not text.isascii():
         raise wrong("it contains an invalid character")
-    return f"{parts.scheme}://{parts.netloc}"
+    return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
 
 
 def parse_rpc_addresses(addresses: Iterable[str]) -> tuple[str, ...]:
@@ -90,7 +129,7 @@ def parse_rpc_address(text: str) -> str:
     host, _, port = text.strip().rpartition(":")
     bare = host.removeprefix("[").removesuffix("]")
     bracketed = host.startswith("[") and host.endswith("]")
-    if "://" in text:
+    if "://" in text or text.startswith("unix:/"):
         raise ValueError(f"address {text!r}: expected the rpcAddr of a node, such as 'localhost:8081', not a URL")
     if (
         not bare

@@ -712,6 +712,26 @@ class Calls(RangeIteration):
         """
         return await self._engine.call(lambda: operations.transfer_leadership(to), timeout_seconds=timeout)
 
+    async def request(
+        self,
+        method: str,
+        path: str,
+        document: Mapping[str, Any] | None = None,
+        *,
+        query: Mapping[str, object] | None = None,
+        timeout: float | None = None,
+    ) -> dict[str, Any]:
+        """Call a route that has no method here, such as those of users and roles; return its JSON response.
+
+        Only a ``GET`` is repeated after a node may have received it.
+
+        :param document: the JSON body.
+        :param query: the query parameters; those that are ``None`` are omitted.
+        """
+        return await self._engine.call(
+            lambda: operations.request(method, path, document, query or {}), timeout_seconds=timeout
+        )
+
     async def close(self) -> None:
         """Cancel pending calls and close all connections. Closing twice is allowed.
 

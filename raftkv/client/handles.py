@@ -16,6 +16,7 @@ from random import Random
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar
 
 from raftkv.client.calls import Calls
+from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
 from raftkv.client.http_call import Core
 from raftkv.client.model import Fence
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
@@ -282,11 +283,18 @@ class ClientHandle(CallsHandle):
         max_connections: int = 64,
         follow_leader: bool = True,
         tls: ssl.SSLContext | None = None,
+        ca: FilePath | None = None,
+        cert: FilePath | None = None,
+        key: FilePath | None = None,
+        user: str | None = None,
+        password: SecretSource | None = None,
+        token: SecretSource | None = None,
+        namespace: str | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         engine = make_engine(
-            partial(self._runtime_class, tls=tls),
+            partial(self._runtime_class, tls=tls_context(tls, ca=ca, cert=cert, key=key)),
             addresses,
             *more_addresses,
             timeout=timeout,
@@ -294,6 +302,7 @@ class ClientHandle(CallsHandle):
             connect_timeout=connect_timeout,
             max_connections=max_connections,
             follow_leader=follow_leader,
+            credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             entropy=entropy,
         )
@@ -309,6 +318,7 @@ def make_engine(
     connect_timeout: float | None,
     max_connections: int,
     follow_leader: bool,
+    credentials: ClientCredentials,
     random: Random | None,
     entropy: Callable[[int], bytes],
     write: WriteLine = write_to_logging,
@@ -327,6 +337,7 @@ def make_engine(
             attempt_timeout_seconds=time_limit("attempt_timeout", attempt_timeout),
         ),
         follow_leader=follow_leader,
+        credentials=credentials,
         random=random,
     )
     connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)

@@ -7,18 +7,19 @@ the results, and follows its decisions. :class:`Core` has the state that all cal
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from random import Random, SystemRandom
 from typing import Final, Generic, TypeVar
 
-from raftkv.client.addresses import leader_address, parse_addresses
+from raftkv.client.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
 from raftkv.client.answers import Answer
+from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.operations import Operation
 from raftkv.client.results import ClientClosed, NotReached
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route
 from raftkv.client.session import ClientSession
-from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, RequestTimeout
+from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
 
@@ -27,6 +28,9 @@ _ATTEMPTS: Final = 3  # that have to fit into a short call
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
+_IN_NAMESPACES: Final = tuple(
+    f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
+)
 
 _leader_address = lru_cache(leader_address)  # each response names the same one
 
@@ -40,8 +44,8 @@ class HTTPRequest:
 
     method: str
     url: str
-    headers: Mapping[str, str]
-    body: bytes | None
+    headers: Mapping[str, str] = field(repr=False)  # both can contain secrets
+    body: bytes | None = field(repr=False)
     timeout_seconds: float
 
 
@@ -53,12 +57,13 @@ class Finished(Generic[T]):
 
 
 class Core:
-    """The state that all calls of a client share: addresses, sessions and time-outs.
+    """The state that all calls of a client share: addresses, sessions, credentials and time-outs.
 
     :param addresses: see :func:`parse_addresses`.
     :param follow_leader: see :class:`~raftkv.client.retry.Route`.
     :param random: for the back-off; ``None``: the system's.
     :param entropy: returns random bytes for the client ID.
+    :ivar token: for the next requests; empty without credentials, and ``None`` if the engine has to get one first.
     """
 
     def __init__(
@@ -69,8 +74,12 @@ class Core:
         follow_leader: bool,
         random: Random | None,
         entropy: Callable[[int], bytes],
+        credentials: ClientCredentials = NO_CREDENTIALS,
     ) -> None:
-        self.route = Route(parse_addresses(addresses), follow_leader=follow_leader)
+        nodes, namespace = split_namespace(parse_addresses(addresses), credentials.namespace)
+        self.route = Route(nodes, follow_leader=follow_leader)
+        self.credentials = replace(credentials, namespace=namespace)
+        self.token = None if credentials.has_secret else ""
         self.session = ClientSession(entropy=entropy)
         # A request that waits for a lock would block the window of sequence numbers for all other writes.
         self.waiting_session = ClientSession(entropy=entropy)
@@ -143,6 +152,8 @@ class HTTPCall(Generic[T]):
         self._none_if_missing = none_if_missing
         self._sequence: int | None = None
         self._address = ""
+        self._token = ""  # of the last attempt
+        self._is_repeat = False
         self._sent = now
         self._is_under_way = False
         self._retries = RetryState(
@@ -164,6 +175,16 @@ class HTTPCall(Generic[T]):
         """Whether it has to wait for admission."""
         return self._operation.queues
 
+    @property
+    def needs_token(self) -> bool:
+        """Whether :attr:`Core.token` has to be set before the next attempt."""
+        return self._core.token is None and not self._operation.is_login and not self._keeps_token
+
+    @property
+    def _keeps_token(self) -> bool:
+        """Whether it may have been applied. Sessions belong to users, and a new token may be that of another user."""
+        return bool(self._token) and (self._is_repeat or self._retries.is_doubtful)
+
     def admit(self) -> bool:
         """Take a sequence number, if the call needs one; ``False`` while the window is full."""
         if self._operation.sessioned and self._sequence is None:
@@ -184,9 +205,18 @@ class HTTPCall(Generic[T]):
         if self._sequence is not None:
             headers["X-Client-Id"] = self._session.client_id
             headers["X-Request-Seq"] = str(self._sequence)
+        if not self._keeps_token and not operation.is_login:
+            self._token = self._core.token or ""
+        if self._token:
+            headers["Authorization"] = f"Bearer {self._token}"
+        base = attempt.address
+        if base.startswith("unix:"):
+            base, headers["Host"] = url_of_socket(base), "localhost"
+        if (namespace := self._core.credentials.namespace) and operation.target.startswith(_IN_NAMESPACES):
+            base += f"/ns/{namespace}"
         return HTTPRequest(
             method=operation.method,
-            url=attempt.address + operation.target,
+            url=base + operation.target,
             headers=headers,
             body=operation.body,
             timeout_seconds=attempt.timeout_seconds,
@@ -200,6 +230,10 @@ class HTTPCall(Generic[T]):
         except KeyNotFound as error:
             return Finished(None) if self._none_if_missing else GiveUp(error)
         except RaftKVError as error:
+            if isinstance(error, Unauthenticated) and self._token and self._core.credentials.is_renewable:
+                if self._core.token == self._token:  # otherwise another call has replaced it
+                    self._core.token = None
+                return self._retries.unauthenticated(error)
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
         if self._operation.is_write and not self._operation.wait_seconds:
             self._core.write_answered(now - self._sent)
@@ -241,6 +275,7 @@ class HTTPCall(Generic[T]):
             now=now,
         )
         repeat._sequence, self._sequence = self._sequence, None
+        repeat._token, repeat._is_repeat = self._token, True
         return repeat
 
     def abandoned(self, *, under_way: bool) -> RaftKVError:
@@ -264,8 +299,8 @@ class HTTPCall(Generic[T]):
 
     def heard(self, headers: Mapping[str, str]) -> None:
         """Note the leader that the headers of a response contain."""
-        if "x-raft-leader" not in headers:
-            return  # the response of a proxy
+        if "x-raft-leader" not in headers or headers.get("x-raft-term") == "":
+            return  # the response of a proxy, or to a client that is not logged in
         term = headers.get("x-raft-term", "")
         self._core.route.heard(
             self._address,

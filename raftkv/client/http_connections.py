@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 import h11
 
+from raftkv.client.addresses import UNIX_SCHEME, path_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.runtime import ExchangeFailed
@@ -52,7 +53,7 @@ class Pipe(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The server of a connection."""
+    """The server of a connection. The host of a UNIX socket is its path."""
 
     scheme: str
     host: str
@@ -329,6 +330,8 @@ class WireStream:
 def origin_of(url: str) -> Origin:
     """Return the server of a URL."""
     parts = urlsplit(url)
+    if parts.scheme == UNIX_SCHEME:
+        return Origin(UNIX_SCHEME, path_of_socket(parts.netloc), 0)
     return Origin(parts.scheme, parts.hostname or "", parts.port or _DEFAULT_PORTS[parts.scheme])
 
 
@@ -343,7 +346,9 @@ def _request(send: HTTPRequest, server: str, target: str) -> bytes:
 
     :raises ExchangeFailed: a header contains the end of a line, or characters that are not ASCII.
     """
-    lines = [f"{send.method} {target} HTTP/1.1", f"Host: {server[server.find('://') + 3 :]}"]
+    lines = [f"{send.method} {target} HTTP/1.1"]
+    if "Host" not in send.headers:
+        lines.append(f"Host: {server[server.find('://') + 3 :]}")
     lines += [f"{name}: {value}" for name, value in send.headers.items()]
     if send.body is not None or send.method in ("POST", "PUT"):
         lines.append(f"Content-Length: {len(send.body or b'')}")

@@ -258,6 +258,7 @@ class RetryState:
         self._failure: tuple[str, RaftKVError] | None = (
             None  # the last failure without a response since then, with its address
         )
+        self._was_unauthenticated = False
         self._address = ""
         self._attempt_started = started
 
@@ -284,7 +285,7 @@ class RetryState:
         self._attempts = 1
         self._failures.clear()
         self._backoff_until.clear()
-        self._maybe_received = False
+        self._maybe_received = self._was_unauthenticated = False
         self._answer = self._failure = None
 
     def attempted(self, address: str, started: float) -> None:
@@ -325,6 +326,21 @@ class RetryState:
         if resume + self._needed_seconds(now, answered=answered) >= self.deadline:
             return GiveUp(self.timed_out())
         return RetryAfter(resume - now, f"{self._description} at {self._address}: {error}")
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether it is a write that an earlier attempt may have applied."""
+        return self._maybe_received
+
+    def unauthenticated(self, error: RaftKVError) -> RetryAfter | GiveUp:
+        """Decide whether to repeat the call with a new token: once, and not if it may have been applied.
+
+        The new token may be that of another user, whose session does not know the write, and would apply it again.
+        """
+        if self._was_unauthenticated or self._maybe_received:
+            return GiveUp(self._final(error))
+        self._was_unauthenticated = True
+        return RetryAfter(0.0, f"{self._description} at {self._address}: {error}")
 
     def timed_out(self, *, under_way: bool = False, unconnected: NotReached | None = None) -> RequestTimeout:
         """Return the error for a call whose deadline has passed.

@@ -123,12 +123,12 @@ class AddressTests(SynchronousTestCase):
         ):
             with self.assertRaises(ValueError) as caught:
                 parse_addresses(wrong)
-            self.assertIn(repr(wrong), str(caught.exception))
+            self.assertIn(repr(wrong).replace("u:p@", "***@"), str(caught.exception))
 
     def test_leader(self) -> None:
         """A leader's address shares the scheme of the node that names it, and nonsense is none."""
         self.assertEqual(leader_address("b:2", asked="https://a:1"), "https://b:2")
-        self.assertEqual(leader_address("http://b:2", asked="https://a:1"), "http://b:2")
+        self.assertEqual(leader_address("http://b:2", asked="https://a:1"), "https://b:2")
         for nothing in ("", "b:99999", "b:2/../x", "b c:2", ":8080"):
             self.assertIsNone(leader_address(nothing, asked=A))
 

@@ -227,6 +227,7 @@ class KVClient(ClientHandle):
     cluster = coroutine(Calls.cluster)
     change_members = coroutine(Calls.change_members)
     transfer_leadership = coroutine(Calls.transfer_leadership)
+    request = coroutine(Calls.request)
     close = coroutine(Calls.close)
 
     async def __aenter__(self) -> KVClient:

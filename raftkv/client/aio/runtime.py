@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
@@ -128,6 +129,8 @@ class AsyncioRuntime:
         tls = (self._tls or True) if origin.scheme == "https" else None
         try:
             async with asyncio.timeout(self._connect_timeout_seconds):
+                if origin.scheme == UNIX_SCHEME:
+                    return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
                 reader, writer = await asyncio.open_connection(origin.host, origin.port, ssl=tls, limit=_READ_BYTES)
         except TimeoutError:
             raise OSError(f"no connection within {self._connect_timeout_seconds:g} s") from None

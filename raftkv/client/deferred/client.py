@@ -13,6 +13,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from twisted.internet.defer import Deferred
 
 from raftkv.client.calls import Calls
+from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
 from raftkv.client.deferred.http_transport import Requester
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.handles import (
@@ -196,7 +197,7 @@ class KVClient(CallsHandle):
     applied.
 
     :param addresses: the nodes' URLs: a string such as ``"http://localhost:8080"``, several separated by commas,
-        several strings, or a list.
+        several strings, or a list. A URL can end with ``/ns/NAME``; ``"unix:PATH"`` is the control socket of a node.
     :param reactor: ``None``: the global reactor.
     :param timeout: seconds for a whole call, including retries; at most 600, or ``None`` for that.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
@@ -205,11 +206,16 @@ class KVClient(CallsHandle):
     :param max_connections: the maximum number of concurrent calls; others wait, within ``timeout``. Watches and
         requests for locks have additional connections.
     :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
-    :param tls: for ``https`` addresses; ``None``: trust the system's certificates.
+    :param tls: a context for ``https`` addresses, instead of ``ca``, ``cert`` and ``key``.
+    :param ca: a file with the certificate authorities to trust; ``None``: those of the system.
+    :param cert: a file with the client's certificate, and its key unless that is in the file ``key``.
+    :param user: log in with ``password``, which can be a function, at the first call and whenever the login has ended.
+    :param token: a token, or a function that returns one and is called again after it was refused.
+    :param namespace: of all keys, leases and locks.
     :param treq_client: a treq client to send requests with, such as :class:`treq.testing.StubTreq` in tests.
     :param random: for the back-off.
     :param entropy: returns random bytes for the client ID, by which the servers recognise repeated writes.
-    :raises ValueError: an address or a number is invalid.
+    :raises ValueError: an address, a file or another argument is invalid.
     """
 
     _runtime_class = TwistedRuntime
@@ -226,11 +232,23 @@ class KVClient(CallsHandle):
         follow_leader: bool = True,
         tls: ssl.SSLContext | None = None,
         treq_client: Requester | None = None,
+        ca: FilePath | None = None,
+        cert: FilePath | None = None,
+        key: FilePath | None = None,
+        user: str | None = None,
+        password: SecretSource | None = None,
+        token: SecretSource | None = None,
+        namespace: str | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         engine = make_engine(
-            partial(self._runtime_class, without_global(reactor), requester=treq_client, tls=tls),
+            partial(
+                self._runtime_class,
+                without_global(reactor),
+                requester=treq_client,
+                tls=tls_context(tls, ca=ca, cert=cert, key=key),
+            ),
             addresses,
             *more_addresses,
             timeout=timeout,
@@ -238,6 +256,7 @@ class KVClient(CallsHandle):
             connect_timeout=connect_timeout,
             max_connections=max_connections,
             follow_leader=follow_leader,
+            credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             entropy=entropy,
             write=write_to_twisted,
@@ -286,6 +305,7 @@ class KVClient(CallsHandle):
     cluster = deferred(Calls.cluster)
     change_members = deferred(Calls.change_members)
     transfer_leadership = deferred(Calls.transfer_leadership)
+    request = deferred(Calls.request)
     close = deferred(Calls.close)
 
     async def __aenter__(self) -> KVClient:

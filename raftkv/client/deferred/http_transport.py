@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.endpoints import HostnameEndpoint
+from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
 from twisted.internet.error import (
     ConnectError,
     ConnectingCancelledError,
@@ -36,6 +36,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer, IResponse
 from zope.interface import implementer
 
+from raftkv.client.addresses import UNIX_SCHEME, path_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.runtime import ExchangeFailed, set_tcp_options
 
@@ -162,6 +163,8 @@ class _Endpoints:
         self._tls = tls
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
+        if uri.scheme.decode("ascii") == UNIX_SCHEME:
+            return _WatchedEndpoint(UNIXClientEndpoint(self._reactor, path_of_socket(uri.host), self._timeout_seconds))
         host = uri.host.decode("ascii").removeprefix("[").removesuffix("]")
         endpoint = HostnameEndpoint(self._reactor, host, uri.port, timeout=self._timeout_seconds)
         if uri.scheme != b"https":
@@ -188,9 +191,7 @@ class _WatchedEndpoint:
 
 def _set_tcp_options(protocol: Any) -> Any:
     transport = protocol.transport
-    while isinstance(transport, ProtocolWrapper):  # TLS, whose handle is no socket
-        transport = transport.transport
-    if hasattr(transport, "getHandle"):
+    if not isinstance(transport, ProtocolWrapper) and hasattr(transport, "getHandle"):  # TLS sets them itself
         set_tcp_options(transport.getHandle())
     return protocol
 
@@ -399,6 +400,7 @@ class _TLSProtocol(ProtocolWrapper):
     def makeConnection(self, transport: ITransport) -> None:
         """Begin the handshake."""
         self.transport = transport
+        set_tcp_options(self.transport.getHandle() if hasattr(transport, "getHandle") else None)
         self._shake_hands()
 
     def dataReceived(self, data: bytes) -> None:

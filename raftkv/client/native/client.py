@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from random import Random, SystemRandom
@@ -15,7 +16,9 @@ from twisted.python.failure import Failure
 
 from raftkv.client.addresses import parse_rpc_addresses
 from raftkv.client.calls import Calls, RangeIteration
+from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
 from raftkv.client.deferred.client import Items, Pages
+from raftkv.client.deferred.http_transport import TLSEndpoint
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.handles import returns
 from raftkv.client.model import (
@@ -49,7 +52,6 @@ from raftkv.client.requests import Compare, Transaction, TransactionOperation
 from raftkv.client.results import (
     Consistency,
     Deleted,
-    NotReached,
     Record,
     Written,
     check_consistency,
@@ -60,6 +62,7 @@ from raftkv.client.retry import RetryPolicy, Route, time_limit
 from raftkv.client.runtime import Flag, reactor_clock
 from raftkv.client.session import SESSION_WINDOW, ClientSession
 from raftkv.client.validation import lease_number, positive, range_edges
+from raftkv.errors import RaftKVError
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 
@@ -96,9 +99,12 @@ class NativeClient:
     :param max_outstanding: the maximum number of commands and keys in flight; others wait, within ``timeout``.
     :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
     :param connect: makes an endpoint for a ``host:port``; ``None``: TCP.
+    :param tls: ``True`` for TLS with the system's certificate authorities, or a context. ``ca`` and ``cert`` imply TLS.
+    :param ca: as for :class:`raftkv.client.KVClient`; likewise ``cert``, ``key``, ``user``, ``password``, ``token``
+        and ``namespace``.
     :param random: for the back-off.
     :param entropy: returns random bytes for the client ID, by which the servers recognise repeated writes.
-    :raises ValueError: an address or a number is invalid.
+    :raises ValueError: an address, a file or another argument is invalid.
     """
 
     def __init__(
@@ -112,6 +118,14 @@ class NativeClient:
         max_outstanding: int = SESSION_WINDOW,
         follow_leader: bool = True,
         connect: Callable[[str], IStreamClientEndpoint] | None = None,
+        tls: ssl.SSLContext | bool | None = None,
+        ca: FilePath | None = None,
+        cert: FilePath | None = None,
+        key: FilePath | None = None,
+        user: str | None = None,
+        password: SecretSource | None = None,
+        token: SecretSource | None = None,
+        namespace: str | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -132,6 +146,8 @@ class NativeClient:
             max_outstanding=max_outstanding,
             follow_leader=follow_leader,
             connect=connect,
+            tls=tls_context(None if tls is True else tls or None, ca=ca, cert=cert, key=key) or bool(tls),
+            credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             reporter=self._reporter,
         )
@@ -577,6 +593,8 @@ def _make_pipeline(
     max_outstanding: int,
     follow_leader: bool,
     connect: Callable[[str], IStreamClientEndpoint] | None,
+    tls: ssl.SSLContext | bool,
+    credentials: ClientCredentials,
     random: Random | None,
     reporter: Reporter,
 ) -> Pipeline:
@@ -584,14 +602,24 @@ def _make_pipeline(
     route = Route(addresses, follow_leader=follow_leader)
     drawn = SystemRandom() if random is None else random
     now = reactor_clock(reactor)
+    context = ssl.create_default_context() if tls is True else tls
+
+    def endpoint(address: str) -> IStreamClientEndpoint:
+        host, _, port = address.rpartition(":")
+        host = host.strip("[]")
+        plain = connect(address) if connect else HostnameEndpoint(reactor, host, int(port), connect_timeout_seconds)
+        if not context:
+            return plain
+        return TLSEndpoint(plain, context, host, timeout_seconds=connect_timeout_seconds, clock=reactor)
 
     def make_connector(
-        ready: Callable[[RpcClientProtocol], None], unreachable: Callable[[NotReached], None]
+        ready: Callable[[RpcClientProtocol], None], unreachable: Callable[[RaftKVError], None]
     ) -> LeaderConnector:
         return LeaderConnector(
             route=route,
             policy=policy,
-            connect=connect or (lambda address: _tcp_endpoint(reactor, address, connect_timeout_seconds)),
+            connect=endpoint,
+            credentials=credentials,
             connect_timeout_seconds=connect_timeout_seconds,
             reactor=reactor,
             now=now,
@@ -611,8 +639,3 @@ def _make_pipeline(
         reporter=reporter,
         make_connector=make_connector,
     )
-
-
-def _tcp_endpoint(reactor: Any, address: str, timeout_seconds: float) -> IStreamClientEndpoint:
-    host, _, port = address.rpartition(":")
-    return HostnameEndpoint(reactor, host.strip("[]"), int(port), timeout=timeout_seconds)

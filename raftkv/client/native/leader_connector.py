@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IDelayedCall, IProtocol, IReactorTime, IStreamClientEndpoint
@@ -13,8 +14,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.client.addresses import parse_rpc_address_or_none
+from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.results import NotReached
-from raftkv.client.retry import RetryPolicy, Route
+from raftkv.client.retry import RetryPolicy, Route, worth_retrying
+from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -33,7 +36,9 @@ class LeaderConnector:
     :param route: the addresses. It is updated with the leader that nodes report.
     :param connect: makes an endpoint for a ``host:port``.
     :param ready: called with each connection that can be used.
-    :param unreachable: called when all addresses have failed; the connector keeps trying.
+    :param unreachable: called with ``NotReached`` when all addresses have failed; the connector keeps trying. Or with
+        the error of a refused login; then it waits for the next :meth:`want`.
+    :ivar logins: for each connection, a number that differs if it may be that of another user.
     :ivar connection: the connection to use; ``None`` while there is none.
     :ivar address: of ``connection``.
     :ivar cluster_id: of the last node that completed the handshake; empty before.
@@ -47,16 +52,21 @@ class LeaderConnector:
         route: Route,
         policy: RetryPolicy,
         connect: Callable[[str], IStreamClientEndpoint],
+        credentials: ClientCredentials,
         connect_timeout_seconds: float,
         reactor: IReactorTime,
         now: Callable[[], float],
         random: Random,
         ready: Callable[[RpcClientProtocol], None],
-        unreachable: Callable[[NotReached], None],
+        unreachable: Callable[[RaftKVError], None],
     ) -> None:
         self.connection: RpcClientProtocol | None = None
         self.address = ""
         self.cluster_id = ""
+        self.logins: WeakKeyDictionary[RpcClientProtocol, int] = WeakKeyDictionary()
+        self._credentials = credentials
+        self._secret: str | None = None  # kept until it is refused
+        self._login_number = 0
         self._route = route
         self._policy = policy
         self._connect = connect
@@ -90,6 +100,16 @@ class LeaderConnector:
         if connection is self.connection and len(self._route.candidates(self._now(), prefer_leader=True)) > 1:
             self._retire()
             self.want()
+
+    def log_in_again(self, connection: RpcClientProtocol) -> bool:
+        """Stop using a connection whose login has ended; return whether the next login can be a different one."""
+        if not self._credentials.is_renewable:
+            return False
+        if self.logins[connection] == self._login_number:
+            self._secret = None
+        if connection is self.connection:
+            self._retire()
+        return True
 
     def stop(self) -> Deferred[None]:
         """Close all connections; fires once they are closed."""
@@ -164,6 +184,45 @@ class LeaderConnector:
     def _handshake_done(self, connection: RpcClientProtocol, address: str) -> None:
         if connection.peer_hello is not None:
             self.cluster_id = connection.peer_hello.identity.cluster_id
+        if self._credentials == NO_CREDENTIALS:
+            self._ask_for_leader(connection, address)
+        else:
+            self._log_in(connection, address, may_retry=self._credentials.is_function)
+
+    def _log_in(self, connection: RpcClientProtocol, address: str, *, may_retry: bool) -> None:
+        credentials = self._credentials
+
+        def answered(answer: Any) -> None:
+            if connection.closing:
+                return
+            if isinstance(answer, Unauthenticated):
+                self._secret = None
+            if not isinstance(answer, RaftKVError):
+                self._ask_for_leader(connection, address)
+            elif isinstance(answer, Unauthenticated) and may_retry:
+                self._log_in(connection, address, may_retry=False)
+            elif worth_retrying(answer):
+                connection.refusal = str(answer)
+                connection.close()
+            else:
+                self._connecting = None
+                connection.close()
+                self._unreachable(answer)
+
+        if self._secret is None and credentials.has_secret:
+            try:
+                self._secret = credentials.secret()
+            except Unauthenticated as error:
+                answered(error)
+                return
+            self._login_number += 1
+        self.logins[connection] = self._login_number
+        kind = "token" if credentials.user is None else "password"
+        given = {"user": credentials.user, kind: self._secret, "namespace": credentials.namespace}
+        arguments = {name: value for name, value in given.items() if value is not None}
+        connection.call("login", arguments, answered, changes=False)
+
+    def _ask_for_leader(self, connection: RpcClientProtocol, address: str) -> None:
         connection.call("leader", {}, lambda answer: self._leader_reported(connection, address, answer))
 
     def _leader_reported(self, connection: RpcClientProtocol, address: str, answer: Any) -> None:
@@ -226,9 +285,8 @@ class LeaderConnector:
             if not connection.outstanding:
                 connection.close()
         if self.connection is not None:
-            connection, address = self.connection, self.address
             self._hops = 0
-            connection.call("leader", {}, lambda answer: self._leader_reported(connection, address, answer))
+            self._ask_for_leader(self.connection, self.address)
         if self._alive:
             self._schedule_leader_check()
 

@@ -17,13 +17,24 @@ from typing import Any, Final
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
+from raftkv.client.native.decoding import refused
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.reporting import Reporter
 from raftkv.client.results import ClientClosed, Consistency, NotReached
 from raftkv.client.retry import GiveUp, RetryPolicy, RetryState, Route, worth_retrying
 from raftkv.client.session import ClientSession
-from raftkv.errors import BadRequest, OutcomeUnknown, Overloaded, RaftKVError, RequestTimeout
-from raftkv.kvstore.commands import DELETE, INCREMENT, PUT, Command, in_session
+from raftkv.errors import (
+    BadRequest,
+    Forbidden,
+    NotFound,
+    OutcomeUnknown,
+    Overloaded,
+    QuotaExceeded,
+    RaftKVError,
+    RequestTimeout,
+    Unauthenticated,
+)
+from raftkv.kvstore.commands import DELETE, INCREMENT, OK, PUT, Command, in_session
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import pack
 from raftkv.protocols.rpc_port.rpc_client import Done, RpcClientProtocol
@@ -51,7 +62,7 @@ class NativeRequest:
 
     __slots__ = (
         *("call", "commands", "connection", "consistency", "done", "is_admitted", "is_over", "items", "max_stale"),
-        *("numbers", "sent", "started", "timeout_seconds"),
+        *("login", "numbers", "sent", "started", "timeout_seconds"),
     )
 
     def __init__(
@@ -75,6 +86,7 @@ class NativeRequest:
         self.commands: tuple[Command, ...] = ()
         self.call: RetryState | None = None  # the state of its retries, created when an attempt fails
         self.connection: RpcClientProtocol | None = None  # that it was sent on
+        self.login: int | None = None  # of the connection on which it may have been applied
 
     @property
     def is_write(self) -> bool:
@@ -131,6 +143,16 @@ class CallRequest(NativeRequest):
 def may_share(items: tuple[Command, ...]) -> bool:
     """Return whether a write can share a request with others: it is one command with a short response."""
     return len(items) == 1 and items[0][0] in _SHORT_RESPONSES
+
+
+def _refusal_in(request: NativeRequest, results: tuple[Any, ...]) -> RaftKVError | None:
+    """Return the first result of a write that is a refusal. Sessions do not keep those, unlike other results."""
+    for command, result in zip(request.items, results, strict=True):
+        if type(result) is tuple and result and result[0] != OK:
+            error = refused((PUT,) if isinstance(request, CallRequest) else command, result)
+            if isinstance(error, Unauthenticated | Forbidden | NotFound | Overloaded | QuotaExceeded):
+                return error
+    return None
 
 
 class WriteBatch:
@@ -211,7 +233,7 @@ class Pipeline:
         now: Callable[[], float],
         max_outstanding: int,
         reporter: Reporter,
-        make_connector: Callable[[Callable[[RpcClientProtocol], None], Callable[[NotReached], None]], LeaderConnector],
+        make_connector: Callable[[Callable[[RpcClientProtocol], None], Callable[[RaftKVError], None]], LeaderConnector],
     ) -> None:
         self._route = route
         self._session = session
@@ -341,6 +363,10 @@ class Pipeline:
             self._unsent.append(request)
             self.connector.want()
             return
+        if request.login is not None and request.login != self.connector.logins[connection]:
+            # Sessions belong to users: as another user, the write could be applied a second time.
+            self._refuse([request], Unauthenticated())
+            return
         request.connection = connection
         address = self.connector.address
         batch = self._batch
@@ -384,14 +410,27 @@ class Pipeline:
             if not request.is_over:
                 self._send_in_time(request, now)
 
-    def _cannot_reach(self, error: NotReached) -> None:
-        self._not_reached = error
+    def _cannot_reach(self, error: RaftKVError) -> None:
+        if isinstance(error, NotReached):
+            self._not_reached = error
+        elif self.connector.connection is None:
+            refused_ones = [*self._unsent, *self._waiting]
+            self._unsent.clear()
+            self._waiting.clear()
+            self._refuse(refused_ones, error)
+
+    def _refuse(self, requests: Iterable[NativeRequest], error: RaftKVError) -> None:
+        """Fail requests that cannot be sent for lack of a login."""
+        for request in requests:
+            if not request.is_over:
+                self._finish(request, self._call_of(request).abandoned(under_way=False, otherwise=error))
+        self._admit()
 
     def _answered_together(
         self, requests: list[NativeRequest], connection: RpcClientProtocol, address: str, answer: Any
     ) -> None:
         if type(answer) is tuple:
-            self._end_together(requests, connection, answer)
+            self._end_together(requests, connection, address, answer)
         elif len(requests) > 1 and not worth_retrying(answer) and answer.outcome == "not_applied":
             # The error concerns one of the writes: send each alone, so that the others do not fail with it.
             for request in requests:
@@ -404,12 +443,15 @@ class Pipeline:
                 self._answered(request, connection, address, answer)
 
     def _end_together(
-        self, requests: list[NativeRequest], connection: RpcClientProtocol, results: tuple[Any, ...]
+        self, requests: list[NativeRequest], connection: RpcClientProtocol, address: str, results: tuple[Any, ...]
     ) -> None:
         """Complete writes like :meth:`_answered`, in fewer steps. Nearly all writes end here."""
         pending, give_back = self._pending, self._session.give_back
         for request, result in zip(requests, results, strict=True):
             if request.is_over or request.connection is not connection:
+                continue
+            if type(result) is not tuple or not result or result[0] != OK:
+                self._answered(request, connection, address, (result,))
                 continue
             request.is_over = True
             request.connection = None
@@ -424,6 +466,10 @@ class Pipeline:
         if request.is_over or request.connection is not connection:
             return
         request.connection = None
+        is_partial = False
+        if type(answer) is tuple and request.is_write and (refusal := _refusal_in(request, answer)) is not None:
+            is_partial = any(type(result) is tuple and result[:1] == (OK,) for result in answer)
+            answer = refusal
         if type(answer) is tuple or not isinstance(answer, RaftKVError):
             self._release(request)
             self._end(request, answer)
@@ -435,7 +481,12 @@ class Pipeline:
         call = request.call or self._begin_call(request, address)
         # The connection itself reports its end and time-outs with these errors.
         answered = not isinstance(answer, NotReached | OutcomeUnknown | RequestTimeout)
-        verdict = call.failed(self.now(), answer, maybe_received=answer.outcome == "unknown", answered=answered)
+        if request.numbers and (is_partial or answer.outcome == "unknown"):
+            request.login = self.connector.logins.get(connection)
+        if isinstance(answer, Unauthenticated) and self.connector.log_in_again(connection):
+            verdict = call.unauthenticated(answer)
+        else:
+            verdict = call.failed(self.now(), answer, maybe_received=answer.outcome == "unknown", answered=answered)
         if isinstance(verdict, GiveUp):
             self._finish(request, verdict.error)
             self._admit()

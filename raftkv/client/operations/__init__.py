@@ -3,7 +3,14 @@
 A new endpoint needs a function here, and a method in :mod:`raftkv.client.calls`.
 """
 
-from raftkv.client.operations.cluster_operations import change_members, cluster, status, transfer_leadership
+from raftkv.client.operations.cluster_operations import (
+    change_members,
+    cluster,
+    login,
+    request,
+    status,
+    transfer_leadership,
+)
 from raftkv.client.operations.key_operations import (
     compact,
     count,
@@ -57,9 +64,11 @@ __all__ = [
     "lock",
     "lock_info",
     "locks",
+    "login",
     "page",
     "proclaim",
     "put_many",
+    "request",
     "resign",
     "revoke_lease",
     "set_value",

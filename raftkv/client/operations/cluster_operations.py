@@ -1,14 +1,16 @@
-"""Operations on the cluster: the status of nodes, and the members."""
+"""Operations on the cluster: the status of nodes, the members, and logins."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import quote
 
 from raftkv.client.answers import Fields, fields_of
-from raftkv.client.operations.operation import JSON_HEADERS, Operation
+from raftkv.client.operations.operation import JSON_HEADERS, Operation, Query, query_string
 from raftkv.client.results import Cluster, Member, Status
+from raftkv.errors import BadRequest
 
 
 def status() -> Operation[Status]:
@@ -49,6 +51,45 @@ def transfer_leadership(to: str | None = None) -> Operation[str]:
         read=lambda answer: fields_of(answer).text("leader"),
         is_write=True,
         prefer_leader=True,
+    )
+
+
+def login(user: str, password: str) -> Operation[str]:
+    """Log in. The result is the token. It does not count as a write, because an unused token has no effect."""
+    return Operation(
+        method="POST",
+        target="/v1/auth/login",
+        headers=JSON_HEADERS,
+        body=json.dumps({"user": user, "password": password}).encode(),
+        read=lambda answer: fields_of(answer).text("token"),
+        prefer_leader=True,
+        is_login=True,
+    )
+
+
+def request(
+    method: str, path: str, document: Mapping[str, Any] | None, query: Mapping[str, object]
+) -> Operation[dict[str, Any]]:
+    """Send any request whose response is a JSON object.
+
+    :raises BadRequest: the method or the path is invalid.
+    """
+    if method not in ("GET", "PUT", "POST", "DELETE"):
+        raise BadRequest(f"method: found {method!r}, expected GET, PUT, POST or DELETE")
+    if not path.startswith("/") or "?" in path:
+        raise BadRequest(f"path: found {path!r}, expected a path without a query, such as /v1/auth/self")
+    parameters: Query = [
+        (name, value if isinstance(value, str | bytes) else json.dumps(value))
+        for name, value in query.items()
+        if value is not None
+    ]
+    return Operation(
+        method=method,
+        target=quote(path, safe="/%") + query_string(parameters),
+        headers={} if document is None else JSON_HEADERS,
+        body=None if document is None else json.dumps(document).encode(),
+        read=lambda answer: dict(fields_of(answer).raw),
+        is_write=method != "GET",
     )
 
 

@@ -38,13 +38,14 @@ class Operation(Generic[T_co]):
     :ivar queues: whether it waits for admission if there are many calls. Keepalives do not.
     :ivar wait_seconds: how long the server may wait before it responds. Such a write uses a separate session, so that
         it does not block the window of sequence numbers for others.
+    :ivar is_login: whether it is sent without a token.
     """
 
     method: str
     target: str
     read: Callable[[Answer], T_co]
     headers: Mapping[str, str] = field(default_factory=dict)
-    body: bytes | None = None
+    body: bytes | None = field(default=None, repr=False)
     is_write: bool = False
     sessioned: bool = False
     idempotent: bool = False
@@ -54,6 +55,7 @@ class Operation(Generic[T_co]):
     lease: int = 0
     queues: bool = True
     wait_seconds: float = 0.0
+    is_login: bool = False
 
     @property
     def description(self) -> str:

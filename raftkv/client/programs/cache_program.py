@@ -38,6 +38,7 @@ from raftkv.errors import (
     NotFound,
     RaftKVError,
     RequestTimeout,
+    Unauthenticated,
 )
 
 T = TypeVar("T")
@@ -346,7 +347,7 @@ class CacheProgram:
                 self._engine.reporter.callback_failed(f"a callback of the cache of {self.prefix!r}", error)
 
     async def _cluster_id(self, stop: Flag) -> str:
-        with suppress(Forbidden, NotFound):  # a proxy lets only some requests pass
+        with suppress(Forbidden, Unauthenticated, NotFound):  # without the right `monitor`, or behind a proxy
             return (await self._engine.call(operations.status, timeout_seconds=self._timeout, stop=stop)).cluster_id
         return ""
 

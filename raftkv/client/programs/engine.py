@@ -16,13 +16,13 @@ from typing import Any, Final, TypeVar
 
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import Core, Finished, HTTPCall
-from raftkv.client.operations import Operation
+from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, check_timeout
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, Stream
-from raftkv.errors import RaftKVError
+from raftkv.errors import RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
 
@@ -108,6 +108,12 @@ class Engine:
         :raises Stopped: ``stop`` was set.
         """
         while (left := until - self._parts.runtime.now()) > 0:
+            if call.needs_token:
+                try:
+                    await self._get_token(min(call.deadline, until), stop)
+                except ClientClosed:
+                    raise Stopped from None
+                continue
             opened = await self._open_once(call, stop, left)
             if not isinstance(opened, RetryAfter | GiveUp):
                 return opened
@@ -280,6 +286,8 @@ class Engine:
 
         :return: how to proceed; ``None`` if ``stop`` was set.
         """
+        if call.needs_token:
+            await self._get_token(call.deadline, stop)
         send = call.send(self._parts.runtime.now())
         if isinstance(send, GiveUp):
             return send
@@ -290,6 +298,54 @@ class Engine:
         except ExchangeFailed as broken:
             return self.broke(call, broken)
         return call.answered(self._parts.runtime.now(), answer)
+
+    async def _get_token(self, deadline: float, stop: Flag) -> None:
+        """Wait until the core has a token. One call logs in, and the others share its token or its refusal.
+
+        :raises ClientClosed: ``stop`` was set.
+        """
+        parts = self._parts
+        while parts.core.token is None:
+            if stop.is_set:
+                raise ClientClosed
+            left = deadline - parts.runtime.now()
+            if left <= 0:
+                raise RequestTimeout("the client could not log in in time", "not_applied")
+            if (other := parts.login) is None:
+                await self._log_in(left, stop)
+                continue
+            woken = Flag()
+            forget = stop.on_set(woken.set)
+            other.done.on_set(woken.set)
+            try:
+                await parts.runtime.wait(woken, left)
+            finally:
+                forget()
+            if other.refusal is not None:
+                raise Unauthenticated(str(other.refusal)) from other.refusal
+
+    async def _log_in(self, timeout_seconds: float, stop: Flag) -> None:
+        parts = self._parts
+        credentials = parts.core.credentials
+        parts.login = own = _Login()
+        try:
+            secrets: list[str] = []
+            if credentials.is_function:
+                await parts.runtime.call_back(lambda: secrets.append(credentials.secret()))
+            secret = secrets.pop() if secrets else credentials.secret()
+            if credentials.user is not None:
+                # Without admission: all places may be taken by calls that wait for this one.
+                call = parts.core.call(
+                    login(credentials.user, secret), timeout_seconds=round(timeout_seconds, 2), now=parts.runtime.now()
+                )
+                secret = await self._attempts(call, stop)
+            parts.core.token = secret
+        except Unauthenticated as refusal:
+            own.refusal = refusal
+            raise
+        finally:
+            parts.login = None
+            own.done.set()
 
     def broke(self, call: HTTPCall[Any], broken: ExchangeFailed) -> RetryAfter | GiveUp:
         """Report a failed exchange or stream to its call; return how to proceed."""
@@ -322,6 +378,14 @@ class Engine:
         return GiveUp(_no_stream(answer)) if isinstance(verdict, Finished) else verdict
 
 
+class _Login:
+    """An attempt to get a token."""
+
+    def __init__(self) -> None:
+        self.done = Flag()
+        self.refusal: Unauthenticated | None = None
+
+
 class _Parts:
     """The state of an engine in one process and event loop.
 
@@ -340,6 +404,7 @@ class _Parts:
         self.unsettled: dict[Flag, None] = {}
         self.returning: dict[object, Flag] = {}
         self.over = Flag()
+        self.login: _Login | None = None
 
 
 class _Place:

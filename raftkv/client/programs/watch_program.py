@@ -292,6 +292,8 @@ class WatchProgram(Iteration[Event]):
     # -- messages of a stream ----------------------------------------------------------------------------------------
 
     def _handle(self, message: StreamMessage) -> None:
+        if message.event == "unauthorized":  # the next request logs in again, or gets the error with its details
+            raise ExchangeFailed("the token or the right of the watch has ended", maybe_received=True)
         handler = _HANDLERS.get(message.event)
         if handler is None:
             return  # a type that only newer servers send

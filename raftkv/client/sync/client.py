@@ -237,6 +237,7 @@ class KVClient(ClientHandle):
     cluster = blocking(Calls.cluster)
     change_members = blocking(Calls.change_members)
     transfer_leadership = blocking(Calls.transfer_leadership)
+    request = blocking(Calls.request)
     close = blocking(Calls.close)
 
     def __enter__(self) -> Self:

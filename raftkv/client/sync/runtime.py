@@ -20,6 +20,7 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
 
+from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
@@ -235,6 +236,8 @@ class BlockingRuntime:
 
     async def _look_up(self, origin: Origin) -> list[Any]:
         """Return the addresses of a host. A name is resolved in a thread of its own."""
+        if origin.scheme == UNIX_SCHEME:
+            return [(socket.AF_UNIX, socket.SOCK_STREAM, 0, "", origin.host)]
         look_up = partial(socket.getaddrinfo, origin.host, origin.port, 0, socket.SOCK_STREAM)
         with suppress(socket.gaierror):
             return look_up(flags=socket.AI_NUMERICHOST)
