@@ -425,6 +425,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             quarantine=quarantine,
             resync=resync,
             entries=LogEntriesSource(node=raft, storage=storage, is_removed=lambda: removal.is_removed),
+            reserve=reserve,
             recovered_snapshot=recovered.snapshot,
             machine=environment.machine,
             tls_status=environment.tls_status,

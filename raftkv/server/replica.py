@@ -39,6 +39,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
+from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
@@ -73,6 +74,7 @@ class NodeParts:
     snapshotter: Snapshotter
     archiver: Archiver | None
     backups: IBackups
+    reserve: DiskReserve
     proposals: Proposals
     initial_accounts: InitialAccounts
     reads: Reads
@@ -108,6 +110,7 @@ class Replica(Service):
         self.snapshotter = parts.snapshotter
         self.archiver = parts.archiver
         self.backups = parts.backups
+        self.reserve = parts.reserve
         self.quarantine = parts.quarantine
         self._config = config
         self._clock = clock

@@ -130,7 +130,7 @@ class ThreadNode:
 
     def __init__(self, config: NodeConfig) -> None:
         self.config = config
-        self.address = f"http://{config.http_advertised_addr}"
+        self.address = f"{'https' if config.tls_mode == 'required' else 'http'}://{config.http_advertised_addr}"
         self.is_running = False
         self._thread: threading.Thread | None = None
 
