@@ -25,6 +25,17 @@ COMMANDS = {
         "set": ("key_commands", "Set a key to a value, or to the content of a file."),
         "delete": ("key_commands", "Delete a key, or all keys with a prefix."),
         "ls": ("key_commands", "List the keys in a folder."),
+        "incr": ("key_commands", "Add to the number in a key."),
+        "txn": ("txn_command", "Run operations atomically if conditions hold."),
+        "watch": ("history_commands", "Print changes of keys, or run a command for each."),
+        "history": ("history_commands", "Print the past changes of keys."),
+        "export": ("export_commands", "Print keys as lines of JSON."),
+        "import": ("export_commands", "Set the keys of an export, or of a dump of etcd."),
+    },
+    "Coordination": {
+        "lease": ("lease_commands", "Grant, renew and revoke leases."),
+        "lock": ("lease_commands", "Run a command while holding a lock."),
+        "elect": ("lease_commands", "Run a command as the leader of an election."),
     },
     "Setup": {
         "cluster": ("cluster_command", "Run a local cluster in the foreground until Ctrl-C."),
@@ -39,6 +50,8 @@ COMMANDS = {
         "member": ("member_commands", "Show and change the members of a cluster."),
         "snapshot": ("snapshot_command", "Save, check and restore backups of a cluster."),
         "mirror": ("mirror_command", "Copy keys between etcd and raftkv, and follow their changes."),
+        "compact": ("history_commands", "Discard the history before a revision."),
+        "feature-level": ("member_commands", "Show the data format, or lower it for a downgrade."),
         "bench": ("bench_command", "Measure the throughput and latency of a cluster."),
         "wal": ("data_dir_commands", "Inspect the log of a stopped node."),
         "recover": ("data_dir_commands", "Make a cluster of one after the majority is lost."),
@@ -104,6 +117,8 @@ class LazyCommands(click.Group):
                 shown: click.ClickException = failure_of(error)
             elif isinstance(error, click.ClickException):
                 shown = error
+            elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one
+                shown = click.ClickException(f"{error.filename}: {error.strerror}" if error.filename else str(error))
             else:
                 raise
             if ctx.meta[_AS_JSON]:

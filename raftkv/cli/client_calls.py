@@ -15,7 +15,8 @@ Errors of the client need no handling: ``raftkv.cli`` reports them as text or JS
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
@@ -23,11 +24,11 @@ import click
 
 from raftkv.cli.argument_parsing import Duration
 from raftkv.cli.failures import Failure
-from raftkv.cli.printing import json_line
+from raftkv.cli.printing import json_line, print_table
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
-    from raftkv.client import Fence
+    from raftkv.client import Cluster, Fence
     from raftkv.client.sync import KVClient
 
 P = ParamSpec("P")
@@ -38,6 +39,7 @@ DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
+_MEMBERS_SECONDS = 2.0
 _URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:\d{1,5})?", re.ASCII)
 
 
@@ -131,17 +133,52 @@ class ClusterCalls:
                 advice = "check that the node runs, and that this is its HTTP address"
             raise Failure(f"no node answers at {where}; {advice}", "unreachable") from None
 
-    def client(self, **settings: Any) -> KVClient:
+    def client(self, *, all_members: bool = False, **settings: Any) -> KVClient:
         """Return a blocking client, which begins with a node that accepts connections. It is a context manager.
 
+        :param all_members: also use the members whose addresses were not given, for a command that runs for long.
         :param settings: more arguments of :class:`raftkv.client.sync.KVClient`.
         """
         node = self.connect()
         node.close()
+        from raftkv.errors import RaftKVError
+
+        urls = [node.url, *self.urls]
+        if all_members:
+            with self.client_of([node.url], timeout=_MEMBERS_SECONDS) as client, suppress(RaftKVError):
+                # Without an answer, or without the right to ask, the given addresses have to do.
+                urls += self.member_urls(client.cluster()).values()
+        return self.client_of(list(dict.fromkeys(urls)), **settings)
+
+    def client_of(self, urls: Sequence[str], **settings: Any) -> KVClient:
+        """Return a blocking client of certain nodes."""
         from raftkv.client.sync import KVClient
 
-        others = [url for url in self.urls if url != node.url]
-        return KVClient([node.url, *others], **{"timeout": self.timeout_seconds, **settings})
+        return KVClient(urls, **{"timeout": self.timeout_seconds, **settings})
+
+    def member_urls(self, cluster: Cluster) -> dict[str, str]:
+        """Return the URLs of the members whose address is known, by id."""
+        scheme = self.urls[0].partition(":")[0]
+        return {member.id: f"{scheme}://{member.http_addr}" for member in cluster.members if member.http_addr}
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables with which the commands of a child process use the same cluster."""
+        return {"RAFTKV_ADDRESSES": ",".join(self.urls)}
+
+    def note(self, text: str) -> None:
+        """Print a remark for people on standard error, unless the output is JSON."""
+        if not self.as_json:
+            click.echo(text, err=True)
+
+    def show_rows(self, documents: Iterable[Mapping[str, Any]], columns: Sequence[str]) -> None:
+        """Print a line of JSON for each document with ``--json``, else a table of some of their fields."""
+        if self.as_json:
+            for document in documents:
+                self.show(document, None)
+            return
+        rows = list(documents)
+        numbers = [name for name in columns if any(type(row.get(name)) in (int, float) for row in rows)]
+        print_table(columns, ([row.get(name) for name in columns] for row in rows), right=numbers)
 
     def show(self, document: Mapping[str, Any], text: str | None) -> None:
         """Print a result: a line of JSON with ``--json``, else the text; ``None`` prints nothing."""

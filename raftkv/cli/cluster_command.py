@@ -23,8 +23,9 @@ from typing import Any
 
 import click
 
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES
+from raftkv.cli.client_calls import DEFAULT_ADDRESSES, json_option
 from raftkv.cli.local_configs import local_configs
+from raftkv.cli.printing import json_line
 from raftkv.config import Address, NodeConfig, load_config
 from raftkv.errors import ConfigurationError
 
@@ -44,7 +45,8 @@ _TIMEOUT_SECONDS = 0.5
     type=click.Path(file_okay=False),
     help=f"Folder for data and configuration files, without CONFIGS.  [default: {_DATA_DIR}]",
 )
-def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None) -> None:
+@json_option
+def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, as_json: bool) -> None:
     """Start a node for each of CONFIGS in the foreground, until Ctrl-C stops them all.
 
     Without arguments, use conf/node1.yaml, conf/node2.yaml and conf/node3.yaml if they exist. Otherwise start three
@@ -61,13 +63,14 @@ def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None) -
         members = [LocalNode(path, load_config(path)) for path in configs]
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
-    raise SystemExit(_LocalCluster(members).run())
+    raise SystemExit(_LocalCluster(members, as_json).run())
 
 
 class _LocalCluster:
     """The nodes of one run."""
 
-    def __init__(self, nodes: Sequence[LocalNode]) -> None:
+    def __init__(self, nodes: Sequence[LocalNode], as_json: bool) -> None:
+        self._as_json = as_json
         self._nodes = nodes
         self._watch = LocalLeaderWatch([node.config for node in nodes])
         self._signals = 0
@@ -81,8 +84,9 @@ class _LocalCluster:
         if taken:
             # The watch would take the answers of these nodes for those of ours.
             names = ", ".join(f"{node.config.node_id} ({node.url})" for node in taken)
-            click.echo(f"already running: {names}; stop these nodes first, or choose another --data-dir", err=True)
-            return 1
+            raise click.ClickException(
+                f"already running: {names}; stop these nodes first, or choose another --data-dir"
+            )
         try:
             for node in self._nodes:
                 node.start()
@@ -97,14 +101,12 @@ class _LocalCluster:
         self._signals += 1
 
     def _wait_for_leader(self) -> bool:
-        """Return whether there is a leader; ``False`` after a node failed to start, or after a signal."""
-        click.echo(f"starting {', '.join(node.config.node_id for node in self._nodes)} …")
+        """Return whether there is a leader; ``False`` after a signal."""
+        self._report("starting", f"starting {', '.join(node.config.node_id for node in self._nodes)} …")
         while not self._signals:
             for node in self._nodes:
                 if node.ended():
-                    click.echo(f"{node.config.node_id} did not start: {node.reason()}", err=True)
-                    self._status = 1
-                    return False
+                    raise click.ClickException(f"{node.config.node_id} did not start: {node.reason()}")
             if self._watch.look() is not None:
                 return True
             time.sleep(_POLL_SECONDS)
@@ -112,6 +114,12 @@ class _LocalCluster:
 
     def _introduce(self) -> None:
         """Print the nodes, the leader, and some commands to try."""
+        if self._as_json:
+            nodes = [
+                {"id": node.config.node_id, "url": node.url, "pid": node.pid, "log": node.log} for node in self._nodes
+            ]
+            self._report("ready", self._watch.summary(), nodes=nodes)
+            return
         for node in self._nodes:
             click.echo(f"  {node.describe()}")
         click.echo(self._watch.summary())
@@ -122,6 +130,7 @@ class _LocalCluster:
         for arguments in ("set greeting hello", "get greeting", "status"):
             click.echo(f"  {_command()} {arguments}")
         click.echo(f"  curl {urls[-1]}/v1/kv/greeting")
+        click.echo(f"The dashboard is at {urls[0]}/")
         folder = _short(os.path.commonpath([os.path.abspath(node.config.data_dir) for node in self._nodes]))
         click.echo(f"Press Ctrl-C to stop all nodes; their data is kept in {folder}.")
 
@@ -133,10 +142,13 @@ class _LocalCluster:
                 if node not in gone and node.ended():
                     gone.add(node)
                     self._status = 1
-                    _say(f"{node.config.node_id} {node.reason()}; to restart it: {node.command_line()}")
+                    self._report(
+                        "ended",
+                        f"{_clock()} {node.config.node_id} {node.reason()}; to restart it: {node.command_line()}",
+                    )
             news = self._watch.look()
             if news is not None:
-                _say(news)
+                self._report("leader", f"{_clock()} {news}")
             time.sleep(_POLL_SECONDS)
 
     def _stop(self) -> None:
@@ -144,7 +156,7 @@ class _LocalCluster:
         for node in running:
             node.terminate()
         if running:
-            _say_if_possible(f"\nstopping {', '.join(node.config.node_id for node in running)} …")
+            self._report_if_possible("stopping", f"\nstopping {', '.join(node.config.node_id for node in running)} …")
         seen = self._signals
         give_up = time.monotonic() + _STOP_LIMIT_SECONDS
         while any(not node.ended() for node in running):
@@ -154,20 +166,25 @@ class _LocalCluster:
             time.sleep(0.05)
         for node in running:
             if node.process_status() != 0:
-                _say_if_possible(f"{node.config.node_id} {node.reason()}", err=True)
+                self._report_if_possible("ended", f"{node.config.node_id} {node.reason()}", err=True)
                 self._status = 1
         if running and self._status == 0:
-            _say_if_possible("all nodes have stopped; their data is kept")
+            self._report_if_possible("stopped", "all nodes have stopped; their data is kept")
+
+    def _report(self, event: str, text: str, *, err: bool = False, **fields: Any) -> None:
+        if self._as_json:
+            click.echo(json_line({"event": event, "message": text.strip(), **fields}), nl=False)
+        else:
+            click.echo(text, err=err)
+
+    def _report_if_possible(self, event: str, text: str, *, err: bool = False) -> None:
+        """If the terminal or the reader of the pipe is gone, the nodes must be stopped nevertheless."""
+        with suppress(OSError):
+            self._report(event, text, err=err)
 
 
-def _say_if_possible(text: str, *, err: bool = False) -> None:
-    """Print a line. If the terminal or the reader of the pipe is gone, the nodes must be stopped nevertheless."""
-    with suppress(OSError):
-        click.echo(text, err=err)
-
-
-def _say(text: str) -> None:
-    click.echo(f"{time.strftime('%H:%M:%S')} {text}")
+def _clock() -> str:
+    return time.strftime("%H:%M:%S")
 
 
 def _command() -> str:
@@ -199,6 +216,11 @@ class LocalNode:
     def url(self) -> str:
         """URL of its HTTP server."""
         return f"http://{self.config.http_advertised_addr}"
+
+    @property
+    def pid(self) -> int | None:
+        """Its process id, once it was started."""
+        return None if self._process is None else self._process.pid
 
     def start(self) -> None:
         """Start it; its log goes into its data directory."""
@@ -242,8 +264,7 @@ class LocalNode:
 
     def describe(self) -> str:
         """Return its name, URL, process id and log file."""
-        pid = self._process.pid if self._process is not None else "-"
-        return f"{self.config.node_id}  {self.url}  pid {pid}  log {self.log}"
+        return f"{self.config.node_id}  {self.url}  pid {self.pid}  log {self.log}"
 
     def command_line(self) -> str:
         """Return the command that starts it alone."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import click
 
-from raftkv.cli.client_calls import ClusterCalls
+from raftkv.cli.client_calls import ClusterCalls, json_option
+from raftkv.cli.printing import json_line
 
 _MAX_KEYS = 100
 _SECONDS = 1.0
@@ -35,7 +36,8 @@ complete -o nosort -F _raftkv_completion raftkv
 
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
-def completion(shell: str) -> None:
+@json_option
+def completion(shell: str, as_json: bool) -> None:
     """Print a script with which SHELL completes commands, options, files and keys.
 
     \b
@@ -43,14 +45,16 @@ def completion(shell: str) -> None:
     zsh:   add to ~/.zshrc, after compinit:  eval "$(raftkv completion zsh)"
     fish:  raftkv completion fish > ~/.config/fish/completions/raftkv.fish
     """
-    if shell == "bash":
-        click.echo(_BASH, nl=False)
-        return
+    script = _BASH if shell == "bash" else _script_of_click(shell)
+    click.echo(json_line({"shell": shell, "script": script}) if as_json else script, nl=False)
+
+
+def _script_of_click(shell: str) -> str:
     from click.shell_completion import get_completion_class
 
     script = get_completion_class(shell)
     assert script is not None  # click supports the shells above
-    click.echo(script(click.get_current_context().find_root().command, {}, "raftkv", "_RAFTKV_COMPLETE").source())
+    return script(click.get_current_context().find_root().command, {}, "raftkv", "_RAFTKV_COMPLETE").source()
 
 
 def complete_key(context: click.Context, parameter: click.Parameter, typed: str) -> list[str]:

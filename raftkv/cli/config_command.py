@@ -60,9 +60,7 @@ def show(file: str, as_json: bool) -> None:
     """
     checked = check_file(file)
     if checked.config is None:
-        for mistake in checked.mistakes:
-            click.echo(f"Error: {mistake}", err=True)
-        raise SystemExit(1)
+        raise click.ClickException("\nError: ".join(map(str, checked.mistakes)))
     rows = [(setting, _value(setting, checked.config), checked.lines.get(setting.key)) for setting in SETTINGS]
     if as_json:
         values = {

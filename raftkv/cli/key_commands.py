@@ -210,6 +210,19 @@ def _delete_prefix(calls: ClusterCalls, prefix: str, yes: bool, lock: Fence | No
     )
 
 
+@click.command(cls=DashedArguments)
+@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.argument("by", type=int, default=1)
+@click.option("--ttl", type=Duration(), metavar="TIME", help="If this creates the key: delete it after this time.")
+@lock_option
+@cluster_command
+def incr(calls: ClusterCalls, key: str, by: int, ttl: float | None, lock: Fence | None) -> None:
+    """Add BY, or 1, to the number in KEY, and print the sum. BY can be negative. A missing key counts as 0."""
+    with calls.client() as client:
+        counter = client.increment(key, by, ttl=ttl, lock=lock)
+    calls.show({"key": key, "value": counter.value, "revision": counter.revision}, str(counter.value))
+
+
 @click.command()
 @click.argument("folder", callback=check_text, shell_complete=complete_key, default="")
 @click.option("-r", "--recursive", is_flag=True, help="List all keys below, not only one level.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -11,12 +12,16 @@ import click
 
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.printing import print_table
+from raftkv.cli.failures import Failure, failure_of
+from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member, Status
-from raftkv.client.sync import KVClient
 from raftkv.errors import RaftKVError
 
 _NODE_TIMEOUT_SECONDS = 1.5
+_SNAPSHOT_SECONDS = 600.0
+_TOLERANT_VOTERS = 3  # the fewest of which one can fail
+
+_yes = click.option("--yes", is_flag=True, help="Do not ask at a terminal if fewer than three voters are left.")
 
 
 @click.command()
@@ -28,7 +33,7 @@ def status(calls: ClusterCalls) -> None:
     """
     with calls.client() as client:
         cluster = client.cluster()
-    nodes = _ask_all(cluster, "https" if calls.urls[0].startswith("https:") else "http")
+    nodes = _ask_all(calls, cluster)
     if calls.as_json:
         value = {**cluster.raw, "nodes": {name: node and dict(node.raw) for name, node in nodes.items()}}
         click.echo(json.dumps(value, indent=2, sort_keys=True))
@@ -41,14 +46,14 @@ def status(calls: ClusterCalls) -> None:
         raise SystemExit(1)
 
 
-def _ask_all(cluster: Cluster, scheme: str) -> dict[str, Status | None]:
+def _ask_all(calls: ClusterCalls, cluster: Cluster) -> dict[str, Status | None]:
     """Return the status that each member reports; ``None`` if it does not answer."""
 
     def ask(member: Member) -> Status | None:
-        if not member.http_addr:
+        url = calls.member_urls(cluster).get(member.id)
+        if url is None:
             return None
-        url = f"{scheme}://{member.http_addr}"
-        with KVClient(url, timeout=_NODE_TIMEOUT_SECONDS, follow_leader=False) as client:
+        with calls.client_of([url], timeout=_NODE_TIMEOUT_SECONDS, follow_leader=False) as client:
             try:
                 return client.status()
             except RaftKVError:
@@ -117,9 +122,11 @@ def add(calls: ClusterCalls, node_id: str, raft_address: str, learner: bool, for
 @member.command(short_help="Remove NODE_IDS in one change.")
 @click.argument("node_ids", nargs=-1, callback=check_text, required=True)
 @click.option("--force", is_flag=True, help="Allow the loss of the quorum.")
+@_yes
 @cluster_command
-def remove(calls: ClusterCalls, node_ids: tuple[str, ...], force: bool) -> None:
+def remove(calls: ClusterCalls, node_ids: tuple[str, ...], force: bool, yes: bool) -> None:
     """Remove NODE_IDS in one change. Their data directories cannot be used again."""
+    _confirm_voters(calls, node_ids, yes)
     _change(calls, {"remove": list(node_ids), "force": force})
 
 
@@ -135,9 +142,11 @@ def promote(calls: ClusterCalls, node_ids: tuple[str, ...], force: bool) -> None
 @member.command()
 @click.argument("node_ids", nargs=-1, callback=check_text, required=True)
 @click.option("--force", is_flag=True, help="Allow the loss of the quorum.")
+@_yes
 @cluster_command
-def demote(calls: ClusterCalls, node_ids: tuple[str, ...], force: bool) -> None:
+def demote(calls: ClusterCalls, node_ids: tuple[str, ...], force: bool, yes: bool) -> None:
     """Make the voters NODE_IDS learners."""
+    _confirm_voters(calls, node_ids, yes)
     _change(calls, {"demote": list(node_ids), "force": force})
 
 
@@ -149,6 +158,20 @@ def transfer(calls: ClusterCalls, node_id: str | None) -> None:
     with calls.client() as client:
         leader = client.transfer_leadership(node_id)
     calls.show({"leader": leader}, f"{leader} leads")
+
+
+def _confirm_voters(calls: ClusterCalls, leaving: tuple[str, ...], yes: bool) -> None:
+    """Warn if a change leaves too few voters to survive a failure. Ask only at a terminal, so that scripts continue."""
+    with calls.client() as client:
+        voters = [each.id for each in client.cluster().members if each.role == "voter"]
+    left = [name for name in voters if name not in leaving]
+    if 0 < len(left) < min(len(voters), _TOLERANT_VOTERS):
+        which = "it" if len(left) == 1 else "either"
+        calls.note(
+            f"This leaves {counted(len(left), 'voter')} ({', '.join(left)}). If {which} fails, the cluster stops."
+        )
+        if not yes and not calls.as_json and sys.stdin.isatty():
+            click.confirm("Continue?", abort=True, err=True)
 
 
 def _change(calls: ClusterCalls, document: dict[str, Any]) -> None:
@@ -189,3 +212,51 @@ def _health(each: Member) -> str:
     if each.healthy:
         return "ok"
     return f"silent for {each.last_contact:.1f} s" if each.last_contact is not None else "silent"
+
+
+@click.command("feature-level")
+@click.argument("level", type=click.IntRange(0), required=False)
+@cluster_command
+def feature_level(calls: ClusterCalls, level: int | None) -> None:
+    """Show the version of the data format that the cluster uses, and the highest that each member supports.
+
+    With LEVEL, prepare a downgrade: lower the level, and take a snapshot on every member, so that none needs newer log
+    entries.
+    """
+    with calls.client() as client:
+        cluster = client.cluster()
+        if level is None:
+            in_use = client.status().raw.get("feature_level", 0)
+            supported = {each["id"]: each.get("feature_level", 0) for each in cluster.raw["members"]}
+            calls.show({"feature_level": in_use, "members": supported}, f"the cluster uses feature level {in_use}")
+            if not calls.as_json:
+                print_table(("node", "supports"), supported.items(), right=["supports"])
+            return
+        client.request("POST", "/v1/cluster/feature-level", {"level": level})
+    names = [each.id for each in cluster.members]
+    problems = [f"{name}: {problem}" for name in names if (problem := _snapshot_at(calls, cluster, name, level))]
+    if problems:
+        message = f"the level was lowered, but do not downgrade before this command succeeds: {'; '.join(problems)}"
+        raise Failure(message, "failed", outcome="unknown")
+    calls.show(
+        {"feature_level": level, "snapshots": names}, f"the cluster uses feature level {level}, and can be downgraded"
+    )
+
+
+def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -> str:
+    """Make a member take a snapshot at a feature level; return why that failed, or nothing."""
+    url = calls.member_urls(cluster).get(name)
+    if url is None:
+        return "it cannot be reached through this address; use an HTTP address"
+    calls.note(f"{name} takes a snapshot …")
+    try:
+        with calls.client_of([url], follow_leader=False) as client:
+            if (found := client.status().node_id) != name:
+                return f"{found} answers at its address"
+        with calls.client_of(
+            [url], follow_leader=False, timeout=_SNAPSHOT_SECONDS, attempt_timeout=_SNAPSHOT_SECONDS
+        ) as client:
+            client.request("POST", "/v1/snapshots")
+            return "a client has raised the level again" if client.status().raw.get("feature_level", 0) > level else ""
+    except RaftKVError as error:
+        return failure_of(error).message

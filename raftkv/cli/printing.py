@@ -36,12 +36,12 @@ def value_fields(value: bytes) -> dict[str, str]:
     return value_fields(value)
 
 
-def value_of(fields: Mapping[str, Any]) -> bytes:
-    """Return the value that a document has; empty if it has none."""
+def value_of(fields: Mapping[str, Any], name: str = "value") -> bytes:
+    """Return a field of a document that is text or base64; empty if it is missing."""
     import base64
 
-    encoded = fields.get("value_base64")
-    return fields.get("value", "").encode() if encoded is None else base64.b64decode(encoded)
+    encoded = fields.get(f"{name}_base64")
+    return str(fields.get(name, "")).encode() if encoded is None else base64.b64decode(encoded)
 
 
 def json_line(document: object) -> bytes:
@@ -61,12 +61,23 @@ def one_line(text: str | bytes) -> str:
     )
 
 
+def cell_text(value: object) -> str:
+    """Return a value of a JSON document for a table."""
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, float):
+        return f"{value:.10g}"
+    if isinstance(value, list | tuple):
+        value = ",".join(map(str, value))
+    return "-" if value is None or value == "" else one_line(str(value))
+
+
 def print_table(titles: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[str] = ()) -> None:
-    """Print plain columns, which are never folded or cut, so that scripts can read them. ``None`` is a dash.
+    """Print plain columns, which are never folded or cut, so that scripts can read them.
 
     :param right: the titles of the columns with numbers, which are aligned to the right.
     """
-    table = [titles, *(["-" if cell is None else one_line(str(cell)) for cell in row] for row in rows)]
+    table = [titles, *(list(map(cell_text, row)) for row in rows)]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for number, row in enumerate(table):
         cells = (

@@ -63,15 +63,6 @@ class CommandTests(SynchronousTestCase):
             result.output, "Error: none.yaml: the configuration file cannot be read: No such file or directory\n"
         )
 
-    def test_help(self) -> None:
-        """The help lists every subcommand with a complete sentence."""
-        told = CliRunner().invoke(main, ["--help"]).output
-        for name in ("cluster", "status", "get", "set", "delete"):
-            self.assertIn(f"\n  {name} ", told)
-        for group in ("member", "snapshot", "wal"):
-            told += CliRunner().invoke(main, [group, "--help"]).output
-        self.assertNotIn("...\n", told.replace("[OPTIONS] COMMAND [ARGS]...\n", ""))
-
     def test_command_line_of_a_node(self) -> None:
         """The command line of a node starts it again."""
         node = LocalNode("conf/n.yaml", NodeConfig(node_id="n", data_dir="data/n"))

@@ -2,10 +2,26 @@
 
 from __future__ import annotations
 
+import json
+import os
+import shlex
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
+from typing import Any
 
+from click.testing import CliRunner
+
+from raftkv.cli import main
 from tests.functional.processes import RAFTKV, FunctionalTestCase, environment
+
+_AT_TERMINAL = """
+import fcntl, signal, termios
+from raftkv.cli import main
+fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+main()
+"""
 
 
 class CommandTestCase(FunctionalTestCase):
@@ -50,3 +66,38 @@ class CommandTestCase(FunctionalTestCase):
         """Run a command, and check its exit status and output; of standard error, if the status is not 0."""
         done = self.raftkv(*arguments, data=data)
         self.assertEqual((done.returncode, done.stderr if status else done.stdout), (status, output), done)
+
+    def call(self, line: str, *, status: int = 0, data: str | bytes | None = None, **variables: str | None) -> str:
+        """Run a command in this process, which is much faster; check its exit status, and return all its output."""
+        done = CliRunner().invoke(
+            main, shlex.split(line), data, {**self.variables, **variables}, catch_exceptions=False
+        )
+        self.assertEqual(done.exit_code, status, f"{line}: {done.output}")
+        return done.output
+
+    def documents(self, line: str, **more: Any) -> list[Any]:
+        """Likewise with ``--json``; return the documents."""
+        return [json.loads(each) for each in self.call(f"{line} --json", **more).splitlines()]
+
+    def spawn(self, *arguments: str, command: Sequence[str] = RAFTKV, stdin: int = subprocess.DEVNULL) -> Any:
+        """Start a command without a terminal, with all its output in ``stdout``. It is killed after the test."""
+        process = subprocess.Popen(
+            [*command, *arguments],
+            cwd=self.folder,
+            env=environment(self.variables),
+            stdin=stdin,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+        self.addCleanup(process.__exit__, None, None, None)
+        self.addCleanup(process.kill)
+        return process
+
+    def spawn_at_terminal(self, *arguments: str) -> tuple[Any, int]:
+        """Likewise with a terminal as its input; also return the descriptor to type into."""
+        keyboard, terminal = os.openpty()
+        self.addCleanup(os.close, keyboard)
+        self.addCleanup(os.close, terminal)
+        return self.spawn(*arguments, command=(sys.executable, "-c", _AT_TERMINAL), stdin=terminal), keyboard

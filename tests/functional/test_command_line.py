@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -129,3 +130,38 @@ class CommandTests(CommandTestCase):
         self.assertEqual(sorted(value["nodes"]), ["n1", "n2", "n3"])
         nodes[2].kill()
         self.assertIn("no answer", self.raftkv("status", "-a", nodes[1].url, "-a", nodes[0].url).stdout)
+
+    def test_members(self) -> None:
+        """A watch outlives its only given node, a downgrade needs every member, and a risky removal is announced."""
+        nodes = self.make_cluster()
+        self.variables = {"RAFTKV_ADDRESSES": f"127.0.0.1:{nodes[0].http_port}"}
+        self.call("incr n --ttl 1h")
+        self.assertIn("uses feature level 1\n", self.call("feature-level"))
+        self.assertEqual(self.documents("feature-level 0"), [{"feature_level": 0, "snapshots": ["n1", "n2", "n3"]}])
+        self.assertTrue(all(node.request("GET", "/v1/snapshots").json["snapshots"] for node in nodes))
+
+        self.call("member transfer n3")
+        watch = self.spawn("watch", "n", "--from-revision=1", "--limit=2", "-a", nodes[2].url)
+        self.assertEqual(watch.stdout.readline(), "1\tput\tn\t1\n")
+        nodes[2].kill()
+        self.call("incr n")
+        self.assertEqual(watch.communicate(timeout=60)[0], "2\tput\tn\t2\n")
+        self.assertIn("before this command succeeds: n3: ", self.call("feature-level 0 --timeout 2", status=1))
+
+        removal, keyboard = self.spawn_at_terminal("member", "remove", "n2", "n3")
+        os.write(keyboard, b"n\n")
+        self.assertRegex(removal.communicate(timeout=60)[0], r"This leaves 1 voter \(n1\).*\nContinue.*Aborted")
+        self.assertIn("This leaves 2 voters (n1, n2)", self.call("member remove n3"))
+
+    def test_servers_with_json(self) -> None:
+        """``run`` and ``cluster`` report their start, their end and their errors as JSON."""
+        node = self.make_node()
+        cluster = self.spawn("cluster", node.path.name, "--json")
+        _, ready = (json.loads(cluster.stdout.readline()) for _ in range(2))
+        refused = self.raftkv("run", node.path.name, "--json")
+        cluster.terminate()
+        self.assertEqual(json.loads(cluster.communicate(timeout=60)[0].splitlines()[-1])["event"], "stopped")
+        self.assertEqual((ready["event"], ready["nodes"][0]["url"]), ("ready", node.url))
+        self.assertEqual((refused.returncode, json.loads(refused.stderr)["error"]["code"]), (1, "failed"))
+        line = self.spawn("run", node.path.name, "--json").stdout.readline()
+        self.assertEqual(list(json.loads(line)), ["time", "level", "logger", "message"])

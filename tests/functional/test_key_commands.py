@@ -1,8 +1,9 @@
-"""``raftkv get``, ``set``, ``delete`` and ``ls`` with their options."""
+"""The commands for keys, their history, transactions, leases and exports."""
 
 from __future__ import annotations
 
 import json
+import sys
 
 from tests.functional.commands import CommandTestCase
 
@@ -57,3 +58,69 @@ class KeyCommandTests(CommandTestCase):
         self.expect("Error: add --yes to delete all 2 keys of the cluster\n", "delete", "--prefix", "", status=1)
         self.expect("2 keys deleted, revision 6\n", "delete", "--prefix", "", "--yes")
         self.expect("of config", "get", "config", "--revision", "5")
+
+    def test_get_is_light(self) -> None:
+        """``get`` imports neither the client library nor Twisted, which would take most of its time."""
+        self.call("set k v")
+        done = self.raftkv("get", "k", command=(sys.executable, "-X", "importtime", "-m", "raftkv.cli"))
+        self.assertEqual(done.stdout, "v")
+        self.assertNotRegex(done.stderr, r"(?m) (twisted|raftkv.client|raftkv.errors|rich|ssl|yaml)$")
+
+    def test_transactions_and_leases(self) -> None:
+        """A transaction comes from options, etcdctl's text or JSON, and can use leases, counters and locks."""
+        self.assertEqual(self.call("lease grant 1h"), "1\n")
+        create = "txn --if 'missing(a)' --then 'set a x --lease 1' --then 'incr n 7' --else 'get a' --else 'get none'"
+        self.assertEqual(self.call(create), "succeeded, revision 1\nn\t7\n")
+        self.assertEqual(self.call(create, status=3), "a condition does not hold, revision 1\na\tx\n")
+        self.assertEqual(self.call("incr n -9"), "-2\n")
+        self.assertEqual(
+            self.call("txn", data='mod("a") > "0"\n\nget "" --prefix\n'), "succeeded, revision 2\na\tx\nn\t-2\n"
+        )
+        self.assertIn("success[0]", self.call("txn", data='{"success": [{"op": "sing"}]}', status=1))
+        self.assertEqual(self.documents("txn --then 'del n' --lock l=1", status=3)[0]["error"]["code"], "lock_not_held")
+        self.assertRegex(self.call("lease show 1"), r"^lease 1: .* of 3600 s left, 1 key\na\n$")
+        self.assertRegex(self.call("lease list"), r"\n +1 +3600 +[\d.]+ +1\n$")
+        self.assertEqual(self.call("lease keep-alive 1 --once"), "lease 1 renewed for 3600 s\n")
+        self.assertEqual(self.call("lease revoke 1"), "1 key deleted, revision 3\n")
+        self.assertEqual(self.documents("lease keep-alive 1", status=1)[0]["error"]["code"], "lease_not_found")
+
+    def test_history(self) -> None:
+        """``history`` and ``watch`` print the same changes; after a compaction, the history starts with old values."""
+        for line in ("set a/1 old", "set a/2 '\x1b[2J\n'", "delete a/2", "set b other", "set a/1 new"):
+            self.call(line)
+        changes = "1\tput\ta/1\told\n2\tput\ta/2\t\\x1b[2J\\n\n3\tdelete\ta/2\n5\tput\ta/1\tnew\n"
+        watch = "watch a/ --prefix --from-revision 1 --limit 4"
+        self.assertEqual((self.call("history a/ --prefix"), self.call(watch)), (changes, changes))
+        self.assertEqual(self.documents("history a/ --prefix"), self.documents(watch))
+        self.assertEqual(self.call("history a/2 --limit 1"), "3\tdelete\ta/2\n")
+        script = 'echo "$RAFTKV_WATCH_KEY $(cat)"; test $RAFTKV_WATCH_REVISION = 1 || exit 9'
+        done = self.raftkv("watch", "a/1", "--from-revision=1", "--", "sh", "-c", script)
+        self.assertEqual((done.returncode, done.stdout), (9, "a/1 old\na/1 new\n"))
+        self.assertIn("Expected one KEY", self.call("watch a true", status=2))
+        for keep in (2, 4, 100):
+            self.assertEqual(self.call(f"compact --keep {keep}"), "the history begins at revision 4\n")
+        self.assertEqual([each["kv"]["value"] for each in self.documents("history a/ --prefix")], ["old", "new"])
+        for command in ("history", "watch"):
+            self.assertEqual(self.documents(f"{command} a/1 --from-revision 1", status=1)[0]["compact_revision"], 4)
+
+    def test_export_and_import(self) -> None:
+        """An export restores any bytes, also after Windows has saved it; a failed export keeps the previous file."""
+        path = self.folder / "keys.jsonl"
+        self.call("set é/raw", data=b"\xff\0\n")
+        self.call("set é/text", data="a\u2028b")
+        self.call("set other 1")
+        before = self.call("get é/ --prefix")
+        self.assertEqual(self.call(f"export é/ -o {path}"), "2 keys exported\n")
+        self.call(f"export -o {path} --revision 99", status=1)
+        text = path.read_text()
+        self.assertEqual((text, list(self.folder.glob("keys*"))), (self.call("export é/"), [path]))
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            self.call("delete é/ --prefix")
+            path.write_text(text, encoding, newline="\r\n")
+            self.assertEqual(self.call(f"import {path}"), "2 keys imported\n")
+            self.assertEqual(self.call("get é/ --prefix"), before)
+        of_etcd = {"header": {"revision": 3}, "kvs": [{"key": "ZS8x", "value": "aGk="}, {"key": "ZS8y"}]}
+        self.expect("2 keys imported\n", "import", data=json.dumps(of_etcd))
+        self.assertEqual(self.call("get e/ --prefix"), "e/1\thi\ne/2\t\n")
+        path.write_text(text + "nonsense\n")
+        self.assertRegex(self.call(f"import {path}", status=1), "line 3, .* Some keys may have been imported")

@@ -1,0 +1,193 @@
+"""``raftkv txn``: translates conditions and operations from text into the document of ``POST /v1/txn``."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from typing import IO, Any
+
+import click
+
+from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
+from raftkv.cli.failures import CONDITION_STATUS
+from raftkv.cli.printing import one_line, value_of
+from raftkv.client import Fence
+from raftkv.client.answers import fields_of
+from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
+from raftkv.client.sync.runtime import run
+
+_QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
+_WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""
+_CONDITION = re.compile(rf"""(\w+)\(\s*({_QUOTED}|[^\s"')]+)\s*\)(?:\s*(==?|!=|<|>)(?![=<>])\s*({_WORD}))?""")
+_TARGETS = {
+    **dict.fromkeys(("value", "val"), "value"),
+    **dict.fromkeys(("version", "ver"), "version"),
+    **dict.fromkeys(("create_revision", "create", "c"), "create_revision"),
+    **dict.fromkeys(("mod_revision", "mod", "m"), "mod_revision"),
+    "lease": "lease",
+}
+
+
+@click.command()
+@click.argument("file", type=click.File("rb"), required=False)
+@click.option(
+    "--if",
+    "compare",
+    multiple=True,
+    callback=check_text,
+    metavar="CONDITION",
+    help="Can be repeated, like the next two.",
+)
+@click.option(
+    "--then", "success", multiple=True, callback=check_text, metavar="OPERATION", help="Runs if all conditions hold."
+)
+@click.option("--else", "failure", multiple=True, callback=check_text, metavar="OPERATION", help="Runs otherwise.")
+@lock_option
+@cluster_command
+def txn(
+    calls: ClusterCalls,
+    file: IO[bytes] | None,
+    compare: Sequence[str],
+    success: Sequence[str],
+    failure: Sequence[str],
+    lock: Fence | None,
+) -> None:
+    """Run operations atomically. The exit status is 3 if a condition does not hold.
+
+    \b
+    CONDITION  exists(KEY), missing(KEY), value(KEY) = TEXT, or a number:
+               mod(KEY), create(KEY), version(KEY), lease(KEY) with =, !=, < or >
+    OPERATION  set KEY VALUE [--lease ID], incr KEY [BY],
+               get KEY [--prefix], delete KEY [--prefix]
+
+    Quote words with spaces. Double quotes have the escapes of JSON.
+
+    Without these options, FILE or standard input has the JSON of POST /v1/txn, or the input of etcdctl txn: conditions,
+    operations, and operations for the other case, one in each line, with an empty line after each part.
+    """
+    if compare or success or failure:
+        if file is not None:
+            raise click.UsageError("Give either FILE, or --if, --then and --else. Quote each condition and operation.")
+        document = _document(compare, success, failure)
+    elif file is None and sys.stdin.isatty():
+        raise click.UsageError("Expected a transaction, such as: raftkv txn --if 'missing(a)' --then 'set a 1'")
+    else:
+        document = parse_transaction((file or sys.stdin.buffer).read())
+    # The node checks the document. The client's own method would need it as objects, and return no keys.
+    operation = Operation(
+        method="POST",
+        target="/v1/txn",
+        headers={**JSON_HEADERS, **fence_headers(lock)},
+        body=document.encode(),
+        read=lambda answer: fields_of(answer).raw,
+        is_write=True,
+        sessioned=True,
+        lock=fence_name(lock),
+    )
+    with calls.client() as client:
+        result = run(client._engine, lambda: client._engine.call(lambda: operation))
+    outcome = "succeeded" if result["succeeded"] else "a condition does not hold"
+    calls.show(result, "\n".join([f"{outcome}, revision {result['revision']}", *_values(result)]))
+    if not result["succeeded"]:
+        raise SystemExit(CONDITION_STATUS)
+
+
+def parse_transaction(data: bytes) -> str:
+    """Return the JSON for the content of a file.
+
+    :raises click.UsageError: it is invalid.
+    """
+    try:
+        text = data.decode(json.detect_encoding(data))
+    except UnicodeDecodeError as error:
+        raise click.UsageError(f"the transaction is not UTF-8 text at byte {error.start}") from None
+    if text.lstrip().startswith("{"):
+        return text
+    parts: list[list[str]] = [[], [], []]
+    empty_lines = 0
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if not line:
+            empty_lines += 1
+        elif not line.startswith("#"):
+            if empty_lines >= len(parts):
+                raise click.UsageError(f"line {number}: expected nothing after the third empty line")
+            parts[empty_lines].append(line)
+    if not any(parts):
+        raise click.UsageError("the transaction is empty")
+    return _document(*parts)
+
+
+def _document(compare: Sequence[str], success: Sequence[str], failure: Sequence[str]) -> str:
+    return json.dumps(
+        {
+            "compare": list(map(_condition, compare)),
+            "success": list(map(_operation, success)),
+            "failure": list(map(_operation, failure)),
+        }
+    )
+
+
+def _condition(text: str) -> dict[str, Any]:
+    if found := _CONDITION.fullmatch(text.strip()):
+        name, key, operator, operand = found.groups()
+        if name in ("exists", "missing") and operator is None:
+            return {"key": _text(key), "target": "version", "op": ">" if name == "exists" else "=", "value": 0}
+        if name in _TARGETS and operator is not None:
+            value = _text(operand) if _TARGETS[name] == "value" else _number(operand)
+            return {"key": _text(key), "target": _TARGETS[name], "op": operator.replace("==", "="), "value": value}
+    raise click.UsageError(f"{text!r} is not a condition, such as exists(KEY), value(KEY) = TEXT or mod(KEY) < 7")
+
+
+def _operation(text: str) -> dict[str, Any]:
+    is_well_quoted = re.fullmatch(rf"(?:{_WORD}\s+)+", f"{text.strip()} ")
+    words: list[str] = []
+    options: list[str] = []
+    rest = iter(re.findall(_WORD, text) if is_well_quoted else ())
+    for word in rest:
+        if word == "--lease":
+            options += [word, next(rest, "")]
+        elif word.startswith("--"):
+            options += word.split("=", 1)
+        else:
+            words.append(_text(word))
+    match words, options:
+        case ["set" | "put", key, value], []:
+            return {"op": "put", "key": key, "value": value}
+        case ["set" | "put", key, value], ["--lease", lease]:
+            return {"op": "put", "key": key, "value": value, "lease": _number(lease)}
+        case ["incr", key, *by], [] if len(by) <= 1:
+            return {"op": "increment", "key": key, "by": _number(by[0]) if by else 1}
+        case ["get", key], [] | ["--prefix"]:
+            return {"op": "range", "prefix": key} if options else {"op": "get", "key": key}
+        case ["delete" | "del", key], [] | ["--prefix"]:
+            return {"op": "delete", "prefix" if options else "key": key}
+    raise click.UsageError(f"{text!r} is not an operation, such as set KEY 'A VALUE', get KEY or delete KEY --prefix")
+
+
+def _text(word: str) -> str:
+    if not word.startswith('"'):
+        return word[1:-1] if word.startswith("'") else word
+    try:
+        return str(json.loads(word, strict=False))
+    except ValueError:
+        raise click.UsageError(f"{word} has an invalid escape; double the backslash, or use single quotes") from None
+
+
+def _number(word: str) -> int:
+    try:
+        return int(_text(word))
+    except ValueError:
+        raise click.UsageError(f"expected a number, found {word!r}") from None
+
+
+def _values(result: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a line for each key that a transaction, or one of its operations, has read or incremented."""
+    for inner in filter(None, result.get("results", result.get("kvs", ()))):
+        yield from _values(inner)
+    if "version" in result or "value" in result:
+        yield f"{one_line(value_of(result, 'key'))}\t{one_line(value_of(result))}"
+    elif "count" in result and (omitted := result["count"] - len(result.get("kvs", ()))):
+        yield f"({omitted:,} not shown)"

@@ -1,0 +1,64 @@
+"""``raftkv lock`` and ``elect`` with real programs."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+
+from tests.functional.commands import CommandTestCase
+from tests.functional.processes import RAFTKV
+
+# Ignores SIGTERM, as does its child, which keeps the output open for as long as it lives.
+_STUBBORN = ("sh", "-c", "trap '' TERM HUP; sleep 100 & echo running; wait")
+
+
+class LockCommandTests(CommandTestCase):
+    """Programs that run under a lock."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.start_node()
+
+    def test_one_at_a_time(self) -> None:
+        """A candidate runs after the leader has resigned, with a larger token that fences its writes."""
+        first = self.spawn("elect", "e", "--value", "one")
+        self.assertEqual(first.stdout.readline(), "elections/e=1\n")
+        self.assertEqual(self.call("elect e --leader"), "one\n")
+        self.assertEqual(self.documents("elect e --wait 0", status=3)[0]["error"]["code"], "lock_held")
+        second = self.spawn("elect", "e", "sh", "-c", f"{shlex.join(RAFTKV)} set k $RAFTKV_LOCK_TOKEN; exit 7")
+        self.wait_until(lambda: self.documents("lock --list")[0]["waiting"], "the second candidate")
+        self.call("get k", status=1)
+        first.terminate()
+        self.assertEqual((first.wait(30), second.wait(30)), (0, 7))
+        self.assertGreater(int(self.call("get k")), 1)
+        self.call("set k late", RAFTKV_LOCK="elections/e=1", status=3)
+        self.call("elect e --leader", status=1)
+        self.assertIn("command not found", self.call("lock l -- no-such-program", status=127))
+
+    def test_signals(self) -> None:
+        """A program gets signals and the terminal, and does not survive a killed ``raftkv lock``."""
+        stopped = self.spawn("lock", "a", "sh", "-c", "echo running; sleep 100")
+        killed = self.spawn("lock", "b", *_STUBBORN)
+        typed, keyboard = self.spawn_at_terminal("lock", "c", "cat")
+        os.write(keyboard, b"running\n")
+        for each in (stopped, killed, typed):
+            self.assertEqual(each.stdout.readline(), "running\n")
+        stopped.terminate()
+        killed.kill()
+        os.write(keyboard, b"\x03")
+        for each, status in ((stopped, 143), (killed, -9), (typed, 130)):
+            self.assertEqual((each.communicate(timeout=30)[0], each.returncode), ("", status))
+        self.assertEqual([self.call(f"lock {name} --release") for name in "ac"], ["not held\n"] * 2)
+
+    def test_lost(self) -> None:
+        """A program and its children are stopped if the lock is taken away, or the cluster does not answer."""
+        taken, _ = self.spawn_at_terminal("lock", "a", "--ttl=3", "--timeout=2", *_STUBBORN)
+        cut_off = self.spawn("lock", "b", "--ttl=3", "--timeout=2", *_STUBBORN)
+        for each in (taken, cut_off):
+            self.assertEqual(each.stdout.readline(), "running\n")
+        self.assertEqual(self.call("lock a --release"), "released\n")
+        for each in (taken, cut_off):
+            self.assertIn("could not be renewed, so sh was stopped", each.communicate(timeout=30)[0])
+            self.assertEqual(each.returncode, 3)
+            self.nodes[0].signal(signal.SIGSTOP)
