@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import time
 from typing import Any
 
 from raftkv import errors
@@ -106,6 +107,16 @@ class WatchTests(WatchingTestCase):
 
 class BrokenWatchTests(WatchingTestCase):
     """A watch during failures."""
+
+    def test_broken_during_a_batch(self) -> None:
+        """If a stream ends right after a batch, the outage counts from then, and not from the start of the stream."""
+        watch = self.watch(max_outage=1.0)
+        self.put("k", "1")
+        time.sleep(1.0)
+        self.cluster.break_streams()
+        self.assertEqual(len(self.run_call(watch.next_batch)), 1)
+        self.put("k", "2")
+        self.assertEqual(self.keys(watch, 1), [("k", 2)])
 
     def test_broken_streams(self) -> None:
         """B55, B56: although streams break, every event is returned once and in order."""

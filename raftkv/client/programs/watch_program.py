@@ -269,6 +269,9 @@ class WatchProgram(Iteration[Event]):
             except (ExchangeFailed, RaftKVError) as error:
                 if not isinstance(error, ExchangeFailed) or not error.timed_out:
                     self._disconnect()
+                    self._call = None  # its deadline counts from the start of this stream
+                    if isinstance(error, ExchangeFailed):
+                        self._engine.reporter.resumed(self._engine.runtime.now(), self._position, str(error))
                 return
 
     async def _reconnect(self, broken: ExchangeFailed, until: float) -> None:
