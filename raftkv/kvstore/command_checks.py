@@ -348,9 +348,13 @@ def named_range(
 
 def size_of(command: Any) -> int:
     """Return the total size of keys and values in a checked command."""
-    if type(command) is bytes:
-        return len(command)
-    return sum(map(size_of, command)) if type(command) is tuple else 0
+    size = 0
+    for part in command if type(command) is tuple else (command,):
+        if type(part) is bytes:
+            size += len(part)
+        elif type(part) is tuple:
+            size += size_of(part)
+    return size
 
 
 def _filled(command: Command, required: int, defaults: Sequence[Any]) -> tuple[Any, ...]:

@@ -57,6 +57,19 @@ class BulkTroubleTests(FlavouredTestCase):
         record = self.run_call(lambda: self.client.get_record("k"))
         self.assertEqual((record.text, record.version), ("last", 3))
 
+    def test_page_too_large(self) -> None:
+        """If a large page of an export cannot be read, a small one is tried, and no record is skipped."""
+        self.run_call(lambda: self.client.put_many({str(number): "" for number in range(20)}))
+        pages = self.cluster.contract._kv
+
+        def small_pages(request: Any) -> Any:
+            if int(request.query["limit"]) > 8:
+                raise errors.Overloaded
+            return pages(request)
+
+        self.patch(self.cluster.contract, "_kv", small_pages)
+        self.assertEqual(len(set(self.all_of(self.client.export_lines(timeout=0.9)))), 20)
+
     def test_closed(self) -> None:
         """Closing the client ends a bulk call."""
         self.cluster.plan("hang")

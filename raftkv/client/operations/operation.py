@@ -185,6 +185,19 @@ def read_record(body: Fields, *, staleness: float | None = None, with_value: boo
 
     :param with_value: whether the response contains values; otherwise the value is empty.
     """
+    find: Callable[[str], Any] = body.raw.get
+    key, text = find("key"), find("value")
+    created, modified, version = find("create_revision"), find("mod_revision"), find("version")
+    has_texts = with_value and len(body.raw) == 5 and type(key) is str and type(text) is str and text.isascii()
+    if has_texts and type(created) is int and type(modified) is int and type(version) is int:  # most records
+        return Record(
+            key=key,
+            value=text.encode(),
+            create_revision=created,
+            mod_revision=modified,
+            version=version,
+            staleness=staleness,
+        )
     return Record(
         key=body.text("key"),
         value=read_value(body) if with_value else b"",

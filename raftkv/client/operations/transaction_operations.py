@@ -49,12 +49,16 @@ def transaction(whole: Transaction, *, lock: FenceLike | None = None) -> Operati
 
 def put_many(pairs: Sequence[tuple[bytes, bytes]], lease: int | None) -> Operation[list[Written]]:
     """Set different keys, which have been checked, in one transaction."""
-    put = _JSONEncoder().put
+    tenure = {} if lease is None else {"lease": lease}
+    try:
+        puts = [{"op": "put", "key": key.decode(), "value": value.decode(), **tenure} for key, value in pairs]
+    except UnicodeDecodeError:
+        puts = [_JSONEncoder().put(key, value, lease) for key, value in pairs]
     return Operation(
         method="POST",
         target="/v1/txn",
         headers=JSON_HEADERS,
-        body=orjson.dumps({"success": [put(key, value, lease) for key, value in pairs]}),
+        body=orjson.dumps({"success": puts}),
         read=lambda answer: [Written(revision=fields_of(answer).integer("revision"))] * len(pairs),
         is_write=True,
         sessioned=True,
