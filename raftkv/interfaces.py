@@ -7,7 +7,7 @@ may be called before the method returns.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
 from twisted.internet.defer import Deferred
@@ -216,6 +216,8 @@ class Recovered:
     :ivar is_new: whether the directory was never used.
     :ivar lost_term: acknowledged entries of terms up to this one may be missing, unless the log has an entry of a later
         term; 0 for none.
+    :ivar last_by_head: the last index by the first two bytes of a payload, which show its format. The entry may have
+        been truncated.
     """
 
     hard_state: HardState
@@ -225,6 +227,7 @@ class Recovered:
     is_new: bool
     on_disk: OnDisk | None = None
     lost_term: int = 0
+    last_by_head: Mapping[bytes, int] = field(default_factory=dict, compare=False)
 
     @property
     def terms(self) -> TermRuns:
@@ -418,6 +421,15 @@ class IKeyValue(Interface):
         :param max_stale_seconds: for ``stale`` only: the state must include everything that was committed so long ago.
             If this is not known, the leader is asked, as for a lease read. ``None`` for any state.
         """
+
+    def awaits_accounts() -> bool:
+        """Return whether ``auth.initial`` is set, but not in force yet; the state looks open meanwhile."""
+
+    def is_replaying_accounts() -> bool:
+        """Return whether the node has started with data of feature level 2 that it has not applied yet."""
+
+    def on_accounts_changed(listener: Callable[[], None]) -> None:
+        """Call ``listener`` after an entry or a snapshot has changed the accounts, before watches get its events."""
 
     def at_turn_end(call: Callable[[], None]) -> bool:
         """Call a function after the responses of the current batch, so that they can be sent at once and together.

@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Signature
+from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller, Signature
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.namespaces import DEFAULT, Namespace
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, Grant, Permissions, Role
@@ -210,6 +210,13 @@ class Accounts:
                 self._permissions.clear()
             self._permissions[user, token] = found
         return found
+
+    def permissions_of(self, caller: Caller) -> Permissions | None:
+        """Return the same, and ``None`` also if the caller's password was replaced since it was verified."""
+        user = self._users_by_number.get(caller.user)
+        if user is not None and caller.password_version not in (-1, user.password_version):
+            return None
+        return self.permissions(caller.user, caller.token)
 
     def _find_permissions(self, number: int, id_of_token: str) -> Permissions | None:
         if number in _TRUSTED_NAMES:

@@ -79,7 +79,7 @@ def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
     :raises ValueError: as :func:`required_rights`.
     """
     accounts = store.accounts
-    permissions = accounts.permissions(caller.user, caller.token)
+    permissions = accounts.permissions_of(caller)
     if permissions is None:
         return (UNAUTHENTICATED, caller.user)
     refusal = None if _is_for_own_token(accounts, caller, command) else _missing(permissions, caller.namespace, command)
@@ -130,7 +130,7 @@ def lease_refusal(store: Store, caller: Caller, lease: int) -> Result | None:
     A lease belongs to the user that created it. One of ``anonymous`` is shared by all users with the rights to its keys
     and locks, so that programs keep their leases when they get credentials.
     """
-    permissions = store.accounts.permissions(caller.user, caller.token)
+    permissions = store.accounts.permissions_of(caller)
     if permissions is None:
         return (UNAUTHENTICATED, caller.user)
     name = caller.namespace

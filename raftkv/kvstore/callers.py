@@ -21,12 +21,14 @@ class Caller(NamedTuple):
     :ivar token: the id of the token that the user has sent; empty for other credentials.
     :ivar address: the client's host, for the audit trail.
     :ivar namespace: the name of the request's namespace.
+    :ivar password_version: of the password that the receiving node has verified; -1 for other credentials.
     """
 
     user: int
     token: str = ""
     address: str = ""
     namespace: str = DEFAULT_NAMESPACE
+    password_version: int = -1
 
 
 ANONYMOUS: Final = Caller(ANONYMOUS_USER)

@@ -31,6 +31,7 @@ Compare = tuple[int, int, bytes, bytes | None, bytes | int | None]
 
 FORMAT_VERSION: Final = 2  # a payload is (2, cluster time, wall time, commands)
 AUTHORS_VERSION: Final = 3  # [2] (3, cluster time, wall time, commands, ((author, number of its commands), ...))
+AUTHORS_HEAD: Final = b"\x95\x03"  # the first two bytes of such a payload
 
 # Codes of commands, with their elements and results. They are part of the format; ``ns`` is the namespace.
 # (PUT, ns, key, value[, expect[, lease[, ttl_ms]]]) -> (OK, revision), with a ttl (OK, revision, lease)

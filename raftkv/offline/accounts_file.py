@@ -41,6 +41,8 @@ def read_accounts_file(path: str | Path) -> dict[str, dict[str, dict[str, Any]]]
                 document = {field: _value(each, field, 1) for field, _, each in _entries(node)}
                 if "password" in document:
                     raise BadRequest("password: expected password_hash, as 'raftkv user hash' prints it")
+                if any("$" in field for field in document):  # the message for an unknown field would show the hash
+                    raise BadRequest("password_hash: expected it in quotes, since it has commas")
                 _SECTIONS[section](name, document)
                 found[section][name] = document
     except BadRequest as mistake:

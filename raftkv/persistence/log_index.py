@@ -148,6 +148,7 @@ class LoadedLog:
         self.sizes = LogSizes(0, extent_bytes=extent_bytes)
         self._cache_bytes = cache_bytes
         self._bytes = 0
+        self.last_by_head: dict[bytes, int] = {}
 
     @property
     def entries(self) -> list[Entry]:
@@ -161,6 +162,7 @@ class LoadedLog:
         self.sizes.follow(index, len(payload))
         if kind is EntryKind.CONFIGURATION:
             self.configurations.append(Entry(index=index, term=term, kind=kind, payload=payload))
+        self.last_by_head[payload[:2]] = index
         self._loaded.append((index, term, kind, payload))
         self._bytes += len(payload) + ENTRY_OVERHEAD_BYTES
         while self._bytes > self._cache_bytes and len(self._loaded) > 1:

@@ -135,6 +135,7 @@ class Storage:
         self._sizes = loaded.sizes
         self._sizes.snapshot_index = 0 if snapshot is None else snapshot.index
         return Recovered(
+            last_by_head=loaded.last_by_head,
             hard_state=self._hard_state.newest.hard_state,
             snapshot=snapshot,
             entries=entries,

@@ -13,7 +13,10 @@ from operator import attrgetter
 from twisted.internet.defer import Deferred
 
 from raftkv.config import NodeConfig
-from raftkv.kvstore import Store
+from raftkv.interfaces import Recovered
+from raftkv.kvstore import Restorer, SnapshotError, Store
+from raftkv.kvstore.commands import AUTHORS_HEAD
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.membership import (
     AddressAnnouncer,
     LearnerPromoter,
@@ -427,6 +430,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             entries=LogEntriesSource(node=raft, storage=storage, is_removed=lambda: removal.is_removed),
             reserve=reserve,
             recovered_snapshot=recovered.snapshot,
+            accounts_index=_accounts_index(recovered, snapshots),
             machine=environment.machine,
             tls_status=environment.tls_status,
         ),
@@ -478,3 +482,19 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     state_machine.on_digest(quarantine.note)
     quarantine.on_lifted(snapshotter.tidy)
     return replica
+
+
+def _accounts_index(recovered: Recovered, snapshots: SnapshotDirectory) -> int:
+    """Return the last index at which the recovered data may have accounts; 0 if it has none."""
+    index, snapshot = recovered.last_by_head.get(AUTHORS_HEAD, 0), recovered.snapshot
+    if snapshot is None or index > snapshot.index:
+        return index
+    reader, restorer = snapshots.open_newest(), Restorer()
+    if reader is not None:
+        try:
+            restorer.feed(next(reader.chunks(), b""))
+        except SnapshotError:
+            return snapshot.index  # the restore reports it
+        finally:
+            reader.close()
+    return 0 if restorer.header is not None and restorer.header.feature_level < ACCOUNTS_LEVEL else snapshot.index

@@ -89,6 +89,7 @@ class NodeParts:
     resync: Resync
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
+    accounts_index: int  # the last entry of feature level 2 at the start, in the log or the snapshot; 0 for none
     machine: Callable[[], dict[str, Any]]
     tls_status: Callable[[], dict[str, Any]]
 
@@ -265,11 +266,14 @@ class Replica(Service):
         return quarantine.refusal(consistency) if quarantine.is_fenced or quarantine.is_tied else None
 
     def awaits_accounts(self) -> bool:
-        """Return whether ``auth.initial`` is set, but not in force yet; the state looks open meanwhile."""
         return self._parts.initial_accounts.refusal() is not None
 
+    def is_replaying_accounts(self) -> bool:
+        # A new leader may have replaced the end of the log by fewer entries.
+        applied_index = self.state_machine.store.applied_index
+        return applied_index < self._parts.accounts_index and applied_index < self._node.last_index
+
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` after an entry or a snapshot has changed the accounts, before watches get its events."""
         self.state_machine.on_accounts_changed(listener)
 
     def barrier(
@@ -342,6 +346,7 @@ class Replica(Service):
             "keys": store.key_count,
             "digest": store.digest(),
             "feature_level": store.feature_level,
+            "open": store.accounts.is_open and not (self.is_replaying_accounts() or self.awaits_accounts()),
             "uptime": round(self._clock.seconds() - self._started, 3),
             "version": __version__,
             **tls,

@@ -104,6 +104,15 @@ class UnavailableNode:
         done(self._refusal())
         return lambda: None
 
+    def awaits_accounts(self) -> bool:
+        return False
+
+    def is_replaying_accounts(self) -> bool:
+        return False
+
+    def on_accounts_changed(self, listener: Callable[[], None]) -> None:
+        """Nothing to do: this node has no state."""
+
     def barrier(
         self,
         consistency: Consistency,

@@ -138,8 +138,8 @@ def checked_callers(runs: tuple[Any, ...], commands: int) -> CallerRuns:
     for run in runs:
         if type(run) is not tuple or tuple(map(type, run)) != (tuple, int) or run[1] < 1:
             raise BadRequest("callers: expected pairs of a caller and its number of commands")
-        if tuple(map(type, run[0])) != (int, str, str, str):
-            raise BadRequest("callers: expected a user, a token, an address and a namespace")
+        if tuple(map(type, run[0])) != (int, str, str, str, int):
+            raise BadRequest("callers: expected a user, a token, an address, a namespace and a password version")
     if sum([count for _, count in runs]) != commands:
         raise BadRequest(f"callers: expected those of {commands} commands")
     return [(Caller._make(caller), count) for caller, count in runs]

@@ -154,7 +154,7 @@ class WriteAuthorization:
         return None if known.permissions.is_admin else self._rates.take(self._seconds(), known.user, None)
 
     def _look_up(self, accounts: Accounts, caller: Caller) -> _KnownCaller:
-        permissions, namespace = accounts.permissions(caller.user, caller.token), accounts.namespace(caller.namespace)
+        permissions, namespace = accounts.permissions_of(caller), accounts.namespace(caller.namespace)
         if permissions is None or namespace is None:
             return _KnownCaller(_NO_RIGHTS, DEFAULT, None, (*caller[:3], 0, False), False)
         user = accounts.user_by_number(caller.user)
