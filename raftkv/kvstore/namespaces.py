@@ -8,6 +8,7 @@ proposes them, and their results before it answers.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore import commands
@@ -58,6 +59,7 @@ class Namespace(NamedTuple):
 DEFAULT: Final = Namespace(DEFAULT_NAMESPACE, 0)
 
 
+@lru_cache(maxsize=4096)
 def _prefix(number: int) -> bytes:
     return _MARK + number.to_bytes(4)
 
@@ -100,8 +102,13 @@ def stored_client_id(namespace: int, user: int, client_id: bytes) -> bytes:
     In ``default``, anonymous clients and nodes keep their ids, and so their sessions from before feature level 2.
     """
     if user not in _WITHOUT_ACCOUNT or namespace or client_id.startswith(OWNED_SESSION):
-        return b"%b%d,%d,%b" % (OWNED_SESSION, namespace, user, client_id)
+        return _owner_prefix(namespace, user) + client_id
     return client_id
+
+
+@lru_cache(maxsize=4096)
+def _owner_prefix(namespace: int, user: int) -> bytes:
+    return b"%b%d,%d," % (OWNED_SESSION, namespace, user)
 
 
 def _stored_compare(namespace: Namespace, compare: Compare) -> Compare:

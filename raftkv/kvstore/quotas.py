@@ -43,7 +43,7 @@ class Quota:
 
     def _growing(self, key: bytes, old: bytes | None, new: bytes) -> Result | None:
         growth = (1, len(self._namespace.strip(key)) + len(new)) if old is None else (0, len(new) - len(old))
-        return self._refusal(growth, growth)
+        return self._refusal(growth, growth) if growth > (0, 0) else None
 
     def after(self, slots: Iterable[Slot]) -> Result | None:
         """Return the refusal of a transaction whose changes are made, but not committed."""
@@ -58,7 +58,8 @@ class Quota:
     def _refusal(self, growth: tuple[int, int], uncounted: tuple[int, int]) -> Result | None:
         namespace = self._namespace
         used, reserved = self._records.count_usage().of(namespace), self._locks.reserved.of(namespace)
-        for place, (field, limit) in enumerate((("max_keys", namespace.max_keys), ("max_bytes", namespace.max_bytes))):
-            if growth[place] > 0 and 0 < limit < used[place] + reserved[place] + uncounted[place]:
-                return (QUOTA_EXCEEDED, namespace.name, field, limit)
+        if growth[0] > 0 and 0 < namespace.max_keys < used[0] + reserved[0] + uncounted[0]:
+            return (QUOTA_EXCEEDED, namespace.name, "max_keys", namespace.max_keys)
+        if growth[1] > 0 and 0 < namespace.max_bytes < used[1] + reserved[1] + uncounted[1]:
+            return (QUOTA_EXCEEDED, namespace.name, "max_bytes", namespace.max_bytes)
         return None

@@ -489,12 +489,11 @@ def _accounts_index(recovered: Recovered, snapshots: SnapshotDirectory) -> int:
     index, snapshot = recovered.last_by_head.get(AUTHORS_HEAD, 0), recovered.snapshot
     if snapshot is None or index > snapshot.index:
         return index
-    reader, restorer = snapshots.open_newest(), Restorer()
-    if reader is not None:
-        try:
-            restorer.feed(next(reader.chunks(), b""))
-        except SnapshotError:
-            return snapshot.index  # the restore reports it
-        finally:
-            reader.close()
+    reader, restorer = snapshots.open_at(snapshot), Restorer()
+    try:
+        restorer.feed(next(reader.chunks(), b""))
+    except SnapshotError:
+        return snapshot.index  # the restore reports it
+    finally:
+        reader.close()
     return 0 if restorer.header is not None and restorer.header.feature_level < ACCOUNTS_LEVEL else snapshot.index

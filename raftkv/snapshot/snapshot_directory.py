@@ -100,6 +100,10 @@ class SnapshotDirectory:
         """
         return self._open(info.name)
 
+    def open_at(self, meta: SnapshotMeta) -> SnapshotReader:
+        """Open the snapshot with this index and term, like :meth:`open`."""
+        return self._open(snapshot_name(meta.index, meta.term))
+
     def open_newest(self) -> SnapshotReader | None:
         """Open the newest valid snapshot; ``None`` if there is none.
 

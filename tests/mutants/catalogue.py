@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.mutants import (
+    authorized_writes,
     backups,
     damaged_logs,
     disaster_recovery,
@@ -65,6 +66,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Transactions and counters": transactions.MUTANTS,
     "Feature levels": feature_levels.MUTANTS,
     "Leases, locks, elections": locks.MUTANTS,
+    "Accounts and namespaces": authorized_writes.MUTANTS,
     "Watches": watch.MUTANTS,
     "State digests": state_digests.MUTANTS,
     "Services": services.MUTANTS,

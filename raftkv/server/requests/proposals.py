@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -58,6 +59,7 @@ from raftkv.server.requests.write_batches import (
     needs_room,
 )
 
+_feature_level = attrgetter("feature_level")
 _ALARM_SHARE = 0.8  # share of a limit at which an alarm is raised
 _ALARM_END_SHARE = 0.7  # lower, so that a count near the alarm share does not fill the log
 
@@ -194,18 +196,9 @@ class Proposals:
             return
         self._pending_commands += len(commands)
         self._pending_bytes += weight_bytes
-        self._arrived.append(
-            PendingWrite(
-                commands=commands,
-                done=done,
-                forwarded=forwarded,
-                size_bytes=size_bytes,
-                weight_bytes=weight_bytes,
-                feature_level=feature_level,
-                arrived=self._seconds(),
-                callers=callers or ((ANONYMOUS if forwarded else caller, len(commands)),),
-                proposed=commands,
-            )
+        callers, now = callers or ((ANONYMOUS if forwarded else caller, len(commands)),), self._seconds()
+        self._arrived.append(  # keyword arguments would double the time of this call
+            PendingWrite(commands, done, forwarded, size_bytes, weight_bytes, feature_level, now, callers, commands)
         )
         self._wake()
 
@@ -294,7 +287,7 @@ class Proposals:
         lacks_room = self._node.cluster_lacks_room
         if lacks_room or self._is_at_limit:
             writes = [s for s in writes if self._admit(s, lacks_room=lacks_room)]
-        if any(write.feature_level for write in writes):
+        if any(map(_feature_level, writes)):
             writes = self._supported(writes, self._levels.refusal)
         for batch in self._batches(writes, self._limits.max_batch_commands):
             self._propose_batch(batch, lacks_room=lacks_room)
@@ -359,7 +352,7 @@ class Proposals:
 
     def _propose_batch(self, batch: list[PendingWrite], *, lacks_room: bool) -> None:
         writes, level = batch, None
-        has_levels = any(write.feature_level for write in batch)
+        has_levels = any(map(_feature_level, batch))
         if has_levels:
             writes, level = self._levels.complete(batch)
         commands = commands_of(writes)
@@ -481,7 +474,7 @@ class Proposals:
         not_leader = NotLeader(self._node.leader, self._node.current_term)
         self._finish([s for s in writes if s.forwarded], not_leader)
         own = [s for s in writes if not s.forwarded]
-        if any(write.feature_level for write in own):
+        if any(map(_feature_level, own)):
             own = self._supported(own, partial(self._levels.refusal_of_leader, self._node.leader))
         address = self._leader_rpc_addr()
         if not own:

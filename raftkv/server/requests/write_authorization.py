@@ -98,6 +98,9 @@ class WriteAuthorization:
             if not is_settled:
                 waiting.append(write)
                 continue
+            if has_accounts and write.commands and self._allows_plain_put(write, wall_ms):
+                allowed.append(write)
+                continue
             self._authorize(store, write, wall_ms)
             if not write.proposed:
                 refused.append(write)
@@ -114,6 +117,22 @@ class WriteAuthorization:
         if write.feature_level >= ACCOUNTS_LEVEL > self._store().feature_level:
             return True
         return any(command[0] in _CHANGING_RIGHTS for command in write.proposed)
+
+    def _allows_plain_put(self, write: PendingWrite, wall_ms: int) -> bool:
+        """Authorize the most frequent write in half the time of :meth:`_authorize`, which decides all other cases."""
+        caller, command = write.callers[0][0], write.commands[0]
+        known, inner = self._callers.get(caller), command[4] if command[0] == SESSION else command
+        if known is None or len(write.commands) != 1 or len(inner) != 4 or inner[0] != PUT:
+            return False
+        permissions, namespace, user, author, has_rate = known
+        if (
+            0 < permissions.expires_ms <= wall_ms
+            or not permissions.allows(WRITE, caller[3], inner[2], inner[2] + b"\x00")
+            or (has_rate and self._rates.take(self._seconds(), user, namespace))
+        ):
+            return False
+        write.proposed, write.authors = (stored_command(namespace, caller[0], command),), ((author, 1),)
+        return True
 
     def _authorize(self, store: Store, write: PendingWrite, wall_ms: int) -> None:
         """Authorize each command by itself, since those of different clients travel together (B100)."""

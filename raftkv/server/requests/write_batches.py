@@ -61,7 +61,7 @@ COMMAND_BYTES: Final = 256
 MAX_WRITE_BYTES: Final = 7 * MIB
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
+@dataclass(slots=True, eq=False)
 class PendingWrite:
     """A write whose caller waits for the result.
 

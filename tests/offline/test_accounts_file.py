@@ -1,0 +1,59 @@
+"""The YAML file of namespaces, roles and users."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.errors import ConfigurationError
+from raftkv.offline.accounts_file import initial_commands, read_accounts_file
+
+
+class AccountsFileTests(SynchronousTestCase):
+    def file(self, text: str, encoding: str = "utf-8") -> Path:
+        path = Path(self.mktemp())
+        path.write_text(text, encoding)
+        return path
+
+    def test_as_people_write_it(self) -> None:
+        """Encodings, line ends, anchors, empty entries and names that look like numbers are read as meant."""
+        text = (
+            "---\r\nusers:\r\n  007: &ci {roles: [no], disabled: yes}  # comment\r\n  other: *ci\r\n  empty:\r\n"
+            "roles: {no: {grants: [{prefix: 2024, rights: [read]}, {key: 'a\u200db', rights: [lock]}]}}\r\n"
+            "namespaces: {a: {max_keys: 100_000, requests_per_second: 0.5}}"
+        )
+        user = {"roles": ["no"], "disabled": True}
+        grants = [{"prefix": "2024", "rights": ["read"]}, {"key": "a\u200db", "rights": ["lock"]}]
+        expected = [
+            ("namespaces", {"a": {"max_keys": 100_000, "requests_per_second": 0.5}}),
+            ("roles", {"no": {"grants": grants}}),
+            ("users", {"007": user, "other": user, "empty": {}}),
+        ]
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            self.assertEqual(list(read_accounts_file(self.file(text, encoding)).items()), expected)
+        self.assertEqual(read_accounts_file(self.file('{\n\t"users": {"a": {}}\n}'))["users"], {"a": {}})
+
+    def test_mistakes(self) -> None:
+        """A mistake is reported with its place, and without a password or hash."""
+        for text, expected in {
+            "user: {}": "line 1: 'user': unknown section",
+            "users: [a]": "users: expected a map",
+            "users:\n  a:\n  a:": "'a' is in the lines 2 and 3",
+            "users:\n  a:\n  Bob:": "line 3: users.Bob: name: expected",
+            "users: {a: {password: canary}}": "expected password_hash",
+            "users: {a: {password_hash: canary}}": "expected an argon2id hash",
+            "users: {a: {password_hash: $argon2id$v=19$m=8,t=2,p=1$canary$canary}}": "in quotes",
+            "users: {a: {roles: admin}}": "roles: expected a list",
+            "users: {a: {roles: &r [*r]}}": "too many nested values",
+            "users: {a: {roles: [typo]}}": "users.a: roles: there is no role typo",
+            "roles: {r: {grants: [{prefix: , rights: [read]}]}}": "grants[0]: expected one of key, prefix",
+            "roles: {r: {grants: [{prefix: a, rights: [reed]}]}}": "expected any of read, write, lock",
+            "namespaces: {a: {max_keys: many}}": "max_keys: must be a number",
+            "users: {a: ": "line 1",
+            "": "needs an administrator",
+        }.items():
+            message = str(self.assertRaises(ConfigurationError, initial_commands, self.file(text)))
+            self.assertIn(expected, message)
+            self.assertNotIn("canary", message)
+        self.assertIn("cannot be read", str(self.assertRaises(ConfigurationError, initial_commands, self.mktemp())))
