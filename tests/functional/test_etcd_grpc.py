@@ -1,0 +1,80 @@
+"""gRPC on real nodes, under three implementations of HTTP/2: Go's, gRPC's C core, and nghttp2 (B107)."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from unittest import skipUnless
+
+from tests.functional.etcdctl import EtcdctlTestCase
+from tests.functional.processes import Node, environment
+from tests.web.grpc_test_case import PUT, RANGE, message
+
+# In its own process, since grpcio starts threads.
+AETCD = """
+import asyncio, sys, aetcd
+
+async def main():
+    async with aetcd.Client("127.0.0.1", int(sys.argv[1]), options={"enable_http_proxy": 0}) as client:
+        watch = await client.watch_prefix(b"k/")
+        lease = await client.lease(60, lease_id=7)
+        await asyncio.gather(*(client.put(b"k/%d" % n, bytes(2000), lease=lease) for n in range(1200)))
+        print(len(await client.get_prefix(b"k/")), (await lease.refresh()).TTL)
+        await lease.revoke()
+        events = aiter(watch)
+        print(len({(event.kind, event.kv.key) for event in [await anext(events) for _ in range(2400)]}))
+        async with client.lock(b"lock"):
+            print(await client.replace(b"missing", b"a", b"b"))
+
+asyncio.run(main())
+"""
+
+
+class GrpcClientTests(EtcdctlTestCase):
+    """One node."""
+
+    def start_node(self, *, tls: bool = False) -> Node:
+        node = self.make_node(tls=tls)
+        node.start()
+        self.wait_ready(node)
+        return node
+
+    def run_program(self, *command: str) -> bytes:
+        done = subprocess.run(command, cwd=self.folder, env=environment(), capture_output=True, timeout=90, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def test_etcdctl(self) -> None:
+        """etcdctl locks, writes and reads over TLS, and its watch continues after a restart of the node."""
+        node = self.start_node(tls=True)
+        self.assertEqual(self.etcdctl([node], "lock", "l", "/bin/echo", "locked"), "locked\n")
+        _, watched = self.start_etcdctl([node], "watch", "k", "--rev=1")
+        self.assertEqual(self.etcdctl([node], "put", "k", "1"), "OK\n")
+        self.assertEqual(self.etcdctl([node], "put", "large", data="v" * 10**6), "OK\n")
+        self.assertEqual(self.etcdctl([node], "get", "large"), f"large\n{node.get('large')}\n")
+        self.assertIn("etcdserver: requested lease not found", self.etcdctl([node], "put", "k", "x", "--lease=5"))
+        self.wait_until(watched, "the first event")
+        self.assertEqual(node.stop(), 0)
+        self.assertNotIn("still busy", node.log())
+        node.start()
+        self.wait_ready(node)
+        node.set("k", "2")
+        self.wait_until(lambda: watched() == "PUT\nk\n1\nPUT\nk\n2\n", "the second event")
+
+    def test_aetcd(self) -> None:
+        """aetcd has more calls at once than a connection has streams, and reads its watch late."""
+        output = self.run_program(sys.executable, "-c", AETCD, str(self.start_node().http_port))
+        self.assertEqual(output.split(), [b"1200", b"60", b"2400", b"False"])
+
+    @skipUnless(shutil.which("nghttp"), "nghttp2's clients are not installed")
+    def test_nghttp2(self) -> None:
+        """nghttp2 is served with many streams, and with small windows, padding, CONTINUATION and no header table."""
+        node, value = self.start_node(), b"v" * 30_000
+        (self.folder / "put").write_bytes(message(PUT, key=b"k", value=value))
+        (self.folder / "range").write_bytes(message(RANGE, key=b"k"))
+        grpc = ("-H", "content-type: application/grpc")
+        self.assertIn(b"200 succeeded", self.run_program("h2load", "-n200", "-m50", "-dput", *grpc, node.url + PUT))
+        self.assertEqual(node.status()["revision"], 201)
+        unusual = ("--window-bits=10", "--padding=100", "--continuation", "--header-table-size=0", "--trailer=a: b")
+        self.assertIn(value, self.run_program("nghttp", *unusual, "-drange", *grpc, node.url + RANGE))
