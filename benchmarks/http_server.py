@@ -21,6 +21,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from zope.interface import implementer
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Leadership, Record, Result
@@ -51,10 +52,13 @@ class InstantKeyValue:
         done: Callable[[Sequence[Result] | RaftKVError], None],
         *,
         forwarded: bool = False,
+        **callers: Any,
     ) -> None:
         done([(OK, 1, True)])
 
-    def acquire(self, command: Command, done: Callable[[Result | RaftKVError], None]) -> Callable[[], None]:
+    def acquire(
+        self, command: Command, done: Callable[[Result | RaftKVError], None], **caller: Any
+    ) -> Callable[[], None]:
         done((OK, 1, 1, 1))
         return lambda: None
 
@@ -82,6 +86,18 @@ class InstantKeyValue:
     def state(self) -> Store:
         return STATE
 
+    def at_turn_end(self, call: Callable[[], None]) -> bool:
+        return False
+
+    def on_accounts_changed(self, listener: Callable[[], None]) -> None:
+        """Do nothing."""
+
+    def awaits_accounts(self) -> bool:
+        return False
+
+    def is_replaying_accounts(self) -> bool:
+        return False
+
 
 @implementer(INode)
 class QuietNode:
@@ -108,7 +124,7 @@ def serve(pipe: Connection, uses_direct_path: bool, profile: bool) -> None:
     from twisted.internet import reactor
 
     api = Api(
-        key_value=InstantKeyValue(),
+        authorizer=Authorizer(InstantKeyValue(), QuietNode(), clock=reactor, wall_seconds=time.time),
         node=QuietNode(),
         limits=Limits(),
         clock=reactor,
@@ -254,7 +270,7 @@ def measure_in_memory(uses_direct_path: bool, message: bytes, arguments: argpars
     """Return requests per second of CPU time without sockets and reactor."""
     clock = Clock()
     api = Api(
-        key_value=InstantKeyValue(),
+        authorizer=Authorizer(InstantKeyValue(), QuietNode(), clock=clock, wall_seconds=time.time),
         node=QuietNode(),
         limits=Limits(),
         clock=clock,

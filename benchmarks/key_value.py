@@ -28,6 +28,7 @@ from twisted.internet.task import deferLater
 
 from benchmarks.pauses import Probe
 from benchmarks.reactor_pause import STATUS, Writer, build, dictionary_sizes, key_of, resident_bytes, run, settle
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.interfaces import Command
@@ -208,7 +209,13 @@ class Ranges:
 async def serve(reactor: Any, folder: Path, keys: int) -> dict[str, Any]:
     """Run a node with its HTTP server through the phases; return the figures."""
     replica, disk = build(reactor, folder)
-    api = Api(key_value=replica, node=replica, limits=Limits(), clock=reactor, wall_seconds=time.time)
+    api = Api(
+        authorizer=Authorizer(replica, replica, clock=reactor, wall_seconds=time.time),
+        node=replica,
+        limits=Limits(),
+        clock=reactor,
+        wall_seconds=time.time,
+    )
     listening = reactor.listenTCP(0, ApiSite(reactor=reactor, api=api), interface="127.0.0.1")
     freeze_long_lived()
     collector = GarbageCollector(reactor)

@@ -31,6 +31,7 @@ from twisted.internet.task import deferLater
 
 from benchmarks.pauses import Probe
 from benchmarks.reactor_pause import STATUS, build, resident_bytes, run, settle
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.daemon.node_process import raise_descriptor_limit
@@ -239,7 +240,13 @@ async def measure(reactor: Any, folder: Path, counts: tuple[int, ...]) -> list[d
     raise_descriptor_limit(MAX_CONNECTIONS)
     replica, disk = build(reactor, folder, limits)
     limits = Limits(max_connections=MAX_CONNECTIONS)
-    api = Api(key_value=replica, node=replica, limits=limits, clock=reactor, wall_seconds=time.time)
+    api = Api(
+        authorizer=Authorizer(replica, replica, clock=reactor, wall_seconds=time.time),
+        node=replica,
+        limits=limits,
+        clock=reactor,
+        wall_seconds=time.time,
+    )
     port = reactor.listenTCP(0, ApiSite(reactor=reactor, api=api), backlog=1024, interface="127.0.0.1")
     freeze_long_lived()
     collector = GarbageCollector(reactor)

@@ -108,6 +108,12 @@ ALARMS: Final = (
         advice="see the reason in the log, and replace the files",
         page="security.md#certificates",
     ),
+    Alarm(
+        name="audit_failed",
+        meaning="audit.file cannot be written; requests are served without their records",
+        advice="check the path, its permissions and the free space",
+        page="accounts.md#audit",
+    ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),
     _nearly_full("leases_nearly_full", "leases", "limits.maxLeases"),
     _nearly_full("lock_waiters_nearly_full", "lock requests", "limits.maxLockWaiters"),

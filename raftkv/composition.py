@@ -17,10 +17,12 @@ from typing import Any, Final
 from prometheus_client import ProcessCollector
 from twisted.application.service import IService
 from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv import checksums
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import GarbageCollector
@@ -200,6 +202,12 @@ def _add_node(
     log_writes = DurationMetric("raftkv_log_write_duration_seconds")
     sync_latency = SyncLatency(limit_seconds=config.quick_sync_seconds, observe=log_writes.observe)
 
+    authorizer: Authorizer | None = None
+
+    def security_status() -> dict[str, Any]:
+        status = tls.status()
+        return {**status, "alarms": [*status.get("alarms", ()), *(authorizer.alarms() if authorizer else ())]}
+
     def environment() -> Environment:
         return Environment(
             clock=reactor,
@@ -222,15 +230,27 @@ def _add_node(
                 max_open_files=open_files,
                 log_write_seconds=lambda: sync_latency.recent_seconds,
             ),
-            tls_status=tls.status,
+            tls_status=security_status,
             archive=_archive(config, reactor),
         )
 
     def client_ports(identity: Identity, node: Replica | UnavailableNode, calls: Calls) -> list[Any]:
+        nonlocal authorizer
         node_changed(node)
-        etcd = EtcdApi(key_value=node, node=node, limits=config.limits, clock=reactor, random=random.SystemRandom())
+        authorizer = Authorizer(
+            node,
+            node,
+            clock=reactor,
+            wall_seconds=time.time,
+            config=live.current,
+            run_blocking=lambda work: deferToThreadPool(reactor, reactor.getThreadPool(), work),
+        )
+        live.subscribe(authorizer.configure)
+        etcd = EtcdApi(
+            authorizer=authorizer, node=node, limits=config.limits, clock=reactor, random=random.SystemRandom()
+        )
         api = Api(
-            key_value=node,
+            authorizer=authorizer,
             node=node,
             limits=config.limits,
             access_log=config.http_access_log,
@@ -245,13 +265,14 @@ def _add_node(
             identity=identity,
             endpoint=rpc_port,
             clock=reactor,
-            key_value=node,
+            authorizer=authorizer,
             calls={**node_calls(node), **calls},
             settings=rpc_settings,
             quota=quota,
         )
         live.subscribe(lambda _: rpc.limits_changed())
         return [
+            authorizer,
             rpc,
             HttpService(endpoint=http_port, site=site),
             *([ControlSocket(control, site=site, reactor=reactor)] if control else []),

@@ -40,6 +40,12 @@ class BadRequest(RaftKVError):
     code = "bad_request"
 
 
+class TlsRequired(RaftKVError):
+    """The port, or a login from another machine, needs TLS."""
+
+    code = "tls_required"
+
+
 class Unauthenticated(RaftKVError):
     """The credentials are missing, wrong or expired; the message does not say which."""
 

@@ -52,7 +52,7 @@ class WatchEvent:
     :ivar forms: the encoded event by format, so that it is encoded once for all watches.
     """
 
-    __slots__ = ("change", "forms", "revision", "size_bytes", "sub_revision")
+    __slots__ = ("_stripped", "change", "forms", "revision", "size_bytes", "sub_revision")
 
     def __init__(self, revision: int, sub_revision: int, change: Change) -> None:
         self.revision = revision
@@ -61,6 +61,14 @@ class WatchEvent:
         _, record, previous = change
         self.size_bytes = (len(record[0]) if record else 0) + (len(previous[0]) if previous else 0)
         self.forms: dict[object, bytes] | None = None
+        self._stripped: WatchEvent | None = None
+
+    def without_prefix(self, size_bytes: int) -> WatchEvent:
+        """Return the event without the prefix of its namespace; all watches share that one too."""
+        if self._stripped is None:
+            change = self.change._replace(key=self.change.key[size_bytes:])
+            self._stripped = WatchEvent(self.revision, self.sub_revision, change)
+        return self._stripped
 
     @property
     def is_delete(self) -> bool:

@@ -75,9 +75,10 @@ class LayeringTests(SynchronousTestCase):
         "persistence": {"errors", "interfaces", "config", "raft", "checksums"},
         "snapshot": {"errors", "interfaces", "raft", "persistence", "checksums"},
         "reading": {"errors", "interfaces", "kvstore"},
+        "access": {"errors", "interfaces", "config", "transport", "kvstore", "reading", "watches"},
         "protocols": {
             *("errors", "interfaces", "config", "raft", "kvstore", "reading", "sending", "descriptors", "wrongport"),
-            *("bufferlimit", "transport"),
+            *("bufferlimit", "transport", "access"),
         },
         "membership": {"errors", "interfaces", "raft", "protocols", "config"},
         "offline": {"errors", "reading", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot"},
@@ -88,13 +89,13 @@ class LayeringTests(SynchronousTestCase):
         "watches": {"errors"},
         "http2": set(),
         "etcd": {
-            *("errors", "interfaces", "kvstore", "reading", "watches", "config"),
+            *("errors", "interfaces", "kvstore", "reading", "watches", "config", "access", "transport"),
         },
         "web": {
             "http2",
             "etcd",
             *("errors", "interfaces", "kvstore", "reading", "sending", "descriptors", "watches", "wrongport"),
-            *("alarms", "bufferlimit", "config", "transport", "__version__"),
+            *("alarms", "bufferlimit", "config", "transport", "access", "__version__"),
         },
         "client": {"errors", "protocols", "kvstore", "reading", "transport", "__version__"},
         "bench": {"errors", "protocols", "kvstore", "client"},
@@ -138,6 +139,7 @@ class LayeringTests(SynchronousTestCase):
                 "feature_levels",
                 "read_results",
                 "callers",
+                "rights",
                 "account_commands",
                 "namespaces",
             )
@@ -150,6 +152,13 @@ class LayeringTests(SynchronousTestCase):
                 # Type checkers may import more, for the type of a state that is passed as an argument.
                 used = {module for module in imported_by(path) if module.startswith("raftkv.kvstore.")}
                 self.assertEqual(used - vocabulary, set(), str(path))
+
+    def test_one_authorization_point(self) -> None:
+        """The ports get the store from the authorizer: none of them accepts the unchecked one."""
+        for name in ("protocols", "etcd", "web"):
+            for path in modules(PACKAGE / name):
+                names = {node.name for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.alias)}
+                self.assertEqual(names & {"IKeyValue", "Replica", "LocalAccounts"}, set(), str(path))
 
     def test_generator_is_lean(self) -> None:
         """The load generator for raw sockets imports only the standard library, and no client."""

@@ -15,7 +15,7 @@ from raftkv.errors import ConfigurationError
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
-PATH_KEYS: Final = ("controlSocket", "tls.dir", "auth.initial", "raft.dataDir", "raft.archiveDir")
+PATH_KEYS: Final = ("controlSocket", "tls.dir", "auth.initial", "raft.dataDir", "raft.archiveDir", "audit.file")
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
 
 

@@ -161,6 +161,10 @@ class NodeConfig:
     tls_dir: str = ""
     tls_mode: TlsMode = ""
     tls_node_name: str = DEFAULT_NODE_NAME
+    login_ttl_seconds: float = 43_200.0
+    max_staleness_seconds: float = 60.0
+    audit_file: str = ""
+    audit_level: Literal["refusals", "writes", "all"] = "refusals"
     etcd_api: bool = True
     limits: Limits = field(default_factory=Limits)
     warnings: tuple[str, ...] = ()

@@ -326,6 +326,34 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="seconds",
         doc="Age, in cluster time, up to which past revisions can be read and watched. 0: unlimited.",
     ),
+    # -- auth and audit: logins, and the records of this node
+    Setting(
+        key="auth.sessionTTL",
+        field="login_ttl_seconds",
+        kind=Seconds(1, 86_400 * 365),
+        unit="seconds",
+        doc="Time until a login expires.",
+    ),
+    Setting(
+        key="auth.maxStaleness",
+        field="max_staleness_seconds",
+        kind=Seconds(2, 86_400 * 365),
+        unit="seconds",
+        doc="If there are users, time without a leader after which `stale` reads are `503 no_leader`, since the node "
+        "cannot learn of revocations.",
+    ),
+    Setting(
+        key="audit.file",
+        field="audit_file",
+        kind=Text("the path of a file"),
+        doc="File for the decisions of this node about requests, as JSON lines.",
+    ),
+    Setting(
+        key="audit.level",
+        field="audit_level",
+        kind=Choice(("refusals", "writes", "all")),
+        doc="Requests that `audit.file` records; `writes` includes refusals.",
+    ),
     # -- limits: what a node accepts, and how long it waits
     Setting(
         key="limits.maxKeyBytes",

@@ -10,6 +10,8 @@ from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
 
+from raftkv.access.authorizer import Authorizer, RouteRight
+from raftkv.access.credentials import Credentials
 from raftkv.config import Limits
 from raftkv.errors import Conflict
 from raftkv.etcd import cluster_service, etcd_streams, kv_service, lock_service, watch_service
@@ -25,7 +27,7 @@ from raftkv.etcd.etcd_calls import (
 )
 from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
 from raftkv.etcd.etcd_streams import EtcdStream
-from raftkv.interfaces import IKeyValue, INode
+from raftkv.interfaces import INode
 from raftkv.kvstore import commands
 
 
@@ -34,7 +36,7 @@ async def _authenticate(call: EtcdCall, request: Request) -> Response:
 
 
 #: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
-_CALLS: Final[dict[str, tuple[str, Callable[[EtcdCall, Request], Awaitable[Response]]]]] = {
+_CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitable[Response]]]]] = {
     "/etcdserverpb.KV/Range": ("keys", kv_service.read_range),
     "/etcdserverpb.KV/Put": ("keys", kv_service.put),
     "/etcdserverpb.KV/DeleteRange": ("keys", kv_service.delete_range),
@@ -82,14 +84,14 @@ class EtcdApi:
     """
 
     def __init__(
-        self, *, key_value: IKeyValue, node: INode, limits: Limits, clock: IReactorTime, random: Random
+        self, *, authorizer: Authorizer, node: INode, limits: Limits, clock: IReactorTime, random: Random
     ) -> None:
-        self._key_value = key_value
+        self._authorizer = authorizer
         self._member = EtcdMember(node=node, limits=limits, clock=clock, random=random)
 
     def at_turn_end(self, call: Callable[[], None]) -> bool:
         """Call a function after the responses of the current batch; return false if there is no batch."""
-        return self._key_value.at_turn_end(call)
+        return self._authorizer.at_turn_end(call)
 
     def call(
         self, method: str, request: Request, context: CallContext, done: Callable[[Response | EtcdError], None]
@@ -129,8 +131,9 @@ class EtcdApi:
         advice = "".join(f'; use "{command}"' for start, command in _ALTERNATIVES.items() if method.startswith(start))
         return server_error(UNIMPLEMENTED, f"raftkv does not support {method.rpartition('/')[2][:80]}{advice}")
 
-    async def _admit(self, call: EtcdCall, right: str) -> None:
-        call.store = self._key_value
+    async def _admit(self, call: EtcdCall, right: RouteRight) -> None:
+        context = call.context
+        call.store = await callback(partial(self._authorizer.admit, context.peer, Credentials(context.token), right))
         if not call.store.revision():
             await self._take_first_revision(call)
         elif call.context.requires_leader and self._member.node.leadership().leader is None:
@@ -147,5 +150,5 @@ class EtcdApi:
             return
         lock = commands.lock(_FIRST_REVISION, ttl_ms=math.ceil(self._member.limits.min_lease_ttl_seconds * 1000))
         both = (commands.in_session(_FIRST_REVISION, 0, lock), commands.unlock(_FIRST_REVISION))
-        await callback(partial(self._key_value.write, both))
+        await callback(partial(self._authorizer.write_as_node, both))
         await call.read()  # a follower gets the result before it has applied the entry

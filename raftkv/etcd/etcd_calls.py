@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import types
 from collections.abc import Callable, Coroutine, Generator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from random import Random
 from typing import Any, Final, Protocol, TypeVar
@@ -19,14 +19,16 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raftkv.access.caller_access import Access
 from raftkv.config import Limits
 from raftkv.errors import InvariantViolation, RaftKVError, StorageError
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, EtcdError, etcd_error, server_error
-from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Result
+from raftkv.interfaces import Command, Consistency, INode, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.transport.connection_facts import ConnectionFacts
 
 Request = Any  #: a protobuf message; the classes are created at run time
 Response = dict[str, Any]  #: the fields of a message by name
@@ -47,7 +49,7 @@ class CallContext:
 
     token: bytes = b""
     requires_leader: bool = False
-    peer: Any = None
+    peer: ConnectionFacts = field(default_factory=ConnectionFacts)
 
 
 class ResponseSink(Protocol):
@@ -139,7 +141,7 @@ class EtcdCall:
 
     __slots__ = ("_done", "_handler", "_is_cancelled", "_is_interruptible", "context", "member", "store")
 
-    store: IKeyValue
+    store: Access
 
     def __init__(self, member: EtcdMember, context: CallContext, done: Callable[[Any], None]) -> None:
         self.member = member

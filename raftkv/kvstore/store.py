@@ -654,6 +654,16 @@ class Store:
         """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
         return self._leases_and_locks.leases.owner(lease)
 
+    def owned_leases(self, namespace: int, users: Collection[int] | None) -> list[int]:
+        """Return the numbers of the leases of some users in a namespace, in order; ``None`` for all users."""
+        leases = self._leases_and_locks.leases
+        owner = leases.owners.rows.get
+        return [
+            number
+            for number in leases.numbers()
+            if (row := owner(number, (0, 0, 0)))[2] == namespace and (users is None or row[1] in users)
+        ]
+
     def lease_holdings(self, lease: int) -> tuple[Collection[bytes], Collection[bytes]]:
         """Return the keys of a lease, and the names of the locks that it holds or waits for, in any order."""
         locks = self._leases_and_locks.locks
@@ -689,10 +699,10 @@ class Store:
         ticket, holder = found
         return LockView(name, holder.token, holder.lease, ticket, locks.queued(name) - 1)
 
-    def locks(self, after: bytes = b"", *, limit: int, end: bytes = b"") -> list[LockView]:
-        """Return up to ``limit`` held locks with names after ``after`` and before ``end``, in order."""
+    def locks(self, after: bytes = b"", *, limit: int, start: bytes = b"", end: bytes = b"") -> list[LockView]:
+        """Return up to ``limit`` held locks of a range with names after ``after``, in order."""
         held = self._leases_and_locks.locks.names()
-        names = nsmallest(limit, (name for name in held if name > after and (not end or name < end)))
+        names = nsmallest(limit, (name for name in held if name > after and name >= start and (not end or name < end)))
         return [view for name in names if (view := self.lock(name)) is not None]
 
     def ticket(self, ticket: int) -> TicketView | None:

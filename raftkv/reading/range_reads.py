@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftkv.errors import FutureRevision, RaftKVError
-from raftkv.interfaces import Consistency, IKeyValue
+from raftkv.interfaces import Consistency
 from raftkv.kvstore.read_results import RangePage
 from raftkv.reading.continue_tokens import ContinueTokens, not_ours
 from raftkv.reading.turn_budget import TurnBudget
@@ -153,13 +153,29 @@ class RangeQuery:
     token: bytes | None = None
 
 
+class ReadableStore(Protocol):
+    """The methods of :class:`~raftkv.interfaces.IKeyValue` that a range needs."""
+
+    def barrier(
+        self,
+        consistency: Consistency,
+        done: Callable[[RaftKVError | None], None],
+        *,
+        max_stale_seconds: float | None = None,
+    ) -> None: ...
+
+    def revision(self) -> int: ...
+
+    def state(self) -> Store: ...
+
+
 class RangeReads:
     """Reads ranges of one store.
 
     :param turns: limits the work of all reads in one turn.
     """
 
-    def __init__(self, key_value: IKeyValue, tokens: ContinueTokens, turns: TurnBudget) -> None:
+    def __init__(self, key_value: ReadableStore, tokens: ContinueTokens, turns: TurnBudget) -> None:
         self._key_value = key_value
         self._tokens = tokens
         self._turns = turns

@@ -18,6 +18,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.client import sync
 from raftkv.client.answers import Answer
 from raftkv.client.handles import CallsHandle
@@ -50,7 +51,13 @@ class MemoryStore:
         assert life.replica is not None
         self._clock, self._replica = life.clock, life.replica
         node = life.replica
-        api = Api(key_value=node, node=node, limits=config.limits, clock=life.clock, wall_seconds=time.time)
+        api = Api(
+            authorizer=Authorizer(node, node, clock=life.clock, wall_seconds=time.time),
+            node=node,
+            limits=config.limits,
+            clock=life.clock,
+            wall_seconds=time.time,
+        )
         self._site = ApiSite(reactor=life.clock, api=api)
         self._lock = threading.Lock()
         self._inbox: deque[Callable[[], object]] = deque()  # from clients; also the garbage collector can append

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, MIN_PASSWORD_CHARACTERS
 from raftkv.config import Limits
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import OPERATORS, TARGETS
+from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED
 from raftkv.web.request_parameters import CONSISTENCIES, LARGEST_INTEGER, MAX_STALE_SECONDS
 
@@ -26,6 +28,8 @@ def _integer(lowest: int = 0, highest: int = LARGEST_INTEGER, **more: object) ->
 
 
 LISTED_LIMIT: Final[Schema] = _integer(1, MAX_LISTED, default=LISTED)  #: of ``limit`` in lists of leases and locks
+MAX_TOKEN_SECONDS: Final = 100 * 365 * 86_400
+ACCOUNT_NAME: Final[Schema] = {"type": "string", "pattern": "^[a-z0-9._-]{1,64}$"}
 LEASE_ID: Final[Schema] = _integer(1)
 MEMBER_ID: Final[Schema] = {"type": "string", "pattern": "^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$"}
 
@@ -88,7 +92,9 @@ def parameter_schemas(limits: Limits) -> dict[str, tuple[str, Schema]]:
         "lease": ("id of the lease that the key is attached to; 0 for none", _integer()),
         "ttl": ("seconds after which the key is deleted; cannot be combined with lease", _ttl(limits)),
         "token": ("fencing token of the holder", _integer(1)),
-        "force": ("allow the loss of the quorum", _FLAG),
+        "force": ("allow the loss of the quorum, or of the keys of a namespace", _FLAG),
+        "user": ("only those of this user", _TEXT),
+        "namespace": ("only those of this namespace", _TEXT),
         "fresh": ("take a new snapshot first", _FLAG),
         "from_revision": ("first revision whose events are sent", _integer(1)),
         "filter": ("only events of this type", {"enum": ["put", "delete"]}),
@@ -104,7 +110,14 @@ def _ttl(limits: Limits) -> Schema:
 
 def document_schemas(limits: Limits) -> dict[str, Schema]:
     """Return the schemas of all documents by name."""
-    return {**_requests(limits), **_transaction_requests(limits), **_key_responses(), **_node_responses()}
+    return {
+        **_requests(limits),
+        **_transaction_requests(limits),
+        **_key_responses(),
+        **_node_responses(),
+        **account_requests(),
+        **_account_responses(),
+    }
 
 
 def _requests(limits: Limits) -> dict[str, Schema]:
@@ -232,7 +245,7 @@ def _node_responses() -> dict[str, Schema]:
     error = _response({"code": _TEXT, "message": _TEXT, "outcome": {"enum": ["not_applied", "unknown"]}})
     snapshot = {"cluster_id": _TEXT, **dict.fromkeys(("index", "term", "revision", "bytes"), count), "checksum": _TEXT}
     return {
-        "Error": _response({"error": error}),
+        "Error": _response({"error": error}, {"needs": _response({"right": _TEXT})}),
         "OpenApi": {"type": "object"},
         "Health": _response({"status": {"enum": ["live", "ready"]}}),
         "Status": _response(
@@ -246,4 +259,59 @@ def _node_responses() -> dict[str, Schema]:
         "Snapshot": _response(snapshot),
         "Snapshots": _response({"snapshots": _list(reference("Snapshot"))}),
         "Archive": _response({"archived_index": count}),
+    }
+
+
+def _account_fields() -> dict[str, Schema]:
+    """Return the fields of a user, a role and a namespace. A document that was read can be written back."""
+    rate, quota = _either({"type": "number", "minimum": 0, "maximum": 10**9}), _either(_integer())
+    bounds = dict.fromkeys(("namespace", "key", "prefix", "start", "end"), _TEXT)
+    grant = _request(bounds, {"rights": _list({"enum": list(RANGE_RIGHTS)})})
+    lists = {"roles": _list(ACCOUNT_NAME), "certificates": _list({"type": "string", "pattern": "^(dns|uri):."})}
+    usage = {"keys": _integer(readOnly=True), "bytes": _integer(readOnly=True)}
+    name = {"name": {**ACCOUNT_NAME, "readOnly": True}}
+    flags = {"disabled": _FLAG, "has_password": {**_FLAG, "readOnly": True}}
+    return {
+        "User": {**name, **lists, "requests_per_second": rate, **flags},
+        "Role": {**name, "grants": _list(grant), "cluster": _list({"enum": list(CLUSTER_RIGHTS)})},
+        "Namespace": {**name, "max_keys": quota, "max_bytes": quota, "requests_per_second": rate, **usage},
+    }
+
+
+def account_requests() -> dict[str, Schema]:
+    """Return the schemas of the requests about accounts."""
+    fields, secret = _account_fields(), {"type": "string", "format": "password"}
+    password = {**secret, "minLength": MIN_PASSWORD_CHARACTERS, "maxLength": MAX_PASSWORD_CHARACTERS}
+    ttl = {"type": "number", "minimum": 1, "maximum": MAX_TOKEN_SECONDS}
+    right = {"enum": [*RANGE_RIGHTS, *CLUSTER_RIGHTS]}
+    return {
+        "Login": _request({"cookie": _FLAG}, {"user": _TEXT, "password": secret}),
+        "SetUser": _request({**fields["User"], "password": password, "password_hash": _either(secret)}),
+        "SetRole": _request(fields["Role"]),
+        "SetNamespace": _request(fields["Namespace"]),
+        "AddToken": _request({"user": ACCOUNT_NAME, "roles": _list(ACCOUNT_NAME), "ttl": ttl, "note": _TEXT}),
+        "CheckRight": _request({"key": _TEXT, "namespace": ACCOUNT_NAME}, {"user": ACCOUNT_NAME, "right": right}),
+        "CloseCluster": _request({"plaintext": _FLAG}),
+    }
+
+
+def _account_responses() -> dict[str, Schema]:
+    fields, count, text = _account_fields(), _integer(), _either(_TEXT)
+    time = _either({"type": "string", "format": "date-time"})
+    token = {"id": _TEXT, "user": _TEXT, "roles": _either(_list(_TEXT)), "created": time, "expires": time}
+    caller = {"user": text, "how": _TEXT, "address": _TEXT, "requests": count, "refused": count, "last": time}
+    entry = {"revision": count, "time": time, "user": _TEXT, "action": _TEXT}
+    details = dict.fromkeys(("token", "address", "namespace", "key", "name"), text)
+    rights = {"roles": _list(_TEXT), "grants": fields["Role"]["grants"], "cluster": _list(_TEXT)}
+    return {
+        **{name: _response(each) for name, each in fields.items()},
+        **{f"{name}s": _response({f"{name.lower()}s": _list(reference(name))}) for name in fields},
+        "Empty": {"type": "object"},
+        "NewToken": _response({"token": _TEXT, "id": _TEXT, "expires": time}, {"user": _TEXT}),
+        "Tokens": _response({"tokens": _list(_response({**token, "note": _TEXT, "login": _FLAG}))}),
+        "OwnRights": _response({"user": _TEXT, **rights, "how": _TEXT, "expires": time, "open": _FLAG}),
+        "Decision": _response({"allowed": _FLAG, "because": _TEXT}),
+        "Callers": _response({"callers": _list(_response(caller))}),
+        "Openness": _response({"open": _FLAG}),
+        "Audit": _response({"entries": _list(_response(entry, details)), "continue": text, "since_revision": count}),
     }

@@ -48,22 +48,35 @@ class NodeRoutes:
 
     def routes(self) -> tuple[HttpRoute, ...]:
         # Load balancers also check with OPTIONS, and read only the status, so it must be the same.
-        live = RouteMethod(serve=self.live, summary="Whether the process responds", response="Health")
-        ready = RouteMethod(serve=self.ready, summary="Whether the node can serve clients", response="Health")
+        live = RouteMethod(serve=self.live, right="public", summary="Whether the process responds", response="Health")
+        ready = RouteMethod(
+            serve=self.ready, right="public", summary="Whether the node can serve clients", response="Health"
+        )
         return (
             HttpRoute(
                 template="/v1/status",
-                methods={b"GET": RouteMethod(serve=self.status, summary="State of this node", response="Status")},
+                methods={
+                    b"GET": RouteMethod(
+                        serve=self.status, right="monitor", summary="State of this node", response="Status"
+                    )
+                },
             ),
             HttpRoute(
                 template="/v1/cluster",
-                methods={b"GET": RouteMethod(serve=self.cluster, summary="Members of the cluster", response="Cluster")},
+                methods={
+                    b"GET": RouteMethod(
+                        serve=self.cluster, right="monitor", summary="Members of the cluster", response="Cluster"
+                    )
+                },
             ),
             HttpRoute(
                 template="/v1/cluster/status",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.member_statuses, summary="State of all members", response="MemberStatuses"
+                        serve=self.member_statuses,
+                        right="monitor",
+                        summary="State of all members",
+                        response="MemberStatuses",
                     )
                 },
             ),
@@ -73,7 +86,10 @@ class NodeRoutes:
                 template="/metrics",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.metrics, summary="Metrics for Prometheus", media_types=("text/plain",)
+                        serve=self.metrics,
+                        right="monitor",
+                        summary="Metrics for Prometheus",
+                        media_types=("text/plain",),
                     )
                 },
             ),
@@ -94,7 +110,7 @@ class NodeRoutes:
     def ready(self, exchange: Exchange, parameters: Parameters) -> None:
         is_ready, reason = self._node.is_ready()
         if not is_ready:
-            raise NotReady(reason)
+            raise NotReady(reason if exchange.access.may_monitor else "the node is not ready")
         exchange.answer(_healthy(exchange, "ready"))
 
     def metrics(self, exchange: Exchange, parameters: Parameters) -> None:
@@ -114,6 +130,7 @@ class MemberRoutes:
                 methods={
                     b"POST": RouteMethod(
                         serve=self.change,
+                        right="operate",
                         summary="Add, remove, promote or demote members",
                         body="json",
                         document="ChangeMembers",
@@ -125,7 +142,7 @@ class MemberRoutes:
                 template="/v1/cluster/members/{id}",
                 methods={
                     b"DELETE": RouteMethod(
-                        serve=self.remove, summary="Remove a member", query=_FORCE, response="Cluster"
+                        serve=self.remove, right="operate", summary="Remove a member", query=_FORCE, response="Cluster"
                     )
                 },
             ),
@@ -133,7 +150,11 @@ class MemberRoutes:
                 template="/v1/cluster/members/{id}/promote",
                 methods={
                     b"POST": RouteMethod(
-                        serve=self.promote, summary="Make a learner a voter", query=_FORCE, response="Cluster"
+                        serve=self.promote,
+                        right="operate",
+                        summary="Make a learner a voter",
+                        query=_FORCE,
+                        response="Cluster",
                     )
                 },
             ),
@@ -142,6 +163,7 @@ class MemberRoutes:
                 methods={
                     b"POST": RouteMethod(
                         serve=self.transfer,
+                        right="operate",
                         summary="Transfer the leadership",
                         body="json",
                         document="TransferLeadership",
@@ -155,6 +177,7 @@ class MemberRoutes:
                 methods={
                     b"POST": RouteMethod(
                         serve=self.lower_feature_level,
+                        right="operate",
                         summary="Lower the feature level before a downgrade",
                         body="json",
                         document="LowerFeatureLevel",

@@ -96,15 +96,18 @@ class DashboardRoutes:
         self._files = _files()
 
     def routes(self) -> tuple[HttpRoute, ...]:
-        check = RouteMethod(serve=self._check, summary="Whether the node can serve clients", response="Health")
+        check = RouteMethod(
+            serve=self._check, right="public", summary="Whether the node can serve clients", response="Health"
+        )
         page = RouteMethod(
             serve=self.page,
+            right="public",
             summary="The dashboard for browsers, and the health check for all others",
             response="Health",
             media_types=("text/html",),
         )
         types = tuple(content_type.decode("ascii").partition(";")[0] for content_type in _TYPES.values())
-        file = RouteMethod(serve=self.file, summary="A file of the dashboard", media_types=types)
+        file = RouteMethod(serve=self.file, right="public", summary="A file of the dashboard", media_types=types)
         return (
             HttpRoute(template="/", methods={b"GET": page, b"OPTIONS": check}),
             HttpRoute(template="/dashboard/{name}", methods={b"GET": file}),

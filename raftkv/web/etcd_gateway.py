@@ -64,10 +64,10 @@ class EtcdGateway:
         self._turns = TurnBudget(clock)
 
     def routes(self) -> Iterator[HttpRoute]:
-        version = RouteMethod(serve=self.version, summary="The version of etcd's API")
+        version = RouteMethod(serve=self.version, right="public", summary="The version of etcd's API")
         yield HttpRoute(template="/version", methods={b"GET": version})
         for method in METHODS.values():
-            post = RouteMethod(serve=partial(self.serve, method), summary=method.path, body="json")
+            post = RouteMethod(serve=partial(self.serve, method), right="etcd", summary=method.path, body="json")
             for path in method.gateway_paths:
                 yield HttpRoute(template=path, is_direct=True, methods={b"POST": post})
 
@@ -85,6 +85,7 @@ class EtcdGateway:
         context = CallContext(
             token=headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
             requires_leader=headers.get(b"grpc-metadata-hasleader") == b"true",
+            peer=exchange.peer,
         )
         if method.streams_responses:
             lines = _JsonLines(exchange, method, self._limits.watch_buffer_bytes)

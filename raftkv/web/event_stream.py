@@ -12,7 +12,7 @@ from typing import Final
 import orjson
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from raftkv.errors import Compacted, Overflow, RaftKVError
+from raftkv.errors import Compacted, Forbidden, Overflow, RaftKVError, Unauthenticated
 from raftkv.interfaces import Record
 from raftkv.watches import IWatch, WatchEvent
 from raftkv.web.http.error_responses import fail, status_code
@@ -124,6 +124,10 @@ class EventStream(BodySource):
             self._write(compacted_text(error.compact_revision, has_id=self._clock is not None))
         elif isinstance(error, Overflow):
             self._write(overflow_text(error.revision))
+        elif isinstance(error, (Unauthenticated, Forbidden)):
+            self._write(
+                b"event: unauthorized\ndata: %b\n\n" % orjson.dumps({"code": error.code, "message": str(error)})
+            )
         # After any other error, the client resumes from its last event, on this or another node.
         self._finish()
 

@@ -7,6 +7,7 @@ directly, without Klein's routing, through the same :meth:`Api.serve`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from klein import Klein
@@ -19,13 +20,18 @@ from twisted.web.iweb import IRequest
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import BaseConverter
 
+from raftkv.access.authorizer import Authorizer
+from raftkv.access.caller_access import Access
+from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import LIMIT_KEYS, Limits
-from raftkv.errors import MethodNotAllowed, NotFound
+from raftkv.errors import MethodNotAllowed, NotFound, RaftKVError, Unauthenticated
 from raftkv.etcd.etcd_api import EtcdApi
-from raftkv.interfaces import IBackups, IKeyValue, INode
+from raftkv.interfaces import IBackups, INode
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.range_reads import RangeReads
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.transport.connection_facts import facts_of
+from raftkv.web.account_routes import AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
 from raftkv.web.etcd_gateway import EtcdGateway
@@ -40,6 +46,7 @@ from raftkv.web.lock_routes import ElectionRoutes, LockRoutes
 from raftkv.web.openapi import OpenApiRoute
 from raftkv.web.prometheus_metrics import RequestMetrics, make_registry
 from raftkv.web.range_routes import RangeRoutes
+from raftkv.web.request_credentials import NAMESPACE_PATH, cookie_header, credentials_of, split_namespace
 from raftkv.web.request_parameters import check_origin, query_parameters
 from raftkv.web.routes import HttpRoute, RouteMethod, with_slash
 from raftkv.web.snapshot_routes import SnapshotRoutes
@@ -62,7 +69,7 @@ class Api:
     def __init__(
         self,
         *,
-        key_value: IKeyValue,
+        authorizer: Authorizer,
         node: INode,
         limits: Limits,
         clock: IReactorTime,
@@ -79,28 +86,30 @@ class Api:
         :param backups: the node's snapshots.
         """
         self.etcd = etcd
+        self.authorizer = authorizer
         self.limits = limits
         self.access_log = access_log
         self.seconds = clock.seconds
         self.metrics = RequestMetrics(clock.seconds)
         self.common_headers = CommonHeaders(node, wall_seconds)
         self.open_bodies = OpenBodies()
-        store = StoreAccess(key_value, limits)
+        store = StoreAccess(limits)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
         node_routes = NodeRoutes(node, make_registry(node, self.metrics, *collectors))
         routes = (
             *KeyRoutes(store).routes(),
-            *RangeRoutes(store, RangeReads(key_value, tokens, TurnBudget(clock))).routes(),
+            *RangeRoutes(store, tokens, TurnBudget(clock)).routes(),
             *TransactionRoutes(store, tokens).routes(),
             *LeaseRoutes(store, tokens).routes(),
             *LockRoutes(store, tokens).routes(),
             *ElectionRoutes(store).routes(),
-            *WatchRoutes(key_value, node, limits, clock).routes(),
+            *WatchRoutes(node, limits, clock).routes(),
             *node_routes.routes(),
             *DashboardRoutes(node, node_routes.ready).routes(),
             *MemberRoutes(node).routes(),
             *SnapshotRoutes(backups).routes(),
+            *AccountRoutes(authorizer).routes(),
             *description.routes(),
         )
         description.described = routes
@@ -116,14 +125,19 @@ class Api:
         """Return the route for a raw path if connections serve it directly."""
         if path.startswith(KEY_PREFIX) and path != KEY_PREFIX:
             return self._key_route
-        return self._direct_routes.get(path)
+        route = self._direct_routes.get(path)
+        if route is None:
+            namespace, rest = split_namespace(path)
+            if namespace and not rest.startswith(NAMESPACE_PATH):
+                return self.direct_route(rest)
+        return route
 
     def max_body_bytes(self, method: bytes, path: bytes) -> tuple[int, str]:
         """Return the maximum size of a request's body, and the setting that defines it.
 
         Connections call this after the headers, so that they never read a body that is too large.
         """
-        if method == b"PUT" and path.startswith(KEY_PREFIX):
+        if method == b"PUT" and (path.startswith(KEY_PREFIX) or split_namespace(path)[1].startswith(KEY_PREFIX)):
             return self.limits.max_value_bytes, LIMIT_KEYS["max_value_bytes"]
         return self.limits.max_body_bytes, LIMIT_KEYS["max_body_bytes"]
 
@@ -146,9 +160,35 @@ class Api:
                     self._check_body(exchange)
                 if method.body == "none":
                     exchange.body = b""  # free the memory before the response
-            method.serve(exchange, query_parameters(exchange.query, method.query))
+            self._admit(method, exchange)
         except Exception as error:
             fail(exchange, error)
+
+    def _admit(self, method: RouteMethod, exchange: Exchange) -> None:
+        """Serve a request if its client has the right that the route declares."""
+        right, headers, namespace = method.right, exchange.headers, DEFAULT_NAMESPACE
+        if exchange.path.startswith(NAMESPACE_PATH):
+            if right == "etcd":
+                raise NotFound("etcd's API only serves the namespace default, without /ns/NAME")
+            namespace, exchange.path = split_namespace(exchange.path)
+        if right != "etcd":
+            has_credentials = b"authorization" in headers or (b"cookie" in headers and right != "public")
+            credentials = credentials_of(headers) if has_credentials else NO_CREDENTIALS
+            access = self.authorizer.readmit(exchange.peer, credentials, namespace) if right == "keys" else None
+            if access is None:
+                self.authorizer.admit(
+                    exchange.peer,
+                    credentials,
+                    right,
+                    partial(_admitted, method, exchange, credentials),
+                    namespace=namespace,
+                    action=f"{exchange.method.decode('ascii')} {exchange.route}",
+                    is_stale="consistency" in method.query and b"consistency=stale" in exchange.query.split(b"&"),
+                    is_local=method.is_local or (method.is_store_write and right != "keys"),  # the leader checks it
+                )
+                return
+            exchange.access = access
+        method.serve(exchange, query_parameters(exchange.query, method.query))
 
     def refuse(self, exchange: Exchange, error: Exception) -> None:
         """Answer a request without a route."""
@@ -175,6 +215,18 @@ class Api:
             raise body_too_large(len(exchange.body), limit, setting)
 
 
+def _admitted(method: RouteMethod, exchange: Exchange, credentials: Credentials, outcome: Access | RaftKVError) -> None:
+    if isinstance(outcome, RaftKVError):
+        is_dead_cookie = credentials.is_cookie and isinstance(outcome, Unauthenticated)
+        fail(exchange, outcome, (cookie_header("", is_tls=exchange.peer.is_tls),) if is_dead_cookie else ())
+        return
+    exchange.access = outcome
+    try:
+        method.serve(exchange, query_parameters(exchange.query, method.query))
+    except Exception as error:
+        fail(exchange, error)
+
+
 # -- Klein ------------------------------------------------------------------------------------------------------------
 
 
@@ -194,7 +246,7 @@ class ApiResource(KleinResource):
         Twisted's decoded path does not distinguish ``%2F`` from a slash, and Klein answers a path that is not UTF-8
         with a plain text of its own.
         """
-        path = request.uri.partition(b"?")[0]
+        _, path = split_namespace(request.uri.partition(b"?")[0])
         request.prepath = []
         request.postpath = path[1:].decode("latin-1").encode("utf-8").split(b"/")
         if path == b"*":  # OPTIONS for the whole server
@@ -268,14 +320,15 @@ def _exchange_of(request: IRequest, api: Api, send: Callable[[HttpResponse | Str
     headers = {name.lower(): b", ".join(values) for name, values in request.requestHeaders.getAllRawHeaders()}
     body = request.content.read()
     request.content.close()  # frees its copy of the body
-    return Exchange(request.method, path, query, headers, body, api.seconds(), send)
+    peer = facts_of(request.transport)  # type: ignore[attr-defined]  # of twisted.web.server.Request
+    return Exchange(request.method, path, query, headers, body, api.seconds(), send, peer)
 
 
 def _set_head(request: IRequest, api: Api, status: int, headers: Headers, length: int | None) -> None:
     """Set status and headers, in the same order as :class:`~raftkv.web.http.http_connection.HttpConnection`."""
     request.setResponseCode(status, REASONS[status])
     request.defaultContentType = None  # type: ignore[attr-defined]  # of twisted.web.server.Request; not text/html
-    for name, value in (*api.common_headers.pairs(), *headers):
+    for name, value in (*api.common_headers.pairs(status), *headers):
         request.responseHeaders.setRawHeaders(name, [value])
     if length is not None and status not in BODILESS:
         request.responseHeaders.setRawHeaders(b"Content-Length", [b"%d" % length])

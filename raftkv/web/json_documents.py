@@ -24,10 +24,11 @@ MAX_STRUCTURE_BYTES: Final = 256 * 1024  #: of a document, outside of its string
 _SHOWN_CHARACTERS: Final = 40  # of malformed JSON, in messages
 
 
-def json_object(body: bytes, allowed: Collection[str]) -> dict[str, Any]:
+def json_object(body: bytes, allowed: Collection[str], *, is_secret: bool = False) -> dict[str, Any]:
     """Return the object in a body.
 
     :param allowed: the fields of the route.
+    :param is_secret: whether it may contain a password, so that errors must not quote it.
     :raises BadRequest: the body is not a JSON object, or a field is unknown or repeated.
     :raises TooLarge: it has more than :data:`MAX_STRUCTURE_BYTES` outside of its strings.
     """
@@ -39,6 +40,8 @@ def json_object(body: bytes, allowed: Collection[str]) -> dict[str, Any]:
     try:
         document = orjson.loads(body)
     except orjson.JSONDecodeError as error:
+        if is_secret:
+            raise BadRequest(f"body: malformed JSON at character {error.pos}") from None
         raise _malformed(body, error) from None
     if type(document) is not dict:
         raise BadRequest(f"body: expected a JSON object, found {kind_of(document)}")

@@ -73,7 +73,12 @@ class KeyRoutes:
                 is_direct=True,
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.get, summary="Read a key", query=_KEY | read, required=_KEY, response="Record"
+                        serve=self.get,
+                        right="keys",
+                        summary="Read a key",
+                        query=_KEY | read,
+                        required=_KEY,
+                        response="Record",
                     )
                 },
             ),
@@ -83,6 +88,7 @@ class KeyRoutes:
                 methods={
                     b"POST": RouteMethod(
                         serve=self.set,
+                        right="keys",
                         summary="Set a key",
                         body="json",
                         document="SetKey",
@@ -97,6 +103,7 @@ class KeyRoutes:
                 methods={
                     b"DELETE": RouteMethod(
                         serve=self.delete,
+                        right="keys",
                         summary="Delete a key",
                         query=_KEY,
                         required=_KEY,
@@ -111,6 +118,7 @@ class KeyRoutes:
                 methods={
                     b"GET": RouteMethod(
                         serve=self.get_key,
+                        right="keys",
                         summary="Read a key",
                         query=read,
                         response="Record",
@@ -118,6 +126,7 @@ class KeyRoutes:
                     ),
                     b"PUT": RouteMethod(
                         serve=self.put_key,
+                        right="keys",
                         summary="Set a key to the body",
                         query=write,
                         body="value",
@@ -125,7 +134,11 @@ class KeyRoutes:
                         is_store_write=True,
                     ),
                     b"DELETE": RouteMethod(
-                        serve=self.delete_key, summary="Delete a key", response="Deleted", is_store_write=True
+                        serve=self.delete_key,
+                        right="keys",
+                        summary="Delete a key",
+                        response="Deleted",
+                        is_store_write=True,
                     ),
                 },
             ),
@@ -135,6 +148,7 @@ class KeyRoutes:
                 methods={
                     b"POST": RouteMethod(
                         serve=self.increment,
+                        right="keys",
                         summary="Add to a counter",
                         body="json",
                         document="Increment",

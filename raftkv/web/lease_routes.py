@@ -41,10 +41,15 @@ class LeaseRoutes:
                 template="/v1/leases",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.list, summary="List the leases", query=PAGE | CONSISTENCY, response="Leases"
+                        serve=self.list,
+                        right="keys",
+                        summary="List the leases",
+                        query=PAGE | CONSISTENCY,
+                        response="Leases",
                     ),
                     b"POST": RouteMethod(
                         serve=self.grant,
+                        right="keys",
                         summary="Grant a lease",
                         body="json",
                         document="GrantLease",
@@ -58,12 +63,14 @@ class LeaseRoutes:
                 methods={
                     b"GET": RouteMethod(
                         serve=self.get,
+                        right="keys",
                         summary="Read a lease and its keys",
                         query=CONSISTENCY | {"limit"},
                         response="Lease",
                     ),
                     b"DELETE": RouteMethod(
                         serve=self.revoke,
+                        right="keys",
                         summary="Revoke a lease and delete its keys",
                         response="RevokedLease",
                         is_store_write=True,
@@ -74,7 +81,11 @@ class LeaseRoutes:
                 template="/v1/leases/{id}/keepalive",
                 methods={
                     b"POST": RouteMethod(
-                        serve=self.keep_alive, summary="Renew a lease", response="Lease", is_store_write=True
+                        serve=self.keep_alive,
+                        right="keys",
+                        summary="Renew a lease",
+                        response="Lease",
+                        is_store_write=True,
                     )
                 },
             ),

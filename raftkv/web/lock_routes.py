@@ -27,8 +27,8 @@ from raftkv.web.json_documents import (
     value_field,
 )
 from raftkv.web.lease_routes import after_of, limit_of
-from raftkv.web.request_parameters import Parameters, check_json_type, checked_key, number_of, percent_decoded
-from raftkv.web.routes import CONSISTENCY, PAGE, TOKEN, HttpRoute, RouteMethod
+from raftkv.web.request_parameters import Parameters, check_json_type, checked_key, number_of, percent_decoded, range_of
+from raftkv.web.routes import CONSISTENCY, PAGE, RANGE, TOKEN, HttpRoute, RouteMethod
 from raftkv.web.store_access import StoreAccess
 
 if TYPE_CHECKING:
@@ -56,7 +56,11 @@ class LockRoutes:
                 template="/v1/locks",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.list, summary="List the locks", query=PAGE | CONSISTENCY, response="Locks"
+                        serve=self.list,
+                        right="keys",
+                        summary="List the locks",
+                        query=RANGE | PAGE | CONSISTENCY,
+                        response="Locks",
                     )
                 },
             ),
@@ -64,10 +68,15 @@ class LockRoutes:
                 template="/v1/locks/{name}",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.get, summary="Read the holder of a lock", query=CONSISTENCY, response="Lock"
+                        serve=self.get,
+                        right="keys",
+                        summary="Read the holder of a lock",
+                        query=CONSISTENCY,
+                        response="Lock",
                     ),
                     b"POST": RouteMethod(
                         serve=self.acquire,
+                        right="keys",
                         summary="Acquire a lock, or wait for it",
                         body="json",
                         document="AcquireLock",
@@ -77,6 +86,7 @@ class LockRoutes:
                     ),
                     b"DELETE": RouteMethod(
                         serve=self.release,
+                        right="keys",
                         summary="Release a lock",
                         query=TOKEN,
                         response="Released",
@@ -110,9 +120,10 @@ class LockRoutes:
     def list(self, exchange: Exchange, parameters: Parameters) -> None:
         limit = limit_of(parameters)
         after = after_of(parameters, self._tokens, "locks", b"")
+        start, end = range_of(parameters, self._store.limits) or (b"", b"")
 
         def serve(state: Store) -> HttpResponse:
-            found = state.locks(after, limit=limit)
+            found = state.locks(after, limit=limit, start=start, end=end)
             token = self._tokens.seal(("locks",), (found[-1].name,)) if found and len(found) == limit else None
             listed = [_lock_document(lock.name.decode("utf-8"), lock, state) for lock in found]
             return json_response({"locks": listed, "continue": token})
@@ -148,10 +159,11 @@ class ElectionRoutes:
                 template="/v1/elections/{name}",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.get, summary="Read the leader", query=CONSISTENCY, response="Election"
+                        serve=self.get, right="keys", summary="Read the leader", query=CONSISTENCY, response="Election"
                     ),
                     b"POST": RouteMethod(
                         serve=self.campaign,
+                        right="keys",
                         summary="Campaign, until elected",
                         body="json",
                         document="Campaign",
@@ -161,6 +173,7 @@ class ElectionRoutes:
                     ),
                     b"PUT": RouteMethod(
                         serve=self.proclaim,
+                        right="keys",
                         summary="Change the leader's value",
                         query=TOKEN,
                         required=TOKEN,
@@ -170,7 +183,12 @@ class ElectionRoutes:
                         is_store_write=True,
                     ),
                     b"DELETE": RouteMethod(
-                        serve=self.resign, summary="Resign", query=TOKEN, response="Released", is_store_write=True
+                        serve=self.resign,
+                        right="keys",
+                        summary="Resign",
+                        query=TOKEN,
+                        response="Released",
+                        is_store_write=True,
                     ),
                 },
             ),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.errors import Compacted, RaftKVError
+from raftkv.errors import Compacted, Forbidden, RaftKVError, Unauthenticated
 from raftkv.watches import IWatch, WatchEvent
 from raftkv.web.event_stream import event_json
 from raftkv.web.http.error_responses import fail
@@ -76,7 +76,8 @@ class LongPoll(BodySource):
     def ended(self, error: RaftKVError) -> None:
         if self._is_over:
             return
-        can_answer = self._is_between_revisions and (self._size_bytes > 0 or not isinstance(error, Compacted))
+        is_final = isinstance(error, (Compacted, Unauthenticated, Forbidden))
+        can_answer = self._is_between_revisions and (self._size_bytes > 0 or not is_final)
         if self._is_streaming and not self._is_between_revisions and self._body is not None:
             self._is_over = True
             self._body.break_off(error)

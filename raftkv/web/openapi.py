@@ -9,6 +9,7 @@ from typing import Any, Final
 from raftkv import __version__
 from raftkv.config import Limits
 from raftkv.web.api_schemas import (
+    ACCOUNT_NAME,
     LEASE_ID,
     LISTED_LIMIT,
     MEMBER_ID,
@@ -23,10 +24,11 @@ from raftkv.web.routes import BYTES_TYPE, EVENT_STREAM_TYPE, HttpRoute, RouteMet
 
 _DESCRIPTION: Final = (
     "A replicated, linearizable key-value store. Every node serves this API. A write with `X-Client-Id` and "
-    "`X-Request-Seq` can be repeated without being applied twice."
+    "`X-Request-Seq` can be repeated without being applied twice. `/ns/NAME` before a path selects a namespace."
 )
+_SCHEMES: Final = {scheme: {"type": "http", "scheme": scheme} for scheme in ("bearer", "basic")}
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
-_LISTS: Final = ("/v1/leases", "/v1/locks", "/v1/watches")  #: with a maximum for ``limit``
+_LISTS: Final = ("/v1/leases", "/v1/locks", "/v1/watches", "/v1/audit")  #: with a maximum for ``limit``
 
 _HEADERS: Final[Mapping[str, tuple[str, Schema]]] = {
     "X-Client-Id": (
@@ -55,7 +57,7 @@ class OpenApiRoute:
         self._limits = limits
 
     def routes(self) -> tuple[HttpRoute, ...]:
-        get = RouteMethod(serve=self.get, summary="Describe this API in OpenAPI", response="OpenApi")
+        get = RouteMethod(serve=self.get, right="public", summary="Describe this API in OpenAPI", response="OpenApi")
         return (HttpRoute(template="/openapi.json", methods={b"GET": get}),)
 
     def get(self, exchange: Exchange, parameters: Parameters) -> None:
@@ -80,7 +82,8 @@ def openapi_document(routes: Iterable[HttpRoute], limits: Limits) -> dict[str, A
         "openapi": "3.1.0",
         "info": {"title": "raftkv", "version": __version__, "description": _DESCRIPTION},
         "paths": paths,
-        "components": {"schemas": document_schemas(limits)},
+        "security": [{}, *({scheme: []} for scheme in _SCHEMES)],  # an open cluster needs none
+        "components": {"schemas": document_schemas(limits), "securitySchemes": _SCHEMES},
     }
 
 
@@ -100,6 +103,7 @@ def _operation(
         parameters += [_parameter("header", name, *described) for name, described in _HEADERS.items()]
     operation: dict[str, Any] = {
         "summary": entry.summary,
+        "x-right": entry.right,
         "tags": [_tag(route.template)],
         "operationId": _operation_id(method, route.template),
         "parameters": parameters,
@@ -114,6 +118,8 @@ def _operation(
 
 
 def _path_schema(name: str, template: str) -> Schema:
+    if template.startswith(("/v1/auth/", "/v1/namespaces/")):
+        return ACCOUNT_NAME
     if name != "id":
         return {"type": "string", "minLength": 1}
     return MEMBER_ID if template.startswith("/v1/cluster/") else LEASE_ID

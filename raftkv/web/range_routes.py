@@ -16,14 +16,23 @@ from twisted.internet.defer import Deferred
 from raftkv.errors import BadRequest, RaftKVError
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import named_range
 from raftkv.kvstore.read_results import RangePage
+from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
+from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import ChunkedSource, StreamedResponse
 from raftkv.web.json_documents import record_document
-from raftkv.web.request_parameters import Parameters, consistency_of, flag_of, max_stale_of, number_of, text_of
+from raftkv.web.request_parameters import (
+    Parameters,
+    consistency_of,
+    flag_of,
+    max_stale_of,
+    number_of,
+    range_of,
+    text_of,
+)
 from raftkv.web.routes import CONSISTENCY, PAGE, RANGE, HttpRoute, RouteMethod
 from raftkv.web.store_access import StoreAccess, staleness_header
 
@@ -33,9 +42,10 @@ _READ: Final = RANGE | PAGE | CONSISTENCY | {"revision", "reverse", "keys_only",
 class RangeRoutes:
     """Serves ranges of keys."""
 
-    def __init__(self, store: StoreAccess, ranges: RangeReads) -> None:
+    def __init__(self, store: StoreAccess, tokens: ContinueTokens, turns: TurnBudget) -> None:
         self._store = store
-        self._ranges = ranges
+        self._tokens = tokens
+        self._turns = turns
 
     def routes(self) -> tuple[HttpRoute, ...]:
         return (
@@ -43,9 +53,12 @@ class RangeRoutes:
                 template="/v1/kv",
                 is_direct=True,
                 methods={
-                    b"GET": RouteMethod(serve=self.get, summary="Read a range of keys", query=_READ, response="Range"),
+                    b"GET": RouteMethod(
+                        serve=self.get, right="keys", summary="Read a range of keys", query=_READ, response="Range"
+                    ),
                     b"DELETE": RouteMethod(
                         serve=self.delete,
+                        right="keys",
                         summary="Delete a range of keys",
                         query=RANGE,
                         response="DeletedRange",
@@ -63,7 +76,8 @@ class RangeRoutes:
             count_only=flag_of(parameters, "count_only"),
             token=parameters.get("continue"),
         )
-        position = self._ranges.position_of(question)
+        ranges = RangeReads(exchange.access, self._tokens, self._turns)
+        position = ranges.position_of(question)
         consistency = consistency_of(parameters)
         max_stale = max_stale_of(parameters, consistency)
 
@@ -73,26 +87,22 @@ class RangeRoutes:
                 if error is not None:
                     raise error
                 if consistency == "stale":
-                    staleness = staleness_header(self._store.key_value.staleness())
-                self._answer(exchange, question, position, staleness)
+                    staleness = staleness_header(exchange.access.staleness())
+                self._answer(exchange, ranges, question, position, staleness)
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
-        self._ranges.when_readable(position, consistency, max_stale, readable)
+        exchange.access.limit_read()
+        ranges.when_readable(position, consistency, max_stale, readable)
 
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
-        found = self._range(parameters)
+        found = range_of(parameters, self._store.limits)
         if found is None:
             raise BadRequest("prefix: missing; expected prefix, or start and end (prefix= means every key)")
         self._store.write(exchange, commands.delete_range(*found), _deleted)
 
-    def _range(self, parameters: Parameters) -> tuple[bytes, bytes] | None:
-        limit = self._store.limits.max_key_bytes
-        prefix, start, end = (text_of(parameters, name, limit) for name in ("prefix", "start", "end"))
-        return named_range(prefix, start, end)
-
     def _request(self, parameters: Parameters) -> RangeRequest:
-        start, end = self._range(parameters) or (b"", b"")
+        start, end = range_of(parameters, self._store.limits) or (b"", b"")
         delimiter = text_of(parameters, "delimiter", self._store.limits.max_key_bytes)
         if delimiter == b"":
             raise BadRequest("delimiter: must not be empty")
@@ -106,19 +116,24 @@ class RangeRoutes:
         )
 
     def _answer(
-        self, exchange: Exchange, question: RangeQuery, position: RangePosition | None, headers: Headers
+        self,
+        exchange: Exchange,
+        ranges: RangeReads,
+        question: RangeQuery,
+        position: RangePosition | None,
+        headers: Headers,
     ) -> None:
         document = RangeDocument(
-            self._ranges.begin(question, position),
+            ranges.begin(question, position),
             limit=question.limit,
-            seal=partial(self._ranges.seal, question.request),
+            seal=partial(ranges.seal, question.request),
         )
         pieces = document.count_alone() if question.count_only else document.pieces()
         first = next(pieces)
         if document.is_done:
             exchange.answer(HttpResponse(200, JSON + headers, first))
         else:
-            source = ChunkedSource(_LargeRange(self._ranges, document, pieces, first).next_chunk)
+            source = ChunkedSource(_LargeRange(ranges, document, pieces, first).next_chunk)
             exchange.stream(StreamedResponse(200, JSON + headers, source))
 
 

@@ -13,6 +13,7 @@ from urllib.parse import unquote_to_bytes
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import BadRequest, Forbidden, TooLarge, UnsupportedMediaType
 from raftkv.interfaces import Consistency
+from raftkv.kvstore.command_checks import named_range
 from raftkv.web.http.request_parser import shown
 
 Parameters = Mapping[str, bytes]
@@ -174,6 +175,12 @@ def text_of(parameters: Parameters, name: str, max_bytes: int) -> bytes | None:
     """Return a prefix or the bound of a range, ``None`` if it is missing; see :func:`checked_edge`."""
     raw = parameters.get(name)
     return None if raw is None else checked_edge(name, raw, max_bytes)
+
+
+def range_of(parameters: Parameters, limits: Limits) -> tuple[bytes, bytes] | None:
+    """Return the bounds for ``prefix``, or ``start`` and ``end``; ``None`` if all are missing."""
+    prefix, start, end = (text_of(parameters, name, limits.max_key_bytes) for name in ("prefix", "start", "end"))
+    return named_range(prefix, start, end)
 
 
 def consistency_of(parameters: Parameters) -> Consistency:

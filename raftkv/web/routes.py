@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
+from raftkv.access.authorizer import RouteRight
 from raftkv.web.http.exchange import Exchange
 from raftkv.web.request_parameters import Parameters
 
@@ -30,6 +31,8 @@ class RouteMethod:
     """One method of a route.
 
     :ivar serve: answers the exchange, now or later, or raises the error to answer it with.
+    :ivar right: what the client needs; ``etcd`` if etcd's API admits the client, with its own credentials and errors.
+    :ivar is_local: whether a method for ``operate`` or ``admin`` only concerns this node, and works without a leader.
     :ivar query: the allowed query parameters.
     :ivar required: those that are required.
     :ivar body: what the method reads: nothing, a JSON document, or the bytes of a value.
@@ -41,6 +44,7 @@ class RouteMethod:
     """
 
     serve: Serve
+    right: RouteRight | Literal["etcd"]
     summary: str
     query: frozenset[str] = frozenset()
     required: frozenset[str] = frozenset()
@@ -50,6 +54,7 @@ class RouteMethod:
     response: str = ""
     media_types: tuple[str, ...] = ()
     is_store_write: bool = False
+    is_local: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

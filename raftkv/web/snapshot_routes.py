@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from raftkv.errors import BadRequest, NotFound, PreconditionFailed, RaftKVError
@@ -48,10 +48,18 @@ class SnapshotRoutes:
                 template="/v1/snapshots",
                 methods={
                     b"GET": RouteMethod(
-                        serve=self.list, summary="List the snapshots of this node", response="Snapshots"
+                        serve=self.list,
+                        right="monitor",
+                        summary="List the snapshots of this node",
+                        response="Snapshots",
                     ),
                     b"POST": RouteMethod(
-                        serve=self.take, summary="Take a snapshot", query=_CONSISTENCY, response="Snapshot"
+                        serve=self.take,
+                        right="operate",
+                        is_local=True,
+                        summary="Take a snapshot",
+                        query=_CONSISTENCY,
+                        response="Snapshot",
                     ),
                 },
             ),
@@ -60,6 +68,7 @@ class SnapshotRoutes:
                 methods={
                     b"GET": RouteMethod(
                         serve=self.latest,
+                        right="backup",
                         summary="Download a snapshot as a backup",
                         query=_CONSISTENCY | {"fresh"},
                         media_types=(BYTES_TYPE,),
@@ -70,7 +79,11 @@ class SnapshotRoutes:
                 template="/v1/archive",
                 methods={
                     b"POST": RouteMethod(
-                        serve=self.archive, summary="Archive all committed entries", response="Archive"
+                        serve=self.archive,
+                        right="operate",
+                        is_local=True,
+                        summary="Archive all committed entries",
+                        response="Archive",
                     )
                 },
             ),
@@ -132,6 +145,11 @@ def _send_backup(exchange: Exchange, backup: IBackup) -> None:
 
     :raises SnapshotTagMismatch: ``If-Match`` does not hold.
     """
+    try:
+        exchange.access.require("backup")  # taking the snapshot may have brought newer accounts
+    except RaftKVError:
+        backup.close()
+        raise
     size = backup.facts["bytes"]
     tag = b'"%b"' % backup.facts["checksum"].encode("ascii")
     request = exchange.headers
@@ -163,6 +181,10 @@ def _send_backup(exchange: Exchange, backup: IBackup) -> None:
         nonlocal offset
         if offset == stop:
             return None
+        try:
+            exchange.access.require("backup")
+        except RaftKVError as refusal:
+            return fail(refusal)
         place, offset = offset, min(stop, offset + PIECE_BYTES)
         piece: Deferred[Any] = backup.read(place, offset - place)
         return piece

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, InvariantViolation, RaftKVError
-from raftkv.interfaces import Command, IKeyValue, Result
+from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, error_of_result
@@ -36,8 +36,7 @@ class StoreAccess:
     :ivar check: raises the error in a command, if there is one.
     """
 
-    def __init__(self, key_value: IKeyValue, limits: Limits) -> None:
-        self.key_value = key_value
+    def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.check = CommandChecker(limits).check
 
@@ -59,13 +58,14 @@ class StoreAccess:
                 if error is not None:
                     raise error
                 if consistency == "stale":
-                    staleness = staleness_header(self.key_value.staleness())
-                response = serve(self.key_value.state())
+                    staleness = staleness_header(exchange.access.staleness())
+                response = serve(exchange.access.state())
                 exchange.answer(response._replace(headers=response.headers + staleness) if staleness else response)
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
-        self.key_value.barrier(consistency, readable, max_stale_seconds=max_stale)
+        exchange.access.limit_read()
+        exchange.access.barrier(consistency, readable, max_stale_seconds=max_stale)
 
     # -- writes -----------------------------------------------------------------------------------------------------
 
@@ -91,7 +91,7 @@ class StoreAccess:
             except Exception as problem:
                 fail(exchange, problem)
 
-        self.key_value.write((whole,), written)
+        exchange.access.write((whole,), written)
 
     def acquire(self, exchange: Exchange, command: Command, render: Render) -> None:
         """Acquire a lock, and wait for it if necessary. If the client disconnects, it loses its place in the queue.
@@ -110,7 +110,7 @@ class StoreAccess:
             except Exception as problem:
                 fail(exchange, problem)
 
-        exchange.when_abandoned(self.key_value.acquire(whole, settled))
+        exchange.when_abandoned(exchange.access.acquire(whole, settled))
 
     def _wrapped(self, exchange: Exchange, command: Command) -> Command:
         """Return a command with the lock and the session of its request."""

@@ -63,6 +63,7 @@ class TransactionRoutes:
     def routes(self) -> tuple[HttpRoute, ...]:
         transact = RouteMethod(
             serve=self.transact,
+            right="keys",
             summary="Compare keys, then apply one of two lists",
             body="json",
             document="Transaction",
@@ -71,6 +72,7 @@ class TransactionRoutes:
         )
         get_keys = RouteMethod(
             serve=self.get_keys,
+            right="keys",
             summary="Read several keys at one revision",
             query=CONSISTENCY,
             body="json",
@@ -79,6 +81,7 @@ class TransactionRoutes:
         )
         compact = RouteMethod(
             serve=self.compact,
+            right="operate",
             summary="Discard old revisions",
             body="json",
             document="Compact",
@@ -118,7 +121,7 @@ class TransactionRoutes:
 
         def render(result: Result) -> HttpResponse:
             # The state of this node may be older than that of the leader.
-            present = max(self._store.key_value.revision(), revision)
+            present = max(exchange.access.revision(), revision)
             return json_response({"compact_revision": result[1], "revision": present})
 
         self._store.write(exchange, commands.compact(revision), render)

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
-from raftkv.interfaces import IKeyValue, INode
+from raftkv.interfaces import INode
 from raftkv.kvstore.commands import prefix_range
 from raftkv.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, gives_up_on_errors
@@ -48,8 +48,7 @@ _FILTERS: Final = {None: (True, True), b"put": (True, False), b"delete": (False,
 class WatchRoutes:
     """Serves watches of keys and of elections."""
 
-    def __init__(self, key_value: IKeyValue, node: INode, limits: Limits, clock: IReactorTime) -> None:
-        self._key_value = key_value
+    def __init__(self, node: INode, limits: Limits, clock: IReactorTime) -> None:
         self._node = node
         self._limits = limits
         self._clock = clock
@@ -57,6 +56,7 @@ class WatchRoutes:
     def routes(self) -> tuple[HttpRoute, ...]:
         watch = RouteMethod(
             serve=self.watch,
+            right="keys",
             summary="Watch keys for changes",
             query=RANGE | _WATCH | {"key"},
             response="Events",
@@ -64,6 +64,7 @@ class WatchRoutes:
         )
         observe = RouteMethod(
             serve=self.observe,
+            right="keys",
             summary="Watch the leader of an election",
             query=_WATCH,
             response="Events",
@@ -71,6 +72,8 @@ class WatchRoutes:
         )
         listed = RouteMethod(
             serve=self.list,
+            right="operate",
+            is_local=True,
             summary="List the open watches of this node",
             query=frozenset({"limit"}),
             response="Watches",
@@ -122,20 +125,23 @@ class WatchRoutes:
             progress_seconds=interval_seconds,
             is_progress_regular=progress_seconds is not None,
         )
+        access = exchange.access
+        access.limit_read()
         if poll_seconds is not None:
             poll = LongPoll(exchange, with_previous=with_previous, waits=poll_seconds > 0)
-            poll.watch = self._key_value.watch(request, poll)
+            poll.watch = access.watch(request, poll)
             poll.watch.begin()
             exchange.when_abandoned(poll.gone)
             return
         stream = EventStream(
             exchange,
-            lambda receiver: self._key_value.watch(request, receiver),
+            lambda receiver: access.watch(request, receiver),
             with_previous=with_previous,
             buffer_bytes=self._limits.watch_buffer_bytes,
             clock=self._clock if gives_up_on_errors(exchange.headers, progress="progress" in parameters) else None,
         )
         if exchange.method == b"HEAD":
+            access.rights.require_range("read", start, end)
             exchange.stream(StreamedResponse(200, EVENT_STREAM, stream))  # only the headers are sent
             return
         stream.begin()

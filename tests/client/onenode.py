@@ -11,16 +11,18 @@ from twisted.internet.task import Clock
 from zope.interface import implementer
 
 from raftkv import errors
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.interfaces import Command, IKeyValue, INode, Leadership, Result
 from raftkv.interfaces import Record as Stored
 from raftkv.kvstore.commands import pack_batch
 from raftkv.kvstore.store import Store
 from raftkv.web.http_api import Api
+from tests.web.fakes import WithoutAccounts
 
 
 @implementer(IKeyValue, INode)
-class OneNode:
+class OneNode(WithoutAccounts):
     """A cluster of one, without a log: a command is applied as it comes.
 
     :ivar refusals: errors that the next writes get after they have been applied: their answers are lost.
@@ -43,7 +45,13 @@ class OneNode:
 
     def treq(self, clock: Clock) -> StubTreq:
         """Return a treq client whose requests all come here."""
-        api = Api(key_value=self, node=self, limits=Limits(), clock=clock, wall_seconds=clock.seconds)
+        api = Api(
+            authorizer=Authorizer(self, self, clock=clock, wall_seconds=clock.seconds),
+            node=self,
+            limits=Limits(),
+            clock=clock,
+            wall_seconds=clock.seconds,
+        )
         return StubTreq(api.app.resource())
 
     def write(
@@ -52,6 +60,7 @@ class OneNode:
         done: Callable[[Sequence[Result] | errors.RaftKVError], None],
         *,
         forwarded: bool = False,
+        **callers: Any,
     ) -> None:
         if self.hold:
             self.held_commands += len(commands)
@@ -64,7 +73,9 @@ class OneNode:
             happening()
         done(self.refusals.pop(0) if self.refusals else results)
 
-    def acquire(self, command: Command, done: Callable[[Result | errors.RaftKVError], None]) -> Callable[[], None]:
+    def acquire(
+        self, command: Command, done: Callable[[Result | errors.RaftKVError], None], **caller: Any
+    ) -> Callable[[], None]:
         self.write([command], lambda outcome: done(outcome if isinstance(outcome, errors.RaftKVError) else outcome[0]))
         return lambda: None
 

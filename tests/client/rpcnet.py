@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.interfaces import Identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
@@ -139,9 +140,9 @@ class RpcNetwork:
         node = self.nodes.get(address)
         if node is None:
             return fail(ConnectError(string="refused"))
-        reads = StoreCalls(node, cluster_id="c0", rules=RpcSettings().rules, clock=self.clock).table()
+        reads = StoreCalls(cluster_id="c0", rules=RpcSettings().rules, clock=self.clock).table()
         server = RpcServerProtocol(
-            key_value=node,
+            authorizer=Authorizer(node, node, clock=self.clock, wall_seconds=self.clock.seconds),
             calls=node_calls(node),
             reads={} if address in self.old else reads,
             settings=RpcSettings(),

@@ -135,7 +135,7 @@ class RefusalTests(BatchTestCase):
         """On a full disk, deletes are applied although other writes of the same request are refused."""
         write = self.node.write
 
-        def without_room(commands: Sequence[Command], done: Any, *, forwarded: bool = False) -> None:
+        def without_room(commands: Sequence[Command], done: Any, *, forwarded: bool = False, **callers: Any) -> None:
             if any(command[4][0] == PUT for command in commands):
                 done(errors.DiskFull())
             else:
@@ -150,7 +150,7 @@ class RefusalTests(BatchTestCase):
     def test_overloaded(self) -> None:
         """If the servers had no space for all writes together, each is retried alone, later."""
 
-        def refuse_once(commands: Sequence[Command], done: Any, *, forwarded: bool = False) -> None:
+        def refuse_once(commands: Sequence[Command], done: Any, *, forwarded: bool = False, **callers: Any) -> None:
             overloaded.restore()
             done(errors.Overloaded("full"))
 

@@ -155,7 +155,7 @@ class OverHTTPTests(SynchronousTestCase):
         self.successResultOf(client.close())
         return error
 
-    async def acquire(self, client: KVClient) -> None:
+    async def acquire(self, client: KVClient, **caller: Any) -> None:
         await client.lock("l", wait=60).acquire()
 
 
@@ -168,7 +168,7 @@ class TroubledNode(OneNode):
         self.network = network
         self.tries = 0
 
-    def write(self, commands: Any, done: Any, *, forwarded: bool = False) -> None:
+    def write(self, commands: Any, done: Any, *, forwarded: bool = False, **callers: Any) -> None:
         what = self.attempts[min(self.tries, len(self.attempts) - 1)]
         self.tries += 1
         answers: dict[str, tuple[float, errors.RaftKVError]] = {

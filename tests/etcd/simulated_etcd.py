@@ -7,6 +7,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream
@@ -77,7 +78,11 @@ class EtcdTestCase(TrioTestCase):
         assert life is not None
         if replica not in self._apis:
             self._apis[replica] = EtcdApi(
-                key_value=replica, node=replica, limits=self.limits, clock=life.clock, random=self.random
+                authorizer=Authorizer(replica, replica, clock=life.clock, wall_seconds=life.clock.seconds),
+                node=replica,
+                limits=self.limits,
+                clock=life.clock,
+                random=self.random,
             )
         return self._apis[replica]
 

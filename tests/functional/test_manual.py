@@ -80,6 +80,10 @@ class TranscriptTests(FunctionalTestCase):
         """The page about locks and elections."""
         self.check("locks.md", at_least=10)
 
+    def test_accounts(self) -> None:
+        """The page about accounts."""
+        self.check("accounts.md", at_least=5)
+
     def test_commands(self) -> None:
         """The page about the ``raftkv`` command."""
         self.check("commands.md", at_least=10)

@@ -9,6 +9,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAVAILABLE, EtcdError
@@ -37,7 +38,13 @@ class SimulatedEndpoint:
         self.cluster.clock.run_while(lambda: self.cluster.leader() is None, limit_seconds=30)
         name = self.cluster.leader()
         life, limits = self.cluster.nodes[name].life, self.cluster.config(name).limits
-        api = EtcdApi(key_value=life.replica, node=life.replica, limits=limits, clock=life.clock, random=self.random)
+        api = EtcdApi(
+            authorizer=Authorizer(life.replica, life.replica, clock=life.clock, wall_seconds=life.clock.seconds),
+            node=life.replica,
+            limits=limits,
+            clock=life.clock,
+            random=self.random,
+        )
         return life, api
 
     def call(self, name, **request):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -14,6 +15,7 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from raftkv import errors
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.descriptors import ConnectionQuota
 from raftkv.errors import RaftKVError
@@ -52,6 +54,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     pack_results,
 )
 from raftkv.protocols.rpc_port.rpc_service import RpcService
+from tests.web.fakes import FakeNode, WithoutAccounts
 
 from .support import Lines, Network, identity, warnings
 from .test_peer import RawDialer
@@ -67,7 +70,7 @@ TIMEOUT = 5.0
 
 
 @implementer(IKeyValue)
-class FakeKeyValue:
+class FakeKeyValue(WithoutAccounts):
     """Records the calls, and responds when the test says so."""
 
     def __init__(self) -> None:
@@ -75,6 +78,7 @@ class FakeKeyValue:
         self.barriers: list[tuple[str, Any]] = []
         self.bounds: list[float | None] = []
         self.records: dict[bytes, Any] = {}
+        self.accounts = Store().accounts
         self.age: float | None = None
         self.endings: list[Callable[[], None]] | None = None  # while a turn is under way
 
@@ -83,7 +87,7 @@ class FakeKeyValue:
             self.endings.append(call)
         return self.endings is not None
 
-    def write(self, commands: Sequence[Command], done: Any, *, forwarded: bool = False) -> None:
+    def write(self, commands: Sequence[Command], done: Any, *, forwarded: bool = False, **callers: Any) -> None:
         self.writes.append((list(commands), done, forwarded))
 
     def barrier(self, consistency: str, done: Any, *, max_stale_seconds: float | None = None) -> None:
@@ -96,7 +100,7 @@ class FakeKeyValue:
     def get(self, key: bytes) -> Any:
         return self.records.get(key)
 
-    def acquire(self, command: Command, done: Any) -> Any:
+    def acquire(self, command: Command, done: Any, **caller: Any) -> Any:
         raise NotImplementedError("nobody takes locks here")
 
     def scan(self, start: bytes, end: bytes | None, limit: int) -> Any:
@@ -105,8 +109,8 @@ class FakeKeyValue:
     def revision(self) -> int:
         return 0
 
-    def state(self) -> Store:
-        return Store()
+    def state(self) -> Any:
+        return SimpleNamespace(get=self.get, accounts=self.accounts, feature_level=0)
 
     def watch(self, request: Any, receiver: Any) -> Any:
         raise NotImplementedError
@@ -138,7 +142,7 @@ class RpcTestCase(SynchronousTestCase):
             identity=identity("a"),
             endpoint=self.network.server("a:rpc"),
             clock=self.clock,
-            key_value=self.key_value,
+            authorizer=Authorizer(self.key_value, FakeNode(), clock=self.clock, wall_seconds=self.clock.seconds),
             calls=self.calls,
             settings=self.settings,
         )
@@ -1007,6 +1011,7 @@ class ErrorTests(SynchronousTestCase):
             errors.Forbidden("no"),
             errors.MissingRight("no", {"right": "read", "namespace": "default", "key": "k"}),
             errors.Unauthenticated(),
+            errors.TlsRequired("a login needs TLS"),
             errors.QuotaExceeded("no"),
             errors.KeyNotFound(b"k"),
             errors.NotFound("no"),

@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.errors import RaftKVError
 from raftkv.etcd.etcd_api import EtcdApi
@@ -105,15 +106,16 @@ class ApiServer:
         self.key_value = FakeKeyValue()
         self.node = FakeNode()
         self.backups = FakeBackups()
+        authorizer = Authorizer(self.key_value, self.node, clock=self.clock, wall_seconds=lambda: WALL_SECONDS)
         self.api = Api(
-            key_value=self.key_value,
+            authorizer=authorizer,
             node=self.node,
             limits=limits,
             access_log=access_log,
             clock=self.clock,
             wall_seconds=lambda: WALL_SECONDS,
             backups=self.backups,
-            etcd=EtcdApi(key_value=self.key_value, node=self.node, limits=limits, clock=self.clock, random=Random(1)),
+            etcd=EtcdApi(authorizer=authorizer, node=self.node, limits=limits, clock=self.clock, random=Random(1)),
         )
         self.site = ApiSite(reactor=self.clock, api=self.api, uses_direct_path=uses_direct_path)
         self.connect()

@@ -17,8 +17,21 @@ from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 
+class WithoutAccounts:
+    """The methods about accounts, for fake stores that never have any."""
+
+    def on_accounts_changed(self, listener: Callable[[], None]) -> None:
+        """Do nothing."""
+
+    def awaits_accounts(self) -> bool:
+        return False
+
+    def is_replaying_accounts(self) -> bool:
+        return False
+
+
 @implementer(IKeyValue)
-class FakeKeyValue:
+class FakeKeyValue(WithoutAccounts):
     """The real state machine, without a log: a write takes effect when it is let through.
 
     :ivar holds: whether calls wait in ``waiting`` until the test lets them through; else they are answered at once.
@@ -57,6 +70,7 @@ class FakeKeyValue:
         done: Callable[[Sequence[Result] | RaftKVError], None],
         *,
         forwarded: bool = False,
+        **callers: Any,
     ) -> None:
         self.commands.extend(commands)
 
@@ -89,7 +103,9 @@ class FakeKeyValue:
         self.apply(expire(1000))
         self.lock_waiters.tick()
 
-    def acquire(self, command: Command, done: Callable[[Result | RaftKVError], None]) -> Callable[[], None]:
+    def acquire(
+        self, command: Command, done: Callable[[Result | RaftKVError], None], **caller: Any
+    ) -> Callable[[], None]:
         return self.lock_waiters.acquire(command, done)
 
     def barrier(

@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.web.http_api import Api
 from tests.web.api_test_case import GET_STATUS, ApiTestCase
@@ -207,7 +208,7 @@ class RegistryTests(SynchronousTestCase):
         clock = Clock()
         for _ in range(2):
             Api(
-                key_value=FakeKeyValue(),
+                authorizer=Authorizer(FakeKeyValue(), FakeNode(), clock=clock, wall_seconds=clock.seconds),
                 node=FakeNode(),
                 limits=Limits(),
                 clock=clock,

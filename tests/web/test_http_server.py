@@ -16,6 +16,7 @@ from twisted.test.iosim import FakeTransport, connectedServerAndClient
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.web import Api, ApiSite, HttpService
 from raftkv.web.http.http_connection import HttpConnection
@@ -74,7 +75,7 @@ class ServiceTestCase(SynchronousTestCase):
         self.key_value = FakeKeyValue()
         self.node = FakeNode()
         api = Api(
-            key_value=self.key_value,
+            authorizer=Authorizer(self.key_value, self.node, clock=self.clock, wall_seconds=self.clock.seconds),
             node=self.node,
             limits=Limits(),
             clock=self.clock,

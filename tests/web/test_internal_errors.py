@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from raftkv.errors import InvariantViolation, StorageError
+from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.exchange import JSON, Exchange, HttpResponse
 from raftkv.web.http.http_connection import HttpConnection
 from tests.web.api_test_case import GET_STATUS, ApiServer, ApiTestCase, request
@@ -143,7 +144,7 @@ class ExchangeTests(ApiTestCase):
         sent: list[HttpResponse] = []
         events: list[Any] = []
         self.patch(Exchange, "_log", Logger(observer=events.append))
-        exchange = Exchange(b"GET", b"/", b"", {}, b"", 0.0, sent.append)
+        exchange = Exchange(b"GET", b"/", b"", {}, b"", 0.0, sent.append, ConnectionFacts())
         first = HttpResponse(200, JSON, b"1")
         exchange.answer(first)
         exchange.answer(HttpResponse(200, JSON, b"2"))

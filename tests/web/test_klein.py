@@ -6,6 +6,7 @@ from treq.testing import StubTreq
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.web import Api
 from tests.web.fakes import FakeKeyValue, FakeNode
@@ -20,7 +21,7 @@ class ResourceTests(SynchronousTestCase):
         clock = Clock()
         self.key_value = FakeKeyValue()
         self.api = Api(
-            key_value=self.key_value,
+            authorizer=Authorizer(self.key_value, FakeNode(), clock=clock, wall_seconds=clock.seconds),
             node=FakeNode(),
             limits=Limits(),
             clock=clock,
@@ -75,7 +76,7 @@ class ResourceTests(SynchronousTestCase):
         """Each route has a summary, and the most frequent ones are served directly."""
         self.assertEqual(
             [route.template for route in self.api.routes if route.is_direct],
-            ["/get", "/set", "/delete", "/v1/kv/{key}", "/v1/increment", "/v1/kv", "/v1/txn", "/v1/watch"],
+            ["/get", "/set", "/delete", "/v1/kv/{key}", "/v1/increment", "/v1/kv", "/v1/txn", "/v1/get", "/v1/watch"],
         )
         for route in self.api.routes:
             for operation in route.methods.values():

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import re
+from functools import partial
 from typing import Any
 
+from raftkv.transport import connection_facts
 from tests.web.api_test_case import ApiTestCase
 
 _METHODS_WITH_DOCUMENTS = ("post", "put")
@@ -41,12 +43,13 @@ class OpenApiTests(ApiTestCase):
 
     def test_fields(self) -> None:
         """The schema of each request has exactly the fields that the route accepts."""
+        self.patch(connection_facts, "ConnectionFacts", partial(connection_facts.ConnectionFacts, is_control=True))
         for path, methods in self.document["paths"].items():
             for method in methods.keys() & _METHODS_WITH_DOCUMENTS:
                 body = methods[method].get("requestBody", {}).get("content", {}).get("application/json")
                 if body is None:
                     continue
-                target = re.sub(r"\{\w+\}", "1", path) + ("?token=1" if method == "put" else "")
+                target = re.sub(r"\{\w+\}", "1", path) + ("?token=1" if method == "put" and "elections" in path else "")
                 refused = self.ask(method.upper(), target, body=b'{"unknown": 1}').error["message"]
                 known = set(refused.partition("known here: ")[2].split(", "))
                 self.assertEqual((path, self.fields(body["schema"])), (path, known))

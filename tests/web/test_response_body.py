@@ -10,6 +10,7 @@ from twisted.web.http import HTTPChannel
 from twisted.web.server import Site
 
 from raftkv.errors import Compacted, InvariantViolation
+from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.exchange import Exchange, HttpResponse
 from raftkv.web.http.http_server import SWEEP_SECONDS
 from raftkv.web.http.response_body import BodySource, ChunkedSource, ResponseBody, StreamedResponse
@@ -95,7 +96,7 @@ class StreamingTestCase(ApiTestCase):
 
         for server in self.servers:
             (route,) = [route for route in server.api.routes if route.template == "/get"]
-            route.methods[b"GET"] = RouteMethod(serve=stream, summary="", query=frozenset({"key"}))
+            route.methods[b"GET"] = RouteMethod(serve=stream, right="public", summary="", query=frozenset({"key"}))
 
     def each_source(self, act: Callable[[Source], object]) -> None:
         """Do something to what serves each of the servers."""
@@ -294,7 +295,10 @@ class EndTests(StreamingTestCase):
         for server in self.servers:
             (route,) = [route for route in server.api.routes if route.template == "/get"]
             route.methods[b"GET"] = RouteMethod(
-                serve=lambda exchange, parameters: exchanges.append(exchange), summary="", query=frozenset({"key"})
+                right="public",
+                serve=lambda exchange, parameters: exchanges.append(exchange),
+                summary="",
+                query=frozenset({"key"}),
             )
         self.send(GET)
         self.each(ApiServer.hang_up)
@@ -305,7 +309,7 @@ class EndTests(StreamingTestCase):
 
     def test_second_answer(self) -> None:
         """A stream after a response is an internal error: it is dropped, and its source is closed."""
-        exchange = Exchange(b"GET", b"/", b"", {}, b"", 0.0, lambda answer: None)
+        exchange = Exchange(b"GET", b"/", b"", {}, b"", 0.0, lambda answer: None, ConnectionFacts())
         exchange.answer(HttpResponse(200, (), b""))
         source = Source()
         exchange.stream(StreamedResponse(200, TEXT, source))
@@ -449,6 +453,7 @@ class PieceSourceTests(StreamingTestCase):
         for server in self.servers:
             (route,) = [route for route in server.api.routes if route.template == "/get"]
             route.methods[b"GET"] = RouteMethod(
+                right="public",
                 serve=lambda exchange, parameters: exchange.stream(
                     StreamedResponse(200, TEXT, ChunkedSource(next_chunk, close))
                 ),

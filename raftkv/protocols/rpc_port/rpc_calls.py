@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from raftkv.access.caller_access import Access
 from raftkv.errors import BadRequest, RaftKVError
-from raftkv.interfaces import IKeyValue, INode, Record
+from raftkv.interfaces import INode, Record
 from raftkv.kvstore.command_checks import named_range
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.reading.continue_tokens import ContinueTokens
@@ -33,11 +34,9 @@ from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCIES, MAX_STALE_MS
 
 #: Handles a CALL: takes its arguments, and returns a value for msgpack or a Deferred, or raises RaftKVError.
 Call = Callable[[Mapping[str, Any]], object]
+#: Handles a CALL that reads the store as one client may.
+StoreCall = Callable[[Access, Mapping[str, Any]], object]
 T = TypeVar("T")
-
-#: The calls that clients may use, besides those that read the store. A node that joins a cluster is still a client. All
-#: other calls, also those of later versions, are for nodes only.
-CLIENT_CALLS: Final = frozenset({"leader", "cluster", "status", "join"})
 
 #: Arguments of all reads: the number of a consistency and, for stale reads, the maximum age of the state.
 READ_ARGUMENTS: Final = frozenset({"consistency", "max_stale_ms"})
@@ -147,14 +146,16 @@ class CallArguments:
             raise TooLarge(f"{name}: {len(value)} bytes, at most {max_bytes} are allowed")
         return value
 
+    def text(self, name: str) -> str:
+        """Return a string; empty if it is missing."""
+        value = self._found.get(name)
+        if value is not None and type(value) is not str:
+            raise BadRequest(f"{name}: expected a string, got {type(value).__name__}")
+        return value or ""
+
     def token(self) -> bytes | None:
         """Return the token of ``continue``, or ``None`` if it is missing."""
-        value = self._found.get("continue")
-        if value is None:
-            return None
-        if type(value) is not str:
-            raise BadRequest(f"continue: expected a string, got {type(value).__name__}")
-        return value.encode("utf-8", "surrogatepass")
+        return None if self._found.get("continue") is None else self.text("continue").encode("utf-8", "surrogatepass")
 
     def consistency(self) -> tuple[Consistency, float | None]:
         """Return the consistency, and the maximum age of the state for a stale read in seconds."""
@@ -172,21 +173,19 @@ class StoreCalls:
     :param rules: which keys are valid.
     """
 
-    def __init__(self, key_value: IKeyValue, *, cluster_id: str, rules: CommandRules, clock: IReactorTime) -> None:
-        self._key_value = key_value
+    def __init__(self, *, cluster_id: str, rules: CommandRules, clock: IReactorTime) -> None:
         self._rules = rules
         self._limits = rules.limits
         self._tokens = ContinueTokens(lambda: cluster_id)
         self._turns = TurnBudget(clock)
-        self._ranges = RangeReads(key_value, self._tokens, self._turns)
 
-    def table(self) -> dict[str, Call]:
+    def table(self) -> dict[str, StoreCall]:
         """Return the calls by name. Each returns a Deferred, which can be cancelled."""
         return {"record": self._record, "range": self._range, "lease": self._lease, "leases": self._leases}
 
     # -- one key at an old revision --------------------------------------------------------------------------------
 
-    def _record(self, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _record(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _RECORD_ARGUMENTS)
         key = arguments.data("key", self._limits.max_key_bytes)
         self._rules.check_key(key)
@@ -196,17 +195,18 @@ class StoreCalls:
         def serve(state: Store) -> dict[str, Any]:
             answer: dict[str, Any] = {"record": state.get(key or b"", revision)}
             if is_stale:
-                answer["staleness_ms"] = age_ms(self._key_value)
+                answer["staleness_ms"] = age_ms(access)
             return answer
 
-        return self._read(arguments, serve)
+        return self._read(access, arguments, serve)
 
     # -- ranges -----------------------------------------------------------------------------------------------------
 
-    def _range(self, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _range(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _RANGE_ARGUMENTS)
         query = self._query(arguments)
-        position = self._ranges.position_of(query)
+        ranges = RangeReads(access, self._tokens, self._turns)
+        position = ranges.position_of(query)
         consistency, max_stale = arguments.consistency()
         result: Deferred[dict[str, Any]] = Deferred(lambda _: None)
 
@@ -214,7 +214,7 @@ class StoreCalls:
             _fire(result, error, begin)
 
         def begin() -> dict[str, Any] | None:
-            steps = self._ranges.begin(query, position)
+            steps = ranges.begin(query, position)
             reading = self._counted(steps) if query.count_only else self._read_page(steps, query.limit)
             return step(reading)
 
@@ -224,12 +224,10 @@ class StoreCalls:
             except StopIteration as ended:
                 answer: dict[str, Any] = ended.value
                 return answer
-            self._ranges.go_on(
-                lambda error: _fire(result, error, lambda: step(reading)), is_wanted=lambda: not result.called
-            )
+            ranges.go_on(lambda error: _fire(result, error, lambda: step(reading)), is_wanted=lambda: not result.called)
             return None
 
-        self._ranges.when_readable(position, consistency, max_stale, ready)
+        ranges.when_readable(position, consistency, max_stale, ready)
         return result
 
     def _query(self, arguments: CallArguments) -> RangeQuery:
@@ -284,13 +282,13 @@ class StoreCalls:
             "items": items,
             "folders": folders,
             "count": count,
-            "continue": None if position is None else self._ranges.seal(request, position),
+            "continue": None if position is None else self._tokens.seal(request.identity(), position),
             "revision": steps.revision,
         }
 
     # -- leases -----------------------------------------------------------------------------------------------------
 
-    def _lease(self, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _lease(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _LEASE_ARGUMENTS)
         number = arguments.number("lease")
         limit = arguments.number("limit", highest=MAX_LISTED, default=LISTED)
@@ -302,9 +300,9 @@ class StoreCalls:
             remaining = remaining_ms(lease, state)
             return {"ttl_ms": lease.ttl_ms, "remaining_ms": remaining, "count": lease.keys, "keys": keys}
 
-        return self._read(arguments, serve)
+        return self._read(access, arguments, serve)
 
-    def _leases(self, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _leases(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _LEASES_ARGUMENTS)
         limit = min(arguments.number("limit", highest=MAX_LISTED, default=LISTED), MAX_LISTED_AT_ONCE)
         token = arguments.token()
@@ -316,23 +314,23 @@ class StoreCalls:
             following = None if listed.last is None else self._tokens.seal(("leases",), (listed.last,))
             return {"leases": rows, "count": state.lease_count, "continue": following}
 
-        return self._read(arguments, serve)
+        return self._read(access, arguments, serve)
 
-    def _read(self, arguments: CallArguments, serve: Callable[[Store], T]) -> Deferred[T]:
+    def _read(self, access: Access, arguments: CallArguments, serve: Callable[[Store], T]) -> Deferred[T]:
         """Read in one step after the barrier, in a later turn of the reactor."""
         consistency, max_stale = arguments.consistency()
         result: Deferred[T] = Deferred(lambda _: None)
 
         def readable(error: RaftKVError | None) -> None:
-            self._turns.soon(lambda: _fire(result, error, lambda: serve(self._key_value.state())))
+            self._turns.soon(lambda: _fire(result, error, lambda: serve(access.state())))
 
-        self._key_value.barrier(consistency, readable, max_stale_seconds=max_stale)
+        access.barrier(consistency, readable, max_stale_seconds=max_stale)
         return result
 
 
-def age_ms(key_value: IKeyValue) -> int | None:
+def age_ms(access: Access) -> int | None:
     """Return the maximum age of the current state in milliseconds, or ``None`` if it is unknown."""
-    staleness = key_value.staleness()
+    staleness = access.staleness()
     return None if staleness is None else math.ceil(staleness * 1000)
 
 

@@ -11,7 +11,7 @@ requests are read. ``rpc_limits`` has the limits.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar, Final
 
@@ -21,6 +21,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.errors import (
     BadRequest,
     DiskFull,
@@ -34,13 +35,13 @@ from raftkv.errors import (
     ShuttingDown,
     TooLarge,
 )
-from raftkv.interfaces import Command, Identity, IKeyValue, Result
+from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.command_rules import checked_callers
-from raftkv.protocols.rpc_port.rpc_calls import CLIENT_CALLS, Call, age_ms, check_weight
+from raftkv.protocols.rpc_port.rpc_calls import Call, StoreCall, age_ms, check_weight
 from raftkv.protocols.rpc_port.rpc_errors import RemoteError, encode_error
 from raftkv.protocols.rpc_port.rpc_limits import (
     PARTIAL_SETTING,
@@ -49,6 +50,7 @@ from raftkv.protocols.rpc_port.rpc_limits import (
     RpcPortTotals,
     RpcSettings,
 )
+from raftkv.protocols.rpc_port.rpc_login import LOGIN, RpcLogin
 from raftkv.protocols.rpc_port.rpc_messages import (
     CALL,
     CONSISTENCIES,
@@ -67,6 +69,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     request_id_of,
 )
 from raftkv.sending import limit_silence
+from raftkv.transport.connection_facts import facts_of
 
 _WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple))
 _GET_TYPES: Final = (int, int, tuple, int)
@@ -84,23 +87,24 @@ class RpcServerProtocol(HandshakeProtocol):
 
     releases_buffers: ClassVar[bool] = True
     _log = Logger()
+    _login: RpcLogin  # from the hello on
 
     def __init__(
         self,
         *,
-        key_value: IKeyValue,
+        authorizer: Authorizer,
         calls: Mapping[str, Call],
         settings: RpcSettings,
         identity: Identity,
         clock: IReactorTime,
         warnings: RateLimitedLog,
-        reads: Mapping[str, Call] | None = None,
+        reads: Mapping[str, StoreCall] | None = None,
         totals: RpcPortTotals | None = None,
     ) -> None:
         """Create the protocol of a new connection.
 
         :param calls: functions for CALL requests, by name; clients may use only those in
-            :data:`raftkv.protocols.rpc_port.rpc_calls.CLIENT_CALLS`.
+            :data:`raftkv.protocols.rpc_port.rpc_login.CLIENT_CALLS`.
         :param reads: functions for CALL requests that read the store; only a few run at the same time.
         :param totals: of all connections of the port; ``None`` for a connection by itself.
         """
@@ -112,7 +116,7 @@ class RpcServerProtocol(HandshakeProtocol):
             limits=settings.frames,
             warnings=warnings,
         )
-        self._key_value = key_value
+        self._authorizer = authorizer
         self._calls = calls
         self._reads = reads or {}
         self._settings = settings
@@ -153,6 +157,9 @@ class RpcServerProtocol(HandshakeProtocol):
     def handshake_done(self, hello: Hello) -> None:
         """Note whether the other side is a client or a node."""
         self._from_node = hello.purpose is Purpose.NODE
+        self._login = RpcLogin(
+            self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
+        )
         self._totals.clients += not self._from_node
 
     # -- requests ----------------------------------------------------------------------------------------------------
@@ -238,7 +245,7 @@ class RpcServerProtocol(HandshakeProtocol):
             self._start_writes()
             self._outstanding += count
             written = partial(self._written, [(request_id, count)], count)
-            self._key_value.write(commands, written, forwarded=True, callers=callers)
+            self._login.write_as_member(commands, written, forwarded=True, callers=callers)
             return
         if forwarded != self._write_forwarded:
             self._start_writes()
@@ -271,7 +278,11 @@ class RpcServerProtocol(HandshakeProtocol):
             else:
                 self._written(ids, len(commands), outcome)
 
-        self._key_value.write(commands, written, forwarded=forwarded)
+        if self._from_node:
+            self._login.write_as_member(commands, written, forwarded=forwarded)
+        else:
+            self._login.access.count_requests(len(ids))
+            self._login.access.write(commands, written)
 
     def _write_separately(self, ids: list[tuple[int, int]], commands: list[Command], *, forwarded: bool) -> None:
         """Repeat a refused group as separate writes, so that those which need no space succeed, such as deletes.
@@ -292,7 +303,7 @@ class RpcServerProtocol(HandshakeProtocol):
             raise InvariantViolation(f"{len(outcome)} results for {total} commands")
         elif len(ids) == total and max(map(len, outcome)) <= _MAX_SMALL_RESULT:
             if not self.closing:
-                self.queue_packed([pack_results(ids, outcome)], self._key_value.at_turn_end)
+                self.queue_packed([pack_results(ids, outcome)], self._authorizer.at_turn_end)
         else:
             start = 0
             for request_id, count in ids:
@@ -345,8 +356,18 @@ class RpcServerProtocol(HandshakeProtocol):
         """Request one barrier for all GETs of the same mode."""
         if self._gets:
             found, self._gets = self._gets, {}
+            is_limited = self._login.access.has_read_limit
             for mode, gets in found.items():
-                self._wait_for_barrier(mode, gets)
+                self._login.access.count_requests(len(gets))
+                self._wait_for_barrier(mode, [*filter(self._is_within_rate, gets)] if is_limited else gets)
+
+    def _is_within_rate(self, get: _Get) -> bool:
+        try:
+            self._login.access.limit_read()
+        except Overloaded as error:
+            self._refuse_gets([get], error)
+            return False
+        return True
 
     def _wait_for_barrier(self, mode: tuple[int | None, ...], gets: list[_Get]) -> None:
         totals = self._totals
@@ -366,7 +387,7 @@ class RpcServerProtocol(HandshakeProtocol):
                 self._send_records()
 
         number, max_stale_ms = (*mode, None)[:2]
-        self._key_value.barrier(
+        self._login.access.barrier(
             CONSISTENCIES[number or 0],
             passed,
             max_stale_seconds=None if max_stale_ms is None else max_stale_ms / 1000,
@@ -390,17 +411,20 @@ class RpcServerProtocol(HandshakeProtocol):
             self._count_unread()
 
     def _record_frames(self) -> Iterator[tuple[bytes, int]]:
-        get, ready = self._key_value.get, self._ready_gets
+        get, ready = self._login.access.state().get, self._ready_gets
         while ready and not self.output_paused and not self.closing:
             request_id, keys, with_age = ready.popleft()
-            if len(keys) == 1 and not with_age:
-                yield pack((RESULT, request_id, (get(keys[0]),))), 1
-            else:
-                age = (age_ms(self._key_value),) if with_age else ()
-                yield self._get_many(request_id, keys, age), len(keys)
+            try:
+                if len(keys) == 1 and not with_age:
+                    frame = pack((RESULT, request_id, (get(keys[0]),)))
+                else:
+                    frame = self._get_many(request_id, keys, (age_ms(self._login.access),) if with_age else ())
+            except RaftKVError as refusal:
+                frame = pack((ERROR, request_id, *encode_error(refusal)))
+            yield frame, len(keys)
 
     def _get_many(self, request_id: int, keys: tuple[bytes, ...], age: tuple[int | None, ...]) -> bytes:
-        get, max_bytes = self._key_value.get, self._settings.max_answer_bytes
+        get, max_bytes = self._login.access.state().get, self._settings.max_answer_bytes
         records = []
         size_bytes = 0
         for key in keys:
@@ -431,21 +455,23 @@ class RpcServerProtocol(HandshakeProtocol):
             self._refuse_gets(gets, error)
 
         if self._ready_gets:
-            self._key_value.barrier("stale", passed)
+            self._login.access.barrier("stale", passed)
 
     # -- calls -------------------------------------------------------------------------------------------------------
 
     def _take_call(self, request_id: int, name: str, arguments: dict[str, Any]) -> None:
         call = self._calls.get(name)
         if call is not None:
-            if not self._from_node and name not in CLIENT_CALLS:
-                raise Forbidden(f"clients may not use the call {name!r}")
             check_weight(arguments, nested=True)
-            self._outstanding += 1
-            result: Deferred[None] = maybeDeferred(call, arguments).addCallback(self._called, request_id)
-            result.addErrback(self._call_failed, request_id, name)
-            result.addCallback(lambda _: self._answered(1))
+            self._start_call(request_id, name, lambda: self._login.call(name, call, arguments))
+        elif name == LOGIN:
+            check_weight(arguments, nested=False)
+            self._start_writes()  # with the previous credentials
+            is_idle = not self._outstanding
+            self._start_call(request_id, name, lambda: self._login.log_in(arguments, is_idle=is_idle))
         elif name in self._reads:
+            self._login.access.count_requests()
+            self._login.access.limit_read()
             size_bytes = check_weight(arguments, nested=False)  # before it is queued
             self._outstanding += 1
             self._queued_reads.append((request_id, name, arguments, size_bytes))
@@ -456,6 +482,12 @@ class RpcServerProtocol(HandshakeProtocol):
         else:
             raise NotFound(f"unknown call {name[:64]!r}")
 
+    def _start_call(self, request_id: int, name: str, call: Callable[[], object]) -> None:
+        self._outstanding += 1
+        result: Deferred[None] = maybeDeferred(call).addCallback(self._called, request_id)
+        result.addErrback(self._call_failed, request_id, name)
+        result.addCallback(lambda _: self._answered(1))
+
     def _start_reads(self) -> None:
         """Start queued reads, as long as the client reads."""
         if self._is_starting_reads:
@@ -465,7 +497,8 @@ class RpcServerProtocol(HandshakeProtocol):
         while queued and len(running) < self._settings.max_reads and not self.output_paused and not self.closing:
             request_id, name, arguments, size_bytes = queued.popleft()
             self._queued_read_bytes -= size_bytes
-            read: Deferred[None] = maybeDeferred(self._reads[name], arguments).addCallback(self._read, request_id)
+            started = maybeDeferred(self._reads[name], self._login.access, arguments)
+            read: Deferred[None] = started.addCallback(self._read, request_id)
             read.addErrback(self._call_failed, request_id, name, outcome="not_applied")
             running[read] = None
             read.addCallback(self._read_ended, read)
@@ -476,7 +509,7 @@ class RpcServerProtocol(HandshakeProtocol):
         if len(frame) > self._limits.max_message_bytes:
             raise TooLarge(f"the response has {len(frame)} bytes, more than a message can hold; request less")
         if not self.closing:
-            self.queue_packed([frame], self._key_value.at_turn_end)
+            self.queue_packed([frame], self._authorizer.at_turn_end)
 
     def _read_ended(self, _: None, read: Deferred[None]) -> None:
         del self._running_reads[read]
@@ -523,7 +556,7 @@ class RpcServerProtocol(HandshakeProtocol):
                 self.send_packed(group)
                 group, size_bytes = [], 0
         if group and not self.closing:
-            self.queue_packed(group, self._key_value.at_turn_end)
+            self.queue_packed(group, self._authorizer.at_turn_end)
         self._answered(answered)
 
     def _answered(self, count: int) -> None:

@@ -19,6 +19,9 @@ All of them also take ``consistency`` and ``max_stale_ms``, like GET. A missing 
 current revision. Unknown arguments are refused. The tokens of ``continue`` are those of the HTTP API. Nodes of older
 versions respond to an unknown CALL with ``not_found``. The arguments of a CALL have at most 256 KiB.
 
+The call ``login`` takes ``token``, or ``user`` and ``password``, and optionally ``namespace`` -> ``user``. It applies
+to all later requests of the connection; with a password, to those after its response.
+
 Clients can also use the calls ``leader``, ``cluster``, ``status`` and, for a node that joins, ``join``. All other calls
 are for nodes, and ``forbidden`` to clients. Watches, elections and waiting for a lock are available over HTTP only.
 """

@@ -11,8 +11,9 @@ from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime, IS
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.descriptors import ConnectionQuota
-from raftkv.interfaces import Identity, IKeyValue
+from raftkv.interfaces import Identity
 from raftkv.protocols.connecting import ListeningPort
 from raftkv.protocols.framing import MessageLineReceiver
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -34,7 +35,7 @@ class RpcService(Service):
         identity: Identity,
         endpoint: IStreamServerEndpoint,
         clock: IReactorTime,
-        key_value: IKeyValue,
+        authorizer: Authorizer,
         calls: Mapping[str, Call],
         settings: RpcSettings,
         quota: ConnectionQuota | None = None,
@@ -47,10 +48,10 @@ class RpcService(Service):
         """
         self._identity = identity
         self._clock = clock
-        self._key_value = key_value
+        self._authorizer = authorizer
         self._calls = calls
         self._settings = settings
-        self._reads = StoreCalls(key_value, cluster_id=identity.cluster_id, rules=settings.rules, clock=clock).table()
+        self._reads = StoreCalls(cluster_id=identity.cluster_id, rules=settings.rules, clock=clock).table()
         self._warnings = RateLimitedLog(self._log, clock=clock)
         self._quota = quota or ConnectionQuota()
         self._totals = RpcPortTotals(settings.limits, self._quota)
@@ -97,7 +98,7 @@ class RpcService(Service):
             self._warnings.warn("refused a connection: the limit of open files is reached")
             return None
         connection = RpcServerProtocol(
-            key_value=self._key_value,
+            authorizer=self._authorizer,
             calls=self._calls,
             reads=self._reads,
             settings=self._settings,

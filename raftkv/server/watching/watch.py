@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.kvstore import prefix_end
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.namespaces import DEFAULT, number_of
 from raftkv.watches import WatchEvent, WatchReceiver, WatchRequest
 
 PUTS: Final = 1
@@ -37,11 +39,15 @@ class Span(NamedTuple):
             return cls(KEY, start, end, kinds)
         return cls(PREFIX if end == (prefix_end(start) or b"") else RANGE, start, end, kinds)
 
-    def document(self) -> dict[str, str | None]:
-        """Return the query parameters that select this span, as a JSON object."""
-        start, end = self.start.decode("utf-8", "replace"), self.end.decode("utf-8", "replace")
-        keys = {KEY: {"key": start}, PREFIX: {"prefix": start}, RANGE: {"start": start, "end": end}}[self.table]
-        return {**keys, "filter": {PUTS: "put", DELETES: "delete"}.get(self.kinds)}
+    def document(self, accounts: Accounts) -> dict[str, str | None]:
+        """Return the query parameters that select this span as a JSON object; with its namespace unless ``default``."""
+        namespace = accounts.namespace_by_number(number_of(self.start)) or DEFAULT
+        first, last = namespace.strip(self.start), namespace.strip(self.end).removeprefix(b"\xff")
+        table = Span.of(WatchRequest(start=first, end=last)).table
+        start, end = first.decode("utf-8", "replace"), last.decode("utf-8", "replace")
+        keys = {KEY: {"key": start}, PREFIX: {"prefix": start}, RANGE: {"start": start, "end": end}}[table]
+        where = {"namespace": namespace.name} if namespace.number else {}
+        return {**where, **keys, "filter": {PUTS: "put", DELETES: "delete"}.get(self.kinds)}
 
 
 class State(enum.Enum):

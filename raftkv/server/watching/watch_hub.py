@@ -96,7 +96,7 @@ class Watches:
         now, revision = self._clock.seconds(), self._store().revision
         watches = [
             {
-                **watch.span.document(),
+                **watch.span.document(self._store().accounts),
                 # A watch that waits for a future revision has missed nothing.
                 "revision": min(watch.sent_revision, revision),
                 "age": round(now - watch.begun_at, 3),

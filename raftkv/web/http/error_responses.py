@@ -14,6 +14,8 @@ from raftkv.web.http.exchange import JSON, Exchange, Headers, HttpResponse, json
 STATUS_CODES: Final[dict[str, int]] = {
     errors.BadRequest.code: 400,
     errors.FutureRevision.code: 400,
+    errors.TlsRequired.code: 400,
+    errors.Unauthenticated.code: 401,
     errors.Forbidden.code: 403,
     errors.KeyNotFound.code: 404,
     errors.NotFound.code: 404,
@@ -40,6 +42,7 @@ STATUS_CODES: Final[dict[str, int]] = {
     errors.OutcomeUnknown.code: 503,
     errors.Overflow.code: 503,
     errors.RequestTimeout.code: 504,
+    errors.QuotaExceeded.code: 507,
     errors.DiskFull.code: 507,
 }  #: by ``code``, since subclasses may share the code of their base class
 
@@ -75,6 +78,11 @@ def error_response(error: errors.RaftKVError, *, is_write: bool) -> HttpResponse
     headers: Headers = JSON
     for name in error.json_fields:
         document[name] = getattr(error, name)
+    if isinstance(error, errors.MissingRight):
+        document["needs"] = error.needs
+    if isinstance(error, errors.Unauthenticated):
+        # Not Basic: a browser would ask for a password, and then add it to the requests of other pages too.
+        headers = (*headers, (b"WWW-Authenticate", b'Bearer realm="raftkv"'))
     if isinstance(error, errors.MethodNotAllowed):
         headers = (*headers, (b"Allow", ", ".join(error.allowed).encode("ascii")))
     if error.retry_after_seconds is not None:

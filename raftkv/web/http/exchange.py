@@ -14,7 +14,9 @@ from typing import Final, NamedTuple
 import orjson
 from twisted.logger import Logger
 
+from raftkv.access.caller_access import Access
 from raftkv.interfaces import INode, Leadership
+from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.response_body import StreamedResponse
 
 Headers = tuple[tuple[bytes, bytes], ...]
@@ -52,15 +54,21 @@ def json_response(document: object, status: int = 200) -> HttpResponse:
 class Exchange:
     """One request, which gets exactly one response: by :meth:`answer` or :meth:`stream`, now or later.
 
-    :ivar path: as sent: neither decoded nor normalised, without the query.
+    :ivar path: as sent: neither decoded nor normalised, without the query. Routes get it without ``/ns/NAME``.
     :ivar query: as sent: everything after the first ``?``.
     :ivar headers: names in lower case; the values of a repeated header are joined by ``", "``.
+    :ivar peer: the other side of the connection.
+    :ivar access: the store as the client may use it; set when the request is admitted.
     :ivar route: template of the route, for the metrics.
     :ivar started: when the request had arrived, on the reactor's clock.
     """
 
-    __slots__ = ("_abandoned", "_observe", "_send", "body", "headers", "method", "path", "query", "route", "started")
+    __slots__ = (
+        *("_abandoned", "_observe", "_send", "access", "body", "headers", "method", "path", "peer", "query"),
+        *("route", "started"),
+    )
 
+    access: Access
     _log: Logger = Logger()
 
     def __init__(
@@ -72,6 +80,7 @@ class Exchange:
         body: bytes,
         started: float,
         send: Callable[[HttpResponse | StreamedResponse], None],
+        peer: ConnectionFacts,
     ) -> None:
         # Positional arguments: keywords would take a tenth of the time of a small request.
         self.method = method
@@ -80,6 +89,7 @@ class Exchange:
         self.headers = headers
         self.body = body
         self.started = started
+        self.peer = peer
         self.route = "other"
         self._send: Callable[[HttpResponse | StreamedResponse], None] | None = send
         self._observe: Callable[[Exchange, int], object] | None = _unobserved  # None: answered
@@ -174,15 +184,17 @@ class CommonHeaders:
         self._pairs: Headers = ()
         self._lines = b""
 
-    def pairs(self) -> Headers:
-        """Return names and values."""
+    def pairs(self, status: int) -> Headers:
+        """Return names and values. A client that has to log in learns nothing about the cluster from them."""
         self._update()
+        if status == 401:
+            return tuple((name, b"" if name.startswith(b"X-Raft-") else value) for name, value in self._pairs)
         return self._pairs
 
-    def lines(self) -> bytes:
+    def lines(self, status: int) -> bytes:
         """Return them in the form in which they are sent."""
         self._update()
-        return self._lines
+        return header_lines(self.pairs(status)) if status == 401 else self._lines
 
     def _update(self) -> None:
         second = int(self._wall_seconds())

@@ -29,6 +29,7 @@ from raftkv.config import LIMIT_KEYS
 from raftkv.errors import BadRequest, Overloaded, RaftKVError, TooLarge
 from raftkv.http2.http2_frames import PREFACE
 from raftkv.sending import limit_silence, send_at_once, set_up_socket
+from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
 from raftkv.web.http.error_responses import SlowRequest, error_response
 from raftkv.web.http.exchange import (
@@ -51,6 +52,7 @@ from raftkv.web.http.request_parser import (
 from raftkv.web.http.response_body import ResponseBody, StreamedResponse
 from raftkv.web.http.twisted_request import RequestChannel
 from raftkv.web.http_api import Api, ApiResource
+from raftkv.web.request_credentials import without_secrets
 
 MAX_PIPELINED_BYTES: Final = 64 * 1024  #: read ahead while a request is served
 MAX_UNSENT_BYTES: Final = 64 * 1024  #: of responses, gathered for one write; the transport buffers as much
@@ -165,6 +167,7 @@ class HttpConnection(Protocol):
         self._site = site
         self._limits = site.api.limits
         self._access_log = site.api.access_log
+        self._peer: ConnectionFacts | None = None
         # input
         self._buffer = b""
         self._position = 0
@@ -495,8 +498,9 @@ class HttpConnection(Protocol):
         path, _, query = target.partition(b"?")
         route = site.api.direct_route(path) if site.uses_direct_path else None
         if route is not None:
+            peer = self._peer = self._peer or facts_of(self.transport)
             exchange = self._exchange = Exchange(
-                self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond
+                self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer
             )
             site.api.serve(route, exchange)
             return
@@ -528,7 +532,7 @@ class HttpConnection(Protocol):
             self._announce_close()
         out = self._out
         out.append(STATUS_LINES[status])
-        out.append(self._site.api.common_headers.lines())
+        out.append(self._site.api.common_headers.lines(status))
         out.append(_JSON_LINES if headers is JSON else header_lines(headers))
         out.append(framing)
         out.append(self._connection_line)
@@ -591,7 +595,7 @@ class HttpConnection(Protocol):
             "{peer} {route} {status} {size_bytes}",
             peer=getattr(self._tcp.getPeer(), "host", "-"),
             # Not as UTF-8, which has characters that end lines and control terminals.
-            route=(self._method + b" " + self._target).decode("ascii", "backslashreplace"),
+            route=(self._method + b" " + without_secrets(self._target)).decode("ascii", "backslashreplace"),
             status=status,
             size_bytes=size_bytes,
         )

@@ -28,6 +28,7 @@ _HOST: Final = re.compile(rb"[A-Za-z0-9._~!$&'()*+;=%:\[\]-]*+")
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
 _CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*+;[^\x00-\x08\x0a-\x1f\x7f]*+)?")
 _ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/?]*+)", re.IGNORECASE)
+_CREDENTIALS: Final = re.compile(rb"(authorization|cookie|bearer|basic|rkv_).*", re.IGNORECASE | re.DOTALL)
 
 
 def shown(data: bytes, limit: int = 80) -> str:
@@ -109,7 +110,8 @@ def parse_headers(block: bytes) -> HeaderBlock:
     for line in block.split(b"\r\n") if block else ():
         found = FIELD_LINE.fullmatch(line)
         if found is None:
-            raise BadRequest(f"header: expected Name: value on one line, found {shown(line)}")
+            quoted = shown(_CREDENTIALS.sub(rb"\1 ***", line))
+            raise BadRequest(f"header: expected Name: value on one line, found {quoted}")
         name, value = found.groups()
         name = name.lower()
         value = value.rstrip(b" \t")

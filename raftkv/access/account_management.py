@@ -1,0 +1,293 @@
+"""Shows and changes users, roles, tokens and namespaces on behalf of a client, in the JSON of the HTTP API.
+
+The leader authorizes each change like any other write. Reads rely on the barrier of the client's admission.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, Literal
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from raftkv.access.access_journal import time_text
+from raftkv.access.caller_access import Access
+from raftkv.access.credentials import new_token
+from raftkv.access.local_accounts import LocalAccounts
+from raftkv.access.passwords import PasswordChecks
+from raftkv.errors import BadRequest, Conflict, NotFound, OutcomeUnknown, RaftKVError, Unauthenticated
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore import account_commands, account_documents
+from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Accounts, User, token_id
+from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
+from raftkv.kvstore.commands import REFUSALS, error_of_result
+from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
+from raftkv.reading.audit_trail import AuditQuery, audit_page
+
+AccountKind = Literal["user", "role", "namespace"]
+Document = dict[str, Any]
+
+_SETTERS: Final = {
+    "user": account_documents.user_command,
+    "role": account_documents.role_command,
+    "namespace": account_documents.namespace_command,
+}
+
+
+class AccountManagement:
+    """The requests about accounts. The first argument of each method is the admitted client."""
+
+    _log = Logger()
+
+    def __init__(self, local: LocalAccounts, passwords: PasswordChecks, random_bytes: Callable[[int], bytes]) -> None:
+        self._local = local
+        self._passwords = passwords
+        self._random_bytes = random_bytes
+
+    # -- users, roles and namespaces ---------------------------------------------------------------------------------
+
+    def listed(self, access: Access, kind: AccountKind) -> Document:
+        """Return all users, roles or namespaces."""
+        accounts = self._for_admin(access)
+        rows = accounts.users() if kind == "user" else accounts.roles() if kind == "role" else accounts.namespaces()
+        return {f"{kind}s": [self._document(kind, name) for name in sorted(row.name for row in rows)]}
+
+    def shown(self, access: Access, kind: AccountKind, name: str) -> Document:
+        """Return one of them."""
+        access.require(ADMIN)
+        return self._document(kind, name)
+
+    async def put(self, access: Access, kind: AccountKind, name: str, document: Mapping[str, Any]) -> Document:
+        """Create or change one of them, and return it."""
+        fields = dict(document)
+        if kind == "user" and "password" in fields:
+            password = fields.pop("password")
+            if type(password) is not str or "password_hash" in fields:
+                raise BadRequest("password: expected a string, and no password_hash beside it")
+            fields["password_hash"] = await self._passwords.hash(password)
+        command = _SETTERS[kind](name, fields)
+        lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
+        if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
+            self._check_closing(access, plaintext=False)
+        await self._change(access, command, f"set the {kind} {name}")
+        confirmed: Deferred[RaftKVError | None] = Deferred()
+        self._local.confirm(confirmed.callback)
+        if (error := await confirmed) is not None:
+            raise OutcomeUnknown(f"the {kind} was set, but cannot be read back: {error}")
+        return self._document(kind, name)
+
+    async def remove(self, access: Access, kind: AccountKind, name: str, *, force: bool = False) -> Document:
+        """Remove one of them.
+
+        :param force: whether to remove a namespace with its keys.
+        """
+        self.shown(access, kind, name)
+        if kind == "namespace":
+            command = account_commands.remove_namespace(name, force=force)
+        else:
+            command = account_commands.remove_user(name) if kind == "user" else account_commands.remove_role(name)
+        await self._change(access, command, f"removed the {kind} {name}")
+        return {}
+
+    def _document(self, kind: AccountKind, name: str) -> Document:
+        store = self._local.key_value.state()
+        if kind == "user":
+            return account_documents.user_document(self._user(name))
+        if kind == "role" and (role := store.accounts.role(name)) is not None:
+            return account_documents.role_document(role)
+        if kind == "namespace" and (namespace := store.accounts.namespace(name)) is not None:
+            return account_documents.namespace_document(namespace, store.usage(namespace))
+        raise NotFound(f"there is no {kind} {name[:80]!r}")
+
+    def _user(self, name: str) -> User:
+        user = self._local.accounts.user(name)
+        if user is None:
+            raise NotFound(f"there is no user {name[:80]!r}")
+        return user
+
+    # -- open and closed ---------------------------------------------------------------------------------------------
+
+    async def open(self, access: Access) -> Document:
+        """Give ``anonymous`` the role ``all``."""
+        if not self._for_admin(access).is_open:
+            await self._change(access, account_commands.set_open(True), "opened the cluster")
+        return {"open": True}
+
+    async def close(self, access: Access, *, plaintext: bool) -> Document:
+        """Take it away.
+
+        :param plaintext: whether the members may communicate without TLS.
+        """
+        self._check_closing(access, plaintext=plaintext)
+        await self._change(access, account_commands.set_open(False), "closed the cluster")
+        return {"open": False}
+
+    def _check_closing(self, access: Access, *, plaintext: bool) -> None:
+        accounts = self._for_admin(access)
+        if access.rights.user is None and not any(map(self._can_log_in, accounts.administrators())):
+            raise Conflict("no administrator can log in; first add a user with the role admin and a password or token")
+        is_alone = len(self._local.node.local_cluster()["members"]) <= 1
+        if not (plaintext or is_alone or self._local.config.tls_mode == "required"):
+            raise Conflict(
+                "the members accept plain text, so any client of their ports can pose as one; "
+                'set tls.dir without tls.mode, or close the cluster with "plaintext": true'
+            )
+
+    def _can_log_in(self, administrator: User) -> bool:
+        accounts, now_ms = self._local.accounts, round(self._local.wall_seconds() * 1000)
+        tokens = (token for token in accounts.tokens(administrator.number) if not token.has_expired(now_ms))
+        of_tokens = (accounts.permissions(administrator.number, token.id) for token in tokens)
+        has_certificate = administrator.certificates and self._local.config.has_tls
+        return bool(administrator.password_hash or has_certificate or any(p and p.is_admin for p in of_tokens))
+
+    # -- tokens ------------------------------------------------------------------------------------------------------
+
+    async def start_session(self, access: Access) -> Document:
+        """Create the token of a login. Without users it is not stored, and ignored like all credentials."""
+        caller, (secret, secret_hash) = access.rights.caller, new_token(self._random_bytes)
+        expires_ms = round((self._local.wall_seconds() + self._local.config.login_ttl_seconds) * 1000)
+        document = {**_token_document(secret, secret_hash, expires_ms), "user": access.rights.tally.user}
+        if caller.user != ANONYMOUS_USER:
+            command = account_commands.add_token(
+                secret_hash, caller.user, expires_ms=expires_ms, password_version=caller.password_version
+            )
+            await self._change(access, command, f"logged in with the token {document['id']}", NODE)
+        return document
+
+    async def end_session(self, access: Access) -> Document:
+        """Revoke the token of the request, if it has one."""
+        if token := access.rights.caller.token:
+            await self._change(access, account_commands.revoke_token(token), f"logged out with the token {token}")
+        return {}
+
+    async def add_token(
+        self, access: Access, *, user: str, roles: Sequence[str] | None, ttl_ms: int, note: str
+    ) -> Document:
+        """Create a token. By default, one for the client's user has the roles of the token in use.
+
+        :param user: empty for the client's.
+        :param ttl_ms: 0 for no expiry.
+        """
+        owner = self._owner(access, user)
+        if owner is None:
+            raise BadRequest("user: missing; the control socket has no user of its own")
+        in_use = self._local.accounts.token(access.rights.caller.token)
+        if roles is None and in_use is not None and in_use.user == owner.number:
+            roles = in_use.roles
+        secret, secret_hash = new_token(self._random_bytes)
+        expires_ms = ttl_ms and round(self._local.wall_seconds() * 1000) + ttl_ms
+        command = account_commands.add_token(secret_hash, owner.number, roles=roles, expires_ms=expires_ms, note=note)
+        await self._change(access, command, f"created the token {token_id(secret_hash)} for {owner.name}")
+        return _token_document(secret, secret_hash, expires_ms)
+
+    def tokens(self, access: Access, user: str) -> Document:
+        """List tokens without their secrets.
+
+        :param user: empty for the client's; for an administrator, for all users.
+        """
+        accounts = self._local.accounts
+        owner = self._owner(access, user) if user or access.rights.refusal(ADMIN) else None
+        listed = [
+            {
+                "id": token.id,
+                "user": accounts.name_of(token.user),
+                "roles": token.roles,
+                "created": time_text(token.created_ms / 1000),
+                "expires": time_text(token.expires_ms / 1000),
+                "note": token.note,
+                "login": token.is_login,
+            }
+            for token in accounts.tokens(None if owner is None else owner.number)
+        ]
+        return {"tokens": listed}
+
+    async def revoke_token(self, access: Access, token: str) -> Document:
+        """Revoke the token with an id."""
+        if self._local.accounts.token(token) is None:  # before it is recorded: the client may have sent the secret
+            access.require(ADMIN)
+            raise NotFound("there is no token with this id")
+        await self._change(access, account_commands.revoke_token(token), f"revoked the token {token}")
+        return {}
+
+    def _owner(self, access: Access, name: str) -> User | None:
+        """Return the user whose tokens a client asks about; ``None`` if the control socket names none."""
+        own = access.rights.user
+        if own is None or own.number == ANONYMOUS_USER or name not in ("", own.name):
+            access.require(ADMIN)
+        return self._user(name) if name else own
+
+    # -- questions ---------------------------------------------------------------------------------------------------
+
+    def own_rights(self, access: Access) -> Document:
+        """Return who the client is and what it may do."""
+        permissions, tally = access.rights.permissions(), access.rights.tally
+        if permissions is None:
+            raise Unauthenticated()
+        return {
+            "user": tally.user,
+            "roles": [role.name for role in permissions.roles],
+            "grants": [
+                grant for role in permissions.roles for grant in account_documents.role_document(role)["grants"]
+            ],
+            "cluster": sorted(permissions.cluster),
+            "how": tally.how,
+            "expires": time_text(permissions.expires_ms / 1000),
+            "open": self._local.accounts.is_open,
+        }
+
+    def explain(self, access: Access, *, user: str, right: str, namespace: str, key: bytes) -> Document:
+        """Return whether a user has a right, and why."""
+        permissions = self._for_admin(access).permissions(self._user(user).number)
+        if right not in (*RANGE_RIGHTS, *CLUSTER_RIGHTS):
+            raise BadRequest(f"right: {right[:80]!r} is not one of {', '.join((*RANGE_RIGHTS, *CLUSTER_RIGHTS))}")
+        if right in RANGE_RIGHTS and not key:
+            raise BadRequest(f"key: missing; the right {right} applies to keys")
+        if permissions is None:
+            return {"allowed": False, "because": "the user is disabled"}
+        is_allowed = (
+            permissions.allows_key(right, namespace, key) if right in RANGE_RIGHTS else right in permissions.cluster
+        )
+        because = permissions.because(right, namespace, key, key + b"\0")
+        return {"allowed": is_allowed, "because": because}
+
+    def callers(self, access: Access, user: str) -> Document:
+        """List the recent callers of this node."""
+        access.require(ADMIN)
+        return {"callers": self._local.journal.callers(user)}
+
+    def audit(self, access: Access, *, limit: int, position: str, **query: Any) -> Document:
+        """Return a page of the audit trail, for the fields of an :class:`AuditQuery`."""
+        access.require(ADMIN)
+        page = audit_page(self._local.key_value.state(), AuditQuery(**query), limit=limit, position=position)
+        entries = [entry.document() for entry in page.entries]
+        return {"entries": entries, "continue": page.next, "since_revision": page.since_revision}
+
+    # -- for all -----------------------------------------------------------------------------------------------------
+
+    def _for_admin(self, access: Access) -> Accounts:
+        access.require(ADMIN)
+        return self._local.accounts
+
+    async def _change(self, access: Access, command: Command, what: str, caller: Caller | None = None) -> None:
+        """Apply a command, and log it with its author.
+
+        :param caller: in place of the client.
+        """
+        access.require("login")
+        rights, author = access.rights, access.rights.tally
+        written: Deferred[Sequence[Result] | RaftKVError] = Deferred()
+        self._local.key_value.write((command,), written.callback, caller=caller or rights.caller)
+        outcome = await written
+        if isinstance(outcome, RaftKVError):
+            raise outcome
+        (result,) = outcome
+        if (error := error_of_result(command, result)) is not None:
+            raise rights.refused(error, what) if result[0] in REFUSALS else error
+        self._log.info("{user} at {peer} {what}", user=author.user, peer=author.address, what=what)
+        if self._local.journal.records_writes:
+            rights.record(what)
+
+
+def _token_document(secret: str, secret_hash: bytes, expires_ms: int) -> Document:
+    return {"token": secret, "id": token_id(secret_hash), "expires": time_text(expires_ms / 1000)}

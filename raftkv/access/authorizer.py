@@ -1,0 +1,350 @@
+"""The one authorization point. HTTP, the RPC port and etcd's API get an :class:`Authorizer` instead of the store.
+
+It admits a request, and returns the store as that client may use it (:class:`~raftkv.access.caller_access.Access`).
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, execute
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raftkv.access.access_journal import AccessJournal, append_to_file
+from raftkv.access.account_management import AccountManagement
+from raftkv.access.caller_access import Access
+from raftkv.access.caller_rights import CallerRights, tls_refusal
+from raftkv.access.credentials import NO_CREDENTIALS, Credentials, proof_of
+from raftkv.access.local_accounts import LocalAccounts
+from raftkv.access.passwords import LoginAttempt, PasswordChecks, RunBlocking, remember
+from raftkv.config import NodeConfig
+from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError
+from raftkv.interfaces import Command, IKeyValue, INode, Result
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.transport.connection_facts import ConnectionFacts
+
+#: What a route or call requires: nothing; a user, or a role of ``anonymous``; the same and the rights to the keys
+#: that it touches; or a right to the cluster.
+RouteRight = Literal["public", "login", "keys", "monitor", "operate", "backup", "admin"]
+Admitted = Callable[[Access | RaftKVError], None]
+
+_TICK_SECONDS: Final = 1.0
+_NO_USERS_SECONDS: Final = 0.1  # not 0: a proxy in front of an open cluster may add its credentials to all requests
+_DEFAULTS: Final = NodeConfig(node_id="-", data_dir="-")
+
+
+def firing(admitted: Deferred[Access]) -> Admitted:
+    """Return the callback for :meth:`Authorizer.admit` that fires a ``Deferred``."""
+    return lambda outcome: admitted.errback(outcome) if isinstance(outcome, RaftKVError) else admitted.callback(outcome)
+
+
+@dataclass(slots=True, kw_only=True)
+class _Admission:
+    """The arguments of :meth:`Authorizer.admit`, and how far it has got.
+
+    :ivar has_waited: whether the barrier is over, or is not to be used.
+    :ivar barrier_error: why the barrier has failed.
+    :ivar password_hash: the hash that the password matches, empty if it is wrong; ``None`` before it is checked.
+    """
+
+    peer: ConnectionFacts
+    credentials: Credentials
+    right: RouteRight
+    done: Admitted
+    namespace: str
+    action: str
+    is_local: bool
+    has_waited: bool
+    barrier_error: RaftKVError | None = None
+    password_hash: str | None = None
+
+
+class Authorizer(Service):
+    """Admits the requests of all ports of one node.
+
+    :param wall_seconds: returns Unix time, by which tokens expire.
+    :param run_blocking: for password hashes and the audit file; by default they block the caller.
+    :param append: appends to the audit file.
+    :ivar management: shows and changes the accounts.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        key_value: IKeyValue,
+        node: INode,
+        *,
+        clock: IReactorTime,
+        wall_seconds: Callable[[], float],
+        config: NodeConfig = _DEFAULTS,
+        run_blocking: RunBlocking = execute,
+        random_bytes: Callable[[int], bytes] = secrets.token_bytes,
+        append: Callable[[str, bytes], None] = append_to_file,
+    ) -> None:
+        self._journal = AccessJournal(run_blocking, append, wall_seconds)
+        self._local = LocalAccounts(key_value, node, config, self._journal, clock, wall_seconds)
+        self._passwords = PasswordChecks(run_blocking, clock.seconds, random_bytes(32))
+        self._known: dict[tuple[object, ...], Access] = {}
+        self._timer: IDelayedCall | None = None
+        self._was_open = self.is_open
+        self.management = AccountManagement(self._local, self._passwords, random_bytes)
+        self.at_turn_end = key_value.at_turn_end
+        self.configure(config)
+        key_value.on_accounts_changed(self._accounts_changed)
+
+    def configure(self, config: NodeConfig) -> None:
+        """Use a reloaded configuration."""
+        self._local.config = config
+        self._journal.configure(config.audit_file, config.audit_level)
+        self._known.clear()
+
+    def startService(self) -> None:
+        super().startService()
+        self._local.start()
+        self._tick()
+
+    def stopService(self) -> Deferred[None]:
+        """Fire when the audit file is complete."""
+        super().stopService()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        return self._journal.flush()
+
+    def _tick(self) -> None:
+        self._timer = self._local.clock.callLater(_TICK_SECONDS, self._tick)
+        self._local.tick()
+        self._journal.tick()
+
+    def _accounts_changed(self) -> None:
+        self._known.clear()
+        if self.is_open != self._was_open:
+            self._was_open = self.is_open
+            self._log.info("the cluster is {what}", what="open" if self.is_open else "closed")
+        self._local.tick()
+        self._local.check_guards()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether clients without credentials have the role ``all``, as far as this node knows."""
+        return self._local.accounts.is_open
+
+    @property
+    def has_users(self) -> bool:
+        """Whether there are users other than ``anonymous``. Without any, credentials are ignored."""
+        return self._local.accounts.has_users
+
+    def alarms(self) -> list[str]:
+        """Return the names of the raised alarms."""
+        return ["audit_failed"] if self._journal.has_failed else []
+
+    # -- clients -----------------------------------------------------------------------------------------------------
+
+    def access_of(
+        self, peer: ConnectionFacts, credentials: Credentials = NO_CREDENTIALS, namespace: str = DEFAULT_NAMESPACE
+    ) -> Access:
+        """Return the store for a client without admitting it. Each use is checked, and a password counts as wrong."""
+        return Access(self._local, CallerRights(self._local, peer, proof_of(peer, credentials), namespace))
+
+    def readmit(self, peer: ConnectionFacts, credentials: Credentials, namespace: str) -> Access | None:
+        """Return the result of :meth:`admit` for the right ``keys`` if it is cached, which is much faster."""
+        access = self._known.get((peer.host, peer.is_tls, peer.is_control, peer.user_names, credentials, namespace))
+        if access is not None:
+            access.count_requests()
+        return access
+
+    def admit(
+        self,
+        peer: ConnectionFacts,
+        credentials: Credentials,
+        right: RouteRight,
+        done: Admitted,
+        *,
+        namespace: str = DEFAULT_NAMESPACE,
+        action: str = "",
+        is_stale: bool = False,
+        is_local: bool = False,
+    ) -> None:
+        """Identify a client and check a right. A refusal follows a barrier, so that new rights work on all nodes.
+
+        :param done: called once, possibly before this method returns.
+        :param action: the route or call, for the audit file.
+        :param is_stale: whether the client has asked for a stale read, which needs no barrier.
+        :param is_local: whether a request for ``operate`` or ``admin`` only concerns this node, and so works without
+            a leader. Those for ``login``, ``monitor`` and ``backup`` always do.
+        """
+        if right == "public":
+            done(self.access_of(peer, credentials, namespace))
+            return
+        if right == "keys" and (access := self.readmit(peer, credentials, namespace)) is not None:
+            done(access)
+            return
+        is_local = is_local or right in ("login", "monitor", "backup")
+        self._decide(
+            _Admission(
+                peer=peer,
+                credentials=credentials,
+                right=right,
+                done=done,
+                namespace=namespace,
+                action=action or right,
+                is_local=is_local,
+                has_waited=is_stale and (is_local or right == "keys") and not self._local.are_loading,
+            )
+        )
+
+    def _decide(self, request: _Admission) -> None:
+        """Finish an admission, or start the barrier or password check after which this method is called again."""
+        try:
+            attempt = self._unchecked_password(request)
+        except Overloaded as error:
+            self._finish(request, self._rights_of(request), error)
+            return
+        rights = self._rights_of(request)
+        refusal = rights.refusal(request.right)
+        if not request.has_waited and (refusal is not None or self._needs_barrier(request)):
+            self._wait(request)
+        elif attempt is not None:
+            self._check_password(request, attempt)
+        elif (error := self._reason_to_distrust(request, refusal)) is not None:
+            request.done(error)
+        else:
+            self._finish(request, rights, refusal)
+
+    def _rights_of(self, request: _Admission) -> CallerRights:
+        proof = proof_of(request.peer, request.credentials, request.password_hash or "")
+        return CallerRights(self._local, request.peer, proof, request.namespace)
+
+    def _needs_barrier(self, request: _Admission) -> bool:
+        """Return whether a request that this node's accounts allow has to wait for those of the leader."""
+        if request.right == "keys":  # has its own barrier, but its credentials must not be ignored by mistake
+            if self.has_users or (request.credentials == NO_CREDENTIALS and not request.peer.user_names):
+                return False
+            age_seconds = self._local.key_value.staleness()
+            return age_seconds is None or age_seconds > _NO_USERS_SECONDS
+        if request.right in ("login", "monitor"):
+            return self.has_users or self._local.are_loading
+        return not (request.is_local and self._local.are_absent)
+
+    def _wait(self, request: _Admission) -> None:
+        def confirmed(error: RaftKVError | None) -> None:
+            request.has_waited, request.barrier_error, request.password_hash = True, error, None
+            self._decide(request)
+
+        (self._local.confirm_if_possible if request.is_local else self._local.confirm)(confirmed)
+
+    def _reason_to_distrust(self, request: _Admission, refusal: RaftKVError | None) -> RaftKVError | None:
+        """Return the error for a request that accounts which the leader has not confirmed cannot decide."""
+        error, local = request.barrier_error, self._local
+        if error is not None and refusal is not None:
+            return NoLeader()  # the original message may name members and their addresses
+        if request.right == "keys":
+            return error
+        if not request.is_local and not (request.right == "operate" and isinstance(error, DigestTie)):
+            return error  # a tie fails all barriers, and may be resolved by changing the members
+        if request.peer.is_control:
+            return None
+        if local.are_loading or (request.right not in ("monitor", "login") and local.are_outdated):
+            return NoLeader()
+        return None
+
+    def _finish(self, request: _Admission, rights: CallerRights, refusal: RaftKVError | None) -> None:
+        access, peer, credentials = Access(self._local, rights), request.peer, request.credentials
+        access.count_requests()
+        if refusal is not None:
+            request.done(rights.refused(refusal, request.action))
+            return
+        if request.right != "keys":
+            if self._journal.records_reads or (self._journal.records_writes and request.right in ("operate", "backup")):
+                rights.record(request.action)
+        elif credentials == NO_CREDENTIALS or rights.caller.token:
+            key = peer.host, peer.is_tls, peer.is_control, peer.user_names, credentials, request.namespace
+            remember(self._known, key, access)
+        request.done(access)
+
+    # -- passwords ---------------------------------------------------------------------------------------------------
+
+    def _unchecked_password(self, request: _Admission) -> LoginAttempt | None:
+        """Return the password of a request if it has to be hashed.
+
+        :raises Overloaded: the client has sent too many wrong ones.
+        """
+        peer, credentials = request.peer, request.credentials
+        if request.password_hash is not None or not self.has_users:
+            return None
+        if proof_of(peer, credentials).how != "password" or tls_refusal(self._local, peer):
+            return None
+        user = self._local.accounts.user(credentials.user)
+        attempt = LoginAttempt(
+            user=credentials.user,
+            address=peer.host,
+            password=credentials.password,
+            password_hash="" if user is None or user.disabled else user.password_hash,
+        )
+        if not self._passwords.is_remembered(attempt):
+            return attempt
+        request.password_hash = attempt.password_hash
+        return None
+
+    def _check_password(self, request: _Admission, attempt: LoginAttempt) -> None:
+        def checked(is_correct: bool) -> None:
+            request.password_hash = attempt.password_hash if is_correct else ""
+            self._decide(request)
+
+        def failed(failure: Failure) -> None:
+            if isinstance(failure.value, RaftKVError):
+                self._finish(request, self._rights_of(request), failure.value)
+            else:
+                self._log.failure("a password cannot be checked", failure)
+                request.done(RaftKVError("the password cannot be checked; see the node's log"))
+
+        answered = self._passwords.check(attempt).addCallbacks(checked, failed)
+        answered.addErrback(lambda failure: self._log.failure("{route} failed", failure, route=request.action))
+
+    def login(self, peer: ConnectionFacts, user: str, password: str) -> Deferred[dict[str, Any]]:
+        """Check a password, and fire with the JSON of a token that lasts for ``auth.sessionTTL``."""
+        admitted: Deferred[Access] = Deferred()
+        # Only the password counts, not the connection. Its barrier is strict, since the token needs a leader anyway.
+        channel = ConnectionFacts(host=peer.host, is_tls=peer.is_tls or peer.is_control)
+        self._decide(
+            _Admission(
+                peer=channel,
+                credentials=Credentials(user=user or "?", password=password),
+                right="login",
+                done=firing(admitted),
+                namespace=DEFAULT_NAMESPACE,
+                action="login",
+                is_local=False,
+                has_waited=False,
+            )
+        )
+        return admitted.addCallback(lambda access: Deferred.fromCoroutine(self.management.start_session(access)))
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    def admit_member(self, peer: ConnectionFacts, node_id: str) -> IKeyValue:
+        """Return the store without any checks, for a member or a node that joins. Members can write to the log anyway.
+
+        :raises Forbidden: the certificate is not that of the node; or nothing proves the claim, and this is a closed
+            cluster of one node, whose operator has not agreed to trust the network.
+        """
+        if reason := peer.reason_to_refuse_member(node_id):
+            raise Forbidden(reason)
+        local = self._local
+        may_be_closed = not self.is_open or local.are_loading
+        if may_be_closed and not peer.is_tls and len(local.node.local_cluster()["members"]) == 1:
+            raise NoLeader() if self.is_open else Forbidden("a closed single node accepts other nodes only over TLS")
+        return local.key_value
+
+    def write_as_node(
+        self, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
+    ) -> None:
+        """Write commands without authorization. No part of them may come from a client."""
+        self._local.key_value.write(commands, done)

@@ -1,0 +1,176 @@
+"""Checks the rights of one client against the accounts of the moment, and records the decisions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from raftkv.access.credentials import Principal, Proof, principal_of
+from raftkv.access.local_accounts import LocalAccounts
+from raftkv.errors import (
+    Forbidden,
+    InvariantViolation,
+    MissingRight,
+    NotFound,
+    RaftKVError,
+    TlsRequired,
+    Unauthenticated,
+)
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.authorization import refusal_of, required_rights
+from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
+from raftkv.kvstore.commands import error_of_result, leases_of, missing_right, range_fields
+from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.rights import RANGE_RIGHTS, Permissions
+from raftkv.transport.connection_facts import ConnectionFacts
+
+_SECRET_PROOFS: Final = ("token", "cookie", "password")
+
+
+def tls_refusal(local: LocalAccounts, peer: ConnectionFacts) -> TlsRequired | None:
+    """Return the error for a secret that has crossed the network in plain text, unless the operator has chosen that."""
+    if peer.is_tls or local.config.tls_mode == "plaintext" or peer.is_local:
+        return None
+    return TlsRequired("a login from another machine needs TLS; set tls.dir, or allow it with tls.mode: plaintext")
+
+
+def error_of_refusal(result: Result) -> RaftKVError:
+    """Return the error for the result of a refused command."""
+    error = error_of_result((), result)
+    if error is None:
+        raise InvariantViolation(f"{result!r} is not a refusal")
+    return error
+
+
+def command_fields(command: Command) -> dict[str, object]:
+    """Return the fields of the audit file for a command, which never include values."""
+    needs = [{"right": right, **range_fields(start, end)} for right, start, end in required_rights(command)]
+    return {"needs": needs, "leases": leases} if (leases := leases_of(command)) else {"needs": needs}
+
+
+class CallerRights:
+    """The rights of one client in one namespace. Its credentials are checked again when the accounts have changed.
+
+    The attributes are those of the last call of :meth:`permissions`.
+
+    :ivar caller: for the leader, which authorizes writes.
+    :ivar namespace: ``None`` if it does not exist.
+    :ivar user: ``None`` for the control socket, and for wrong credentials.
+    :ivar has_rate: whether its reads count against a ``requests_per_second``.
+    :ivar tally: counts the requests.
+    """
+
+    def __init__(self, local: LocalAccounts, peer: ConnectionFacts, proof: Proof, namespace_name: str) -> None:
+        self.namespace_name = namespace_name
+        self._local = local
+        self._state = local.key_value.state
+        self._peer = peer
+        self._proof = proof
+        self._identify(local.accounts)
+
+    def _identify(self, accounts: Accounts) -> None:
+        self._version = accounts.version
+        how = self._proof.how if accounts.has_users or self._peer.is_control else "anonymous"
+        self._lacks_tls = how in _SECRET_PROOFS and tls_refusal(self._local, self._peer) is not None
+        found = None if self._lacks_tls else principal_of(accounts, self._peer, self._proof)
+        self._permissions = found and accounts.permissions(found.user, found.token)
+        user, token, password_version = found or Principal(ANONYMOUS_USER)
+        self.caller = Caller(user, token, self._peer.host, self.namespace_name, password_version)
+        self.namespace = accounts.namespace(self.namespace_name)
+        self.user = found and accounts.user_by_number(user)
+        # A stranger, whose reads are refused anyway, must not use up the rate of a namespace.
+        self.has_rate = any(each and each.requests_per_second for each in (self.user, self.namespace)) and any(
+            self._permissions and self._permissions.has_any(right, self.namespace_name) for right in RANGE_RIGHTS
+        )
+        named = accounts.user(self._proof.user)
+        name = accounts.name_of(user) if found else named and named.name
+        self.tally = self._local.journal.tally(name, how, self._peer.host)
+
+    def permissions(self) -> Permissions | None:
+        """Return the present rights; ``None`` if the credentials are wrong."""
+        accounts = self._state().accounts
+        if accounts.version is not self._version or self._permissions is None:  # a new token keeps the version
+            self._identify(accounts)
+        found = self._permissions
+        if found is not None and found.expires_ms and found.expires_ms <= self._local.wall_seconds() * 1000:
+            return None
+        return found
+
+    # -- decisions ---------------------------------------------------------------------------------------------------
+
+    def refusal(self, right: str) -> RaftKVError | None:
+        """Return why the client lacks a :data:`~raftkv.access.authorizer.RouteRight`; ``None`` if it has it."""
+        permissions = self.permissions()
+        if permissions is None:
+            return (tls_refusal(self._local, self._peer) if self._lacks_tls else None) or Unauthenticated()
+        if right in ("login", "keys"):
+            return None if permissions.roles or self.caller.user != ANONYMOUS_USER else Unauthenticated()
+        if right in permissions.cluster:
+            return None
+        if not self._local.accounts.has_users:
+            advice = "create the first administrator through the control socket of a node"
+            return MissingRight(f"{missing_right(right)}; {advice}", {"right": right})
+        return self.for_client(missing_right(right))
+
+    def range_refusal(self, right: str, start: bytes, end: bytes) -> RaftKVError | None:
+        """Return why the client lacks a right to some key of a range; ``None`` if it has it."""
+        permissions = self.permissions()
+        if permissions is None:
+            return self.refusal("login")
+        if not permissions.allows(right, self.namespace_name, start, end):
+            return self.for_client(missing_right(right, self.namespace_name, start, end))
+        return None if self.namespace else self._no_namespace()
+
+    def command_refusal(self, command: Command) -> RaftKVError | None:
+        """Return why the client may not execute a command; ``None`` if it may."""
+        if self.permissions() is None:
+            return self.refusal("login")
+        result = refusal_of(self._state(), self.caller, command)
+        return None if result is None else self.for_client(error_of_refusal(result))
+
+    def for_client(self, error: RaftKVError) -> RaftKVError:
+        """Return the error that the client gets: without credentials, it has to log in."""
+        return Unauthenticated() if isinstance(error, Forbidden) and self.caller.user == ANONYMOUS_USER else error
+
+    def require_range(self, right: str, start: bytes, end: bytes) -> Namespace:
+        """Return the namespace in which the client may read a range, or raise the :meth:`range_refusal`."""
+        refusal = self.range_refusal(right, start, end)
+        if refusal is not None or self._local.journal.records_reads:
+            self.enforce(refusal, right, range_fields(start, end))
+        return self.existing_namespace()
+
+    def existing_namespace(self) -> Namespace:
+        """Return the namespace, after a right in it has been checked."""
+        if self.namespace is None:
+            raise self._no_namespace()
+        return self.namespace
+
+    def _no_namespace(self) -> NotFound:
+        return NotFound(f"there is no namespace {self.namespace_name!r}")
+
+    # -- the journal -------------------------------------------------------------------------------------------------
+
+    def enforce(self, refusal: RaftKVError | None, action: str, fields: Mapping[str, object] | None = None) -> None:
+        """Record the decision about a read, and raise it if it is a refusal."""
+        if refusal is not None:
+            raise self.refused(refusal, action, fields)
+        if self._local.journal.records_reads:
+            self.record(action, fields)
+
+    def refused(self, error: RaftKVError, action: str, fields: Mapping[str, object] | None = None) -> RaftKVError:
+        """Record a refusal, and return it."""
+        self._local.journal.refused(self.tally, error, self._described(action, fields))
+        return error
+
+    def record(self, action: str, fields: Mapping[str, object] | None = None, result: str = "allowed") -> None:
+        """Add a request that was not refused to the audit file."""
+        self._local.journal.record(self.tally, result, self._described(action, fields))
+
+    def _described(self, action: str, fields: Mapping[str, object] | None) -> dict[str, object]:
+        return {
+            "token": self.caller.token or None,
+            "namespace": self.namespace_name,
+            "action": action,
+            **(fields or {}),
+        }

@@ -1,0 +1,150 @@
+"""Requests that stay open, and end when they lose their right: watches, and waits for locks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from raftkv.access.caller_rights import CallerRights, command_fields
+from raftkv.access.local_accounts import LocalAccounts
+from raftkv.errors import NotFound, RaftKVError
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore.commands import range_fields
+from raftkv.kvstore.rights import LOCK, READ
+from raftkv.watches import IWatch, WatchEvent, WatchReceiver, WatchRequest
+
+
+class GuardedWatch:
+    """Stands between a watch (:class:`~raftkv.watches.IWatch`) and its receiver, and has the methods of both.
+
+    Watches of an open cluster are guarded too, since it can be closed while they last.
+    """
+
+    __slots__ = ("_is_over", "_local", "_prefix", "_receiver", "_request", "_rights", "_wants_progress", "_watch")
+
+    def __init__(
+        self, local: LocalAccounts, rights: CallerRights, request: WatchRequest, receiver: WatchReceiver
+    ) -> None:
+        self._local = local
+        self._rights = rights
+        self._request = request
+        self._receiver = receiver
+        self._watch: IWatch | None = None
+        self._prefix = b""
+        self._is_over = self._wants_progress = False
+
+    def begin(self) -> None:
+        if not self._local.are_absent or self._refusal() is not None:
+            self._local.confirm(self._begin)
+        else:
+            self._begin(None)
+
+    def _begin(self, error: RaftKVError | None) -> None:
+        if self._is_over:
+            return
+        try:
+            if error is not None:
+                raise error
+            namespace = self._rights.require_range(READ, self._request.start, self._request.end)
+        except RaftKVError as refusal:
+            self.ended(refusal)
+            return
+        self._prefix = namespace.prefix
+        start, end = namespace.range(self._request.start, self._request.end)
+        self._watch = self._local.key_value.watch(replace(self._request, start=start, end=end), self)
+        self._local.guards[self._check] = None
+        self._watch.begin()
+        if self._wants_progress:
+            self._watch.ask_progress()
+
+    def _refusal(self) -> RaftKVError | None:
+        return self._rights.range_refusal(READ, self._request.start, self._request.end)
+
+    def _check(self) -> None:
+        error = self._refusal()
+        if error is not None:
+            self._rights.refused(error, READ, range_fields(self._request.start, self._request.end))
+        elif self._rights.existing_namespace().prefix != self._prefix:
+            error = NotFound(f"the namespace {self._rights.namespace_name!r} was deleted")
+        if error is not None:
+            self.cancel()
+            self._receiver.ended(error)
+
+    def cancel(self) -> None:
+        self._is_over = True
+        self._local.guards.pop(self._check, None)
+        if self._watch is not None:
+            self._watch.cancel()
+
+    def go_on(self) -> None:
+        if self._watch is not None:
+            self._watch.go_on()
+
+    def ask_progress(self) -> None:
+        if self._watch is None:
+            self._wants_progress = True
+        else:
+            self._watch.ask_progress()
+
+    @property
+    def sent_revision(self) -> int:
+        return (self._request.from_revision or 0) - 1 if self._watch is None else self._watch.sent_revision
+
+    # -- WatchReceiver -----------------------------------------------------------------------------------------------
+
+    def begun(self, revision: int) -> None:
+        self._receiver.begun(revision)
+
+    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        if self._prefix:
+            events = [event.without_prefix(len(self._prefix)) for event in events]
+        return self._receiver.changed(events, is_whole=is_whole)
+
+    def progress(self, revision: int) -> None:
+        self._receiver.progress(revision)
+
+    def ended(self, error: RaftKVError) -> None:
+        self.cancel()
+        self._receiver.ended(error)
+
+
+class GuardedWait:
+    """A request for a lock. The leader authorizes its start; this object ends the wait if the right is lost."""
+
+    def __init__(
+        self, local: LocalAccounts, rights: CallerRights, command: Command, done: Callable[[Result | RaftKVError], None]
+    ) -> None:
+        self._local = local
+        self._rights = rights
+        self._command = command
+        self._done: Callable[[Result | RaftKVError], None] | None = done
+        self._give_up: Callable[[], None] = lambda: None
+
+    def begin(self, error: RaftKVError | None) -> None:
+        """Request the lock, or report why the client is not identified."""
+        if error is not None:
+            self._settle(error)
+        elif self._done is not None:
+            self._local.guards[self._check] = None
+            self._give_up = self._local.key_value.acquire(self._command, self._settle, caller=self._rights.caller)
+
+    def abandon(self) -> None:
+        """Leave the queue, since the client has disconnected."""
+        self._done = None
+        self._local.guards.pop(self._check, None)
+        self._give_up()
+
+    def _settle(self, outcome: Result | RaftKVError) -> None:
+        done, self._done = self._done, None
+        self._local.guards.pop(self._check, None)
+        if done is not None:
+            done(outcome)
+
+    def _check(self) -> None:
+        if self._rights.command_refusal(self._command) is not None:
+            self._local.confirm(self._check_again)  # the leader may have used accounts that are newer than ours
+
+    def _check_again(self, error: RaftKVError | None) -> None:
+        if self._done is not None and (refusal := self._rights.command_refusal(self._command)) is not None:
+            self._give_up()
+            self._settle(self._rights.refused(refusal, LOCK, command_fields(self._command)))

@@ -1,0 +1,110 @@
+"""The accounts as one node knows them: whether they can be trusted, and which open requests depend on them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from raftkv.access.access_journal import AccessJournal
+from raftkv.config import NodeConfig
+from raftkv.errors import NoLeader, RaftKVError
+from raftkv.interfaces import IKeyValue, INode
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.rate_limits import RateLimits
+
+_PATIENCE_SECONDS: Final = 0.5
+
+
+class LocalAccounts:
+    """What the callers of one node share.
+
+    :ivar key_value: the store without any checks; it never leaves this package.
+    :ivar config: the configuration in force.
+    :ivar guards: one function for each watch and wait, which ends it if it has lost its right.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        key_value: IKeyValue,
+        node: INode,
+        config: NodeConfig,
+        journal: AccessJournal,
+        clock: IReactorTime,
+        wall_seconds: Callable[[], float],
+    ) -> None:
+        self.key_value = key_value
+        self.node = node
+        self.config = config
+        self.journal = journal
+        self.clock = clock
+        self.wall_seconds = wall_seconds
+        self.read_rates = RateLimits()
+        self.guards: dict[Callable[[], None], None] = {}
+        self._ready_at = float("-inf")
+        self._is_new = False  # started without data, and has not caught up
+
+    @property
+    def accounts(self) -> Accounts:
+        """The accounts in this node's state, which may lag behind the leader's."""
+        return self.key_value.state().accounts
+
+    @property
+    def are_loading(self) -> bool:
+        """Whether the node has yet to apply its accounts after a start. Until then, a closed cluster looks open."""
+        return self.key_value.is_replaying_accounts() or self.key_value.awaits_accounts()
+
+    @property
+    def are_absent(self) -> bool:
+        """Whether the cluster has no users, as far as a node can know that without asking the leader."""
+        return not (self.accounts.has_users or self.are_loading or self.are_outdated or self._is_new)
+
+    @property
+    def are_outdated(self) -> bool:
+        """Whether a revocation or closing that is ``auth.maxStaleness`` old may be unknown here."""
+        limit_seconds = self.config.max_staleness_seconds
+        if not self.accounts.has_users:
+            self._is_new = self._is_new and self.key_value.staleness() is None and not self.node.is_ready()[0]
+            return self._is_new and self.key_value.revision() > 0  # it may be replaying the open past of its cluster
+        if self.clock.seconds() - self._ready_at < limit_seconds:
+            return False
+        age_seconds = self.key_value.staleness()
+        return age_seconds is None or age_seconds > limit_seconds
+
+    def start(self) -> None:
+        """Note whether the node starts without data."""
+        self._is_new = not self.node.status()["last_index"]
+
+    def tick(self) -> None:
+        """Note whether the node follows a leader. The age of the state is only kept up to date by reads."""
+        if (self._is_new or self.accounts.has_users) and self.node.is_ready()[0]:
+            self._ready_at, self._is_new = self.clock.seconds(), False
+
+    def check_guards(self) -> None:
+        """End the watches and waits that have lost their right."""
+        for guard in [*self.guards]:
+            with self._log.failuresHandled("the check of an open request failed"):  # it must not affect the others
+                if guard in self.guards:
+                    guard()
+
+    def confirm(self, done: Callable[[RaftKVError | None], None]) -> None:
+        """Wait until the accounts include every change that has been answered anywhere."""
+        self.key_value.barrier("linearizable", done)
+
+    def confirm_if_possible(self, done: Callable[[RaftKVError | None], None]) -> None:
+        """Do the same, but give up early: operators need the status of a node most when it has no leader."""
+
+        def confirmed(error: RaftKVError | None) -> None:
+            if timer.active():
+                timer.cancel()
+                done(error)
+
+        if self.node.leadership().leader is None:
+            done(NoLeader())
+        else:
+            timer = self.clock.callLater(_PATIENCE_SECONDS, done, NoLeader())
+            self.confirm(confirmed)

@@ -1,0 +1,142 @@
+"""The state of the store as one client may read it. Reads are authorized here, with the bounds that are really read."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import Any, Final
+
+from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
+from raftkv.interfaces import Command, Record, Result
+from raftkv.kvstore.authorization import lease_refusal
+from raftkv.kvstore.callers import ANONYMOUS_USER
+from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right
+from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
+from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
+from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
+from raftkv.kvstore.store import Store
+
+#: Members of the store that reveal nothing about keys. Any other member needs a method below.
+_UNCHECKED: Final = frozenset(
+    (
+        "revision",
+        "compact_revision",
+        "applied_index",
+        "cluster_time_ms",
+        "feature_level",
+        "alarms",
+        "history_bytes",
+        "age_ms",
+        "will_continue",
+    )
+)
+
+
+class PermittedState:
+    """Has the reading methods of :class:`~raftkv.kvstore.store.Store`, for the keys of one namespace.
+
+    Each raises :exc:`~raftkv.errors.Forbidden` or :exc:`~raftkv.errors.Unauthenticated` if a right is missing.
+    """
+
+    __slots__ = ("_holders", "_rights", "_store")
+
+    def __init__(self, store: Store, rights: CallerRights) -> None:
+        self._store = store
+        self._rights = rights
+        self._holders: set[int] = set()  # leases of the returned locks, whose remaining time is that of the lock
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in _UNCHECKED:
+            raise AttributeError(f"no right is defined for Store.{name}")
+        return getattr(self._store, name)
+
+    # -- keys --------------------------------------------------------------------------------------------------------
+
+    def get(self, key: bytes, revision: int = 0) -> Record | None:
+        return self._store.get(self._rights.require_range(READ, key, key + b"\0").key(key), revision)
+
+    def page(self, start: bytes, end: bytes, limit: int, *, prefix: bytes = b"", **options: Any) -> RangePage:
+        namespace = self._rights.require_range(READ, start, end)
+        page = self._store.page(*namespace.range(start, end), limit, prefix=namespace.prefix + prefix, **options)
+        if not namespace.prefix:
+            return page
+        strip = namespace.strip
+        items = [(strip(key), record) for key, record in page.items]
+        return RangePage(items, [*map(strip, page.folders)], None if page.next is None else strip(page.next))
+
+    def count(self, start: bytes, end: bytes | None, revision: int = 0) -> int:
+        return self._store.count(*self._stored_range(start, end or b""), revision)
+
+    def quick_count(self, start: bytes, end: bytes | None, revision: int, *, max_looks: int) -> int | None:
+        return self._store.quick_count(*self._stored_range(start, end or b""), revision, max_looks=max_looks)
+
+    def _stored_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+        return self._rights.require_range(READ, start, end).range(start, end)
+
+    def read_transaction(self, command: Command) -> Result:
+        rights = self._rights
+        rights.enforce(rights.command_refusal(command), READ, command_fields(command))
+        namespace = rights.existing_namespace()
+        result = self._store.read_transaction(stored_command(namespace, rights.caller.user, command))
+        return client_result(namespace, command, result)
+
+    # -- leases ------------------------------------------------------------------------------------------------------
+
+    def lease(self, lease: int) -> LeaseView | None:
+        return self._store.lease(lease) if lease in self._holders or self._has_lease(lease) else None
+
+    def lease_keys(self, lease: int, after: bytes = b"", *, limit: int) -> list[bytes]:
+        if not self._has_lease(lease):
+            return []
+        namespace = self._rights.existing_namespace()
+        return [*map(namespace.strip, self._store.lease_keys(lease, namespace.prefix + after, limit=limit))]
+
+    def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
+        """Return the client's own leases; for an administrator, all leases of the namespace."""
+        numbers = self._own_leases()
+        place = bisect_right(numbers, after)
+        return [*filter(None, map(self._store.lease, numbers[place : place + limit]))]
+
+    @property
+    def lease_count(self) -> int:
+        return len(self._own_leases())
+
+    def _own_leases(self) -> list[int]:
+        permissions, user = self._require_leases(), self._rights.caller.user
+        users = None if permissions.is_admin else (user, ANONYMOUS_USER) if permissions.has_every_key else (user,)
+        return self._store.owned_leases(self._rights.existing_namespace().number, users)
+
+    def _has_lease(self, lease: int) -> bool:
+        """Return whether a lease may exist in the namespace; raise the refusal if it belongs to another user."""
+        self._require_leases()
+        result = lease_refusal(self._store, self._rights.caller, lease)
+        if result is not None and result[0] == LEASE_NOT_FOUND:
+            return False
+        refusal = None if result is None else self._rights.for_client(error_of_refusal(result))
+        self._rights.enforce(refusal, READ, {"lease": lease})
+        return True
+
+    def _require_leases(self) -> Permissions:
+        """Refuse a client that can have no lease in the namespace."""
+        rights = self._rights
+        permissions = rights.permissions()
+        if permissions is not None and any(permissions.has_any(each, rights.namespace_name) for each in (WRITE, LOCK)):
+            return permissions
+        refusal = rights.refusal("login") or rights.for_client(missing_right(WRITE, rights.namespace_name, None))
+        raise rights.refused(refusal, READ)
+
+    # -- locks -------------------------------------------------------------------------------------------------------
+
+    def lock(self, name: bytes) -> LockView | None:
+        namespace = self._rights.require_range(LOCK, name, name + b"\0")
+        found = self._store.lock(namespace.key(name))
+        return found and self._shown(namespace, found)
+
+    def locks(self, after: bytes = b"", *, limit: int, start: bytes = b"", end: bytes = b"") -> list[LockView]:
+        namespace = self._rights.require_range(LOCK, start, end)
+        start, end = namespace.range(start, end)
+        found = self._store.locks(namespace.prefix + after, limit=limit, start=start, end=end)
+        return [self._shown(namespace, each) for each in found]
+
+    def _shown(self, namespace: Namespace, lock: LockView) -> LockView:
+        self._holders.add(lock.lease)
+        return lock._replace(name=namespace.strip(lock.name))

@@ -1,0 +1,83 @@
+"""Tests of the audit file, the list of callers, and the log."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from twisted.internet.defer import execute
+from twisted.logger import capturedLogs, formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.access.access_journal import AccessJournal, append_to_file
+from tests.access.served_cluster import PASSWORD, ServedClusterTestCase, basic
+
+
+class JournalTests(ServedClusterTestCase):
+    size = 1
+
+    def test_levels(self) -> None:
+        """Each level of the audit file includes the previous one."""
+        ann = self.user("ann")
+        expected = [("write", "forbidden"), ("read", "forbidden"), ("write", "allowed"), ("read", "allowed")]
+        for level, count in (("refusals", 2), ("writes", 3), ("all", 4)):
+            self.node.audit.clear()
+            self.node.configure(audit_file="audit", audit_level=level)
+            for line in ("PUT /v1/kv/b", "GET /v1/kv/b", "PUT /v1/kv/app/a", "GET /v1/kv/app/a"):
+                self.ask(line, ann)
+            self.advance(2)
+            records = [json.loads(line) for line in self.node.audit.splitlines()]
+            self.assertEqual([(each["action"], each["result"]) for each in records], expected[:count])
+            self.assertEqual((records[0]["user"], records[0]["needs"]), ("ann", [{"right": "write", "key": "b"}]))
+
+    def test_repeated_refusals(self) -> None:
+        """The refusals of a caller are counted, and logged once and then as a sum."""
+        with capturedLogs() as events:
+            for _ in range(20):
+                self.expect(401, "GET /v1/kv")
+            self.advance(130)
+        first, total = (line for line in map(formatEvent, events) if line.startswith("refused"))
+        self.assertIn("credentials are missing", first)
+        self.assertEqual(total, "refused anonymous at 192.0.2.1 19 more times")
+        (caller,) = self.control("GET /v1/auth/callers?user=anonymous")["callers"]
+        self.assertEqual((caller["address"], caller["requests"], caller["refused"]), ("192.0.2.1", 20, 20))
+
+    def test_no_secrets(self) -> None:
+        """B71: changes are logged with their author; secrets are not recorded or echoed, even in the wrong place."""
+        self.node.configure(audit_file="audit", audit_level="all")
+        with capturedLogs() as events:
+            header = self.user("ann")
+            token = header.split()[-1]
+            responses = [
+                self.ask("PUT /v1/kv/app/a", header, body=PASSWORD.encode()),
+                self.ask("GET /v1/status", basic(PASSWORD, "ann")),
+                self.ask(f"GET /v1/status?access_token={token}&password=horse", basic("root")),
+                self.ask(f"DELETE /v1/auth/tokens/{token}", basic("root")),
+                self.ask("POST /v1/auth/login", body=b"user=ann&password=horse"),
+                self.ask("GET /v1/status", header.replace(":", " :")),
+                self.ask("GET /v1/status", header.replace(":", "")),
+                self.ask("GET /v1/status", header + "\r"),
+                *(self.ask(f"GET /v1/auth/{path}", basic("root")) for path in ("callers", "users", "tokens")),
+            ]
+            self.advance(2)
+        self.assertIn("(control socket) at unix set the user ann", map(formatEvent, events))
+        for each in (*events, *responses, *self.node.audit.splitlines()):
+            for secret in ("horse", token[:20], "argon2"):
+                self.assertNotIn(secret, str(each))
+
+
+class AuditFileTests(SynchronousTestCase):
+    def test_failure_and_rotation(self) -> None:
+        """An unwritable file is reported until it can be written; a rotated one is created again, for its owner."""
+        path = Path(self.mktemp()) / "audit"
+        journal = AccessJournal(execute, append_to_file, lambda: 1.0)
+        journal.configure(str(path), "all")
+        journal.tick()
+        self.assertTrue(journal.has_failed)
+        path.parent.mkdir()
+        journal.tick()
+        self.assertFalse(journal.has_failed)
+        path.unlink()
+        journal.record(journal.tally("ann", "token", "::1"), "allowed", {"key": "a\nb"})
+        journal.tick()
+        self.assertEqual((json.loads(path.read_text())["key"], path.stat().st_mode & 0o777), ("a\nb", 0o600))

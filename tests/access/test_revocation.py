@@ -1,0 +1,154 @@
+"""Tests of changes of the accounts while requests are open, nodes lag behind, or there is no leader."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+from tests.access.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
+
+STALE = "GET /v1/kv?prefix=app/&consistency=stale"
+
+
+class OpenRequestTests(ServedClusterTestCase):
+    def test_b79_lost_right(self) -> None:
+        """B79: a watch that loses its right ends before the next event; other watches continue."""
+        ann, bob = self.user("ann"), self.user("bob")
+        poll = self.begin("GET /v1/watch?prefix=app/&poll=20", ann)
+        lost, kept = (self.watch("GET /v1/watch?prefix=app/", header) for header in (ann, bob))
+        self.revoke("ann")
+        self.control("PUT /v1/kv/app/secret", b"v")
+        self.wait(lambda: b"app/secret" in kept.value())
+        self.assertIn(b'event: unauthorized\ndata: {"code":"forbidden"', self.finish(lost).body)
+        self.assertNotIn(b"app/secret", lost.value())
+        self.assertEqual(self.finish(poll).status, 403)
+        self.assertEqual(self.node.replica.counters()["watchers"], 1)
+
+    def test_b79_expired_login(self) -> None:
+        """B79: a watch ends with its login, and resumes without a gap after the next one."""
+        self.node.configure(login_ttl_seconds=2)
+        login = {"user": "root", "password": PASSWORD}
+        stream = self.watch("GET /v1/watch", bearer(self.expect(200, "POST /v1/auth/login", body=login)["token"]))
+        self.assertIn(b'event: unauthorized\ndata: {"code":"unauthenticated"', self.finish(stream).body)
+        self.control("PUT /v1/kv/missed", b"v")
+        token = self.expect(200, "POST /v1/auth/login", body=login)["token"]
+        self.assertIn(b"missed", self.ask("GET /v1/watch", bearer(token), "Last-Event-ID: 0").body)
+
+    def test_lock_wait(self) -> None:
+        """A wait that loses its right is refused, and leaves the queue."""
+        self.control("POST /v1/locks/app/l", {"ttl": 100})
+        wait = self.begin("POST /v1/locks/app/l", self.user("ann"), body={"wait": 100})
+        self.advance(1)
+        self.assertEqual(self.control("GET /v1/locks/app/l")["waiting"], 1)
+        self.revoke("ann")
+        self.assertEqual(self.finish(wait).status, 403)
+        self.advance(1)
+        self.assertEqual(self.control("GET /v1/locks/app/l")["waiting"], 0)
+
+    def test_downloads(self) -> None:
+        """A snapshot or large range that loses its right is broken off."""
+        for number in range(5):
+            self.control(f"PUT /v1/kv/app/{number}", Random(number).randbytes(70_000))
+        for line in ("GET /v1/snapshots/latest", "GET /v1/kv?prefix=app/"):
+            download = self.begin(line, self.user("ann", cluster="backup"), room_bytes=1000)
+            self.wait(lambda download=download: len(download.value()) > 1000)
+            self.revoke("ann")
+            self.advance(0.5)
+            download.clear()
+            download.producer.resumeProducing()
+            self.advance(0.5)
+            self.assertEqual((download.aborted, download.value()), (True, b""))
+
+
+class LaggingNodeTests(ServedClusterTestCase):
+    is_closed = False
+
+    def test_changes_are_in_force_everywhere(self) -> None:
+        """B77: an answered grant, revocation or new password holds on a node that has missed it, for each request."""
+        self.close()
+        random, token, password, is_granted = Random(3), self.user("ann", cluster="monitor operate"), PASSWORD, True
+        lines = ("GET /v1/kv?prefix=app/", "PUT /v1/kv/app/a", "GET /v1/watch?key=app/a&poll=0&from_revision=1")
+        for number in range(40):
+            self.isolate()
+            old_password = password
+            if random.random() < 0.5:
+                is_granted = not is_granted
+            else:
+                password = f"password {number}"
+                token = bearer(self.control("POST /v1/auth/tokens", {"user": "ann"})["token"])
+            self.control(
+                "PUT /v1/auth/users/ann", {"roles": ["ann"] * is_granted, "password_hash": cheap_hash(password)}
+            )
+            self.cluster.network.heal()
+            status = 200 if is_granted else 403
+            expected = {basic("ann", old_password): 401, basic("ann", password): status, token: status}
+            peer = replace(REMOTE, host=f"192.0.2.{number}")
+            sent = [(line, h, self.begin(line, h, peer=peer)) for line in (*lines, "GET /v1/status") for h in expected]
+            for line, header, each in sent:
+                self.assertEqual(self.finish(each).status, expected[header], (number, line))
+
+    def test_missed_closing(self) -> None:
+        """A node that has not yet heard of any user serves no stranger, and ends the watches of the open cluster."""
+        stream = self.watch("GET /v1/watch")
+        self.isolate()
+        self.close()
+        self.advance(0.1)
+        self.cluster.network.heal()
+        lines = (
+            "GET /v1/kv",
+            "PUT /v1/kv/k",
+            "POST /v1/cluster/transfer-leadership",
+            "GET /v1/snapshots/latest?fresh=1",
+        )
+        sent = [*map(self.begin, lines), self.begin("PUT /v1/kv/k", basic("root"))]
+        self.assertEqual([self.finish(each).status for each in sent], [401, 401, 401, 401, 200])
+        self.assertIn(b"event: unauthorized", self.finish(stream).body)
+
+    def test_max_staleness(self) -> None:
+        """Without a leader, a closed node serves stale reads and backups for a while, and its status for ever."""
+        self.close()
+        ann = self.user("ann", cluster="monitor backup")
+        self.node.configure(max_staleness_seconds=5)
+        self.advance(10)
+        self.isolate()
+        self.advance(3)
+        self.expect(200, STALE, ann)
+        self.expect(401, STALE)
+        self.advance(5)
+        for line in (STALE, "GET /v1/snapshots/latest"):
+            self.assertEqual(self.expect(503, line, ann)["error"]["code"], "no_leader")
+        for line in ("GET /v1/status", "GET /v1/auth/self"):
+            self.expect(200, line, basic("ann"))
+        self.expect(200, "GET /v1/snapshots/latest?fresh=true&consistency=stale", peer=CONTROL)
+        self.assertEqual(self.expect(503, "GET /health/ready")["error"]["message"], "the node is not ready")
+        self.assertIn("leader", self.expect(503, "GET /health/ready", ann)["error"]["message"])
+        self.cluster.network.heal()
+        self.wait_ready()
+        self.expect(200, STALE, ann)
+
+    def restart_alone(self) -> None:
+        """Restart the node where it cannot reach a leader."""
+        name = self.node.config.node_id
+        self.advance(1)
+        self.isolate()
+        self.cluster.crash(name, power_loss=False)
+        self.cluster.start(name)
+        self.node = self.nodes[name]
+
+    def test_restart(self) -> None:
+        """A restarted node is not open while its snapshot from before the closing is all that it has applied."""
+        self.control("PUT /v1/kv/app/a", b"v")
+        self.expect(200, "POST /v1/snapshots")
+        self.close()
+        self.restart_alone()
+        for line in ("GET /v1/status", STALE, "GET /v1/snapshots/latest", "GET /v1/watch?from_revision=1&poll=0") * 2:
+            self.assertIn(self.ask(line).status, (401, 503), line)
+        self.expect(200, "GET /v1/status", peer=CONTROL)
+
+    def test_restart_of_open_node(self) -> None:
+        """An open node reports its status while it restores its snapshot, and then serves stale reads."""
+        self.expect(200, "POST /v1/snapshots")
+        self.restart_alone()
+        self.expect(200, "GET /v1/status")
+        self.advance(70)
+        self.expect(200, STALE)
