@@ -15,7 +15,15 @@ DOCS = Path(__file__).resolve().parent
 BEGIN = "<!-- the table below is written by docs/tables.py -->\n"
 END = "<!-- end of the table -->\n"
 
-_SECTIONS = (("", "Listeners"), ("tls.", "TLS"), ("raft.", "Raft"), ("history.", "History"), ("limits.", "Limits"))
+_SECTIONS = (
+    ("", "Listeners"),
+    ("tls.", "TLS"),
+    ("auth.", "Accounts"),
+    ("audit.", "Audit"),
+    ("raft.", "Raft"),
+    ("history.", "History"),
+    ("limits.", "Limits"),
+)
 
 
 _VALUES = {
@@ -58,7 +66,9 @@ def configuration_table() -> str:
 def as_code(text: str) -> str:
     """Return a text with its settings, metrics, alarms and paths marked as code."""
     names = "|".join(alarm.name for alarm in ALARMS if "_" in alarm.name)
-    return re.sub(rf"(?<!\w)(?:(?:raft|limits|tls)\.\w+|(?:raftkv|process)_\w+|/health/\w+|{names})", r"`\g<0>`", text)
+    return re.sub(
+        rf"(?<!\w)(?:(?:raft|limits|tls|audit)\.\w+|(?:raftkv|process)_\w+|/health/\w+|{names})", r"`\g<0>`", text
+    )
 
 
 def alarm_table() -> str:
