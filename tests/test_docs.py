@@ -80,16 +80,16 @@ class ManualTests(SynchronousTestCase):
                 self.assertTrue((ROOT / path).exists() or path == "docs/_build", f"{page.name}: {path}")
 
     def test_every_bug_has_a_test(self) -> None:
-        """The page of known failures has each number once, in order, and a test names each that applies."""
+        """The page of known failures has each number once, in order, and a test names each."""
         numbers = re.findall(r"^\| B([0-9]+) \|", (ROOT / "docs" / "bugs.md").read_text(), re.MULTILINE)
-        self.assertEqual(numbers, [str(number) for number in range(1, 73)])
+        self.assertEqual(numbers, sorted({*numbers, *map(str, range(1, 73))}, key=int))
         tests = "".join(
             path.read_text()
             for path in (ROOT / "tests").rglob("*")
             if path.suffix in (".py", ".txt") and "mutants" not in path.parts
         )
-        named = set(re.findall(r"(?<!field-)\bB([0-9]{1,2})\b", tests))
-        self.assertEqual(set(numbers) - named, {"67", "68", "69"})  # these concern access control
+        named = set(re.findall(r"(?<!field-)\bB([0-9]{1,3})\b", tests))
+        self.assertEqual(set(numbers) - named, set())
 
 
 class ExampleTests(SynchronousTestCase):

@@ -31,7 +31,6 @@ _TO_KEY: Final = {
     commands.DELETE: (WRITE,),
     commands.GET: (READ,),
     commands.INCREMENT: (WRITE, READ),
-    commands.UNLOCK: (LOCK,),
 }
 _TO_CLUSTER: Final = {
     **dict.fromkeys((commands.COMPACT, commands.SET_ALARM, commands.SET_FEATURE_LEVEL), OPERATE),
@@ -59,8 +58,10 @@ def required_rights(command: Command) -> list[RequiredRight]:
     if code == commands.TXN:
         compared = [_to_key(READ, key) if end is None else (READ, key, end) for _, _, key, end, _ in command[2]]
         return compared + [each for operation in (*command[3], *command[4]) for each in required_rights(operation)]
-    if code == commands.LOCK:
-        return [_to_key(LOCK, command[2]), *(_to_key(WRITE, key) for key in command[6:7])]
+    if code in (commands.LOCK, commands.UNLOCK):
+        # Releasing the lock of an election deletes the leader's key.
+        keys = (*command[6:7], command[2]) if command[2].startswith(commands.ELECTION_PREFIX) else command[6:7]
+        return [_to_key(LOCK, command[2]), *(_to_key(WRITE, key) for key in dict.fromkeys(keys))]
     if code in (commands.GRANT, commands.KEEPALIVE, commands.REVOKE):
         return []  # the owner of the lease decides
     if code in _TO_CLUSTER:

@@ -104,6 +104,8 @@ TARGET_MOD_REVISION: Final = 2
 TARGET_VERSION: Final = 3
 TARGET_LEASE: Final = 4
 
+ELECTION_PREFIX: Final = b"elections/"  #: of an election's lock and key
+
 BY_KEY: Final = -1  # ``sort_by`` of a RANGE: the key, or one of the targets above
 
 #: The names of targets and operators in the interfaces.

@@ -13,6 +13,7 @@ from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import BadRequest
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
+from raftkv.kvstore.commands import ELECTION_PREFIX
 from raftkv.kvstore.read_results import LockView
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.lease_listing import remaining_ms
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
     from raftkv.kvstore.store import Store
 
 ELECTIONS_PATH: Final = b"/v1/elections/"
-ELECTION_PREFIX: Final = b"elections/"  #: of an election's lock and key
 
 _LOCKS_PATH: Final = b"/v1/locks/"
 _DEFAULT_TTL_SECONDS: Final = 10.0

@@ -14,14 +14,14 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.interfaces import INode
-from raftkv.kvstore.commands import prefix_range
+from raftkv.kvstore.commands import ELECTION_PREFIX, prefix_range
 from raftkv.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, gives_up_on_errors
 from raftkv.web.http.exchange import NO_STORE, Exchange, HttpResponse, json_response
 from raftkv.web.http.request_parser import shown
 from raftkv.web.http.response_body import StreamedResponse
 from raftkv.web.lease_routes import limit_of
-from raftkv.web.lock_routes import ELECTION_PREFIX, ELECTIONS_PATH
+from raftkv.web.lock_routes import ELECTIONS_PATH
 from raftkv.web.long_poll import LongPoll
 from raftkv.web.request_parameters import (
     LARGEST_INTEGER,

@@ -127,6 +127,13 @@ class RequiredRightsTests(AccountsTestCase):
             self.assertIn("needs the right read on key k in the namespace default", self.refused(command, writer))
         self.assertIn("right lock on key l", self.refused(fenced(b"l", 1, put(b"k", b"")), writer))
 
+    def test_election(self) -> None:
+        """Ending the term of an election's leader deletes its key, and so needs the right to write it."""
+        name = b"elections/a"
+        self.do(lock(name, ttl_ms=1000, key=name, value=b"leader"))
+        self.assertIn("right write", self.refused(unlock(name), self.user("locker", on_prefix(b"", "lock"))))
+        self.do(unlock(name), self.user("candidate", on_prefix(name, "lock", "write")))
+
 
 class OwnerTests(AccountsTestCase):
     def setUp(self) -> None:

@@ -1,0 +1,1 @@
+With the setting ``auth.initial``, a new cluster starts closed, with the users, roles and namespaces of a YAML file.
