@@ -88,13 +88,18 @@ def revoked(command: Command, answer: Any, _: float | None) -> RevokedLease:
     return RevokedLease(deleted=count, revision=revision)
 
 
+def is_refusal(result: Any) -> bool:
+    """Return whether the leader refused a command before the log, for lack of a login, a right, quota or rate."""
+    return type(result) is tuple and len(result) > 0 and type(result[0]) is int and result[0] in commands.REFUSALS
+
+
 def refused(command: Command, answer: Any) -> RaftKVError:
     """Return the error for a result that is not a success."""
-    if type(answer) is tuple and answer and all(type(part) is int for part in answer):
+    if is_refusal(answer) or (type(answer) is tuple and answer and all(type(part) is int for part in answer)):
         try:
             error = error_of_result(command, answer)
-        except (InvariantViolation, IndexError):
-            error = None  # an unknown status, or a result that is too short: reported below
+        except (InvariantViolation, IndexError, TypeError, ValueError):
+            error = None  # an unknown status, or malformed fields: reported below
         if error is not None:
             if isinstance(error, AnswerNotKept):
                 error.outcome = "unknown"  # an earlier attempt of this write was applied

@@ -17,7 +17,7 @@ from typing import Any, Final
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from raftkv.client.native.decoding import refused
+from raftkv.client.native.decoding import is_refusal, refused
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.reporting import Reporter
 from raftkv.client.results import ClientClosed, Consistency, NotReached
@@ -25,11 +25,8 @@ from raftkv.client.retry import GiveUp, RetryPolicy, RetryState, Route, worth_re
 from raftkv.client.session import ClientSession
 from raftkv.errors import (
     BadRequest,
-    Forbidden,
-    NotFound,
     OutcomeUnknown,
     Overloaded,
-    QuotaExceeded,
     RaftKVError,
     RequestTimeout,
     Unauthenticated,
@@ -62,7 +59,7 @@ class NativeRequest:
 
     __slots__ = (
         *("call", "commands", "connection", "consistency", "done", "is_admitted", "is_over", "items", "max_stale"),
-        *("login", "numbers", "sent", "started", "timeout_seconds"),
+        *("login", "numbers", "results", "sent", "started", "timeout_seconds"),
     )
 
     def __init__(
@@ -84,6 +81,7 @@ class NativeRequest:
         self.is_admitted = False
         self.numbers: Sequence[int] = ()
         self.commands: tuple[Command, ...] = ()
+        self.results: tuple[Any, ...] = ()  # so far, if some commands were refused
         self.call: RetryState | None = None  # the state of its retries, created when an attempt fails
         self.connection: RpcClientProtocol | None = None  # that it was sent on
         self.login: int | None = None  # of the connection on which it may have been applied
@@ -97,6 +95,21 @@ class NativeRequest:
     def is_under_way(self) -> bool:
         """Whether it was sent and not answered."""
         return self.connection is not None
+
+    def merge(self, results: tuple[Any, ...]) -> tuple[Any, ...] | RaftKVError:
+        """Add the results of an attempt to write; return those of all commands, or the first refusal.
+
+        Sessions do not keep refusals. The next attempt has only the refused commands, since the others would use up a
+        limited rate again.
+        """
+        refusals = [place for place, result in enumerate(results) if is_refusal(result)]
+        new = iter(results)
+        self.results = tuple([next(new) if is_refusal(old) else old for old in self.results]) or results
+        if not refusals:
+            return self.results
+        if self.commands:
+            self.commands = tuple([self.commands[place] for place in refusals])
+        return refused((PUT,), results[refusals[0]])  # the error does not depend on the command
 
     def describe(self) -> str:
         """Return a description for messages."""
@@ -143,16 +156,6 @@ class CallRequest(NativeRequest):
 def may_share(items: tuple[Command, ...]) -> bool:
     """Return whether a write can share a request with others: it is one command with a short response."""
     return len(items) == 1 and items[0][0] in _SHORT_RESPONSES
-
-
-def _refusal_in(request: NativeRequest, results: tuple[Any, ...]) -> RaftKVError | None:
-    """Return the first result of a write that is a refusal. Sessions do not keep those, unlike other results."""
-    for command, result in zip(request.items, results, strict=True):
-        if type(result) is tuple and result and result[0] != OK:
-            error = refused((PUT,) if isinstance(request, CallRequest) else command, result)
-            if isinstance(error, Unauthenticated | Forbidden | NotFound | Overloaded | QuotaExceeded):
-                return error
-    return None
 
 
 class WriteBatch:
@@ -466,10 +469,8 @@ class Pipeline:
         if request.is_over or request.connection is not connection:
             return
         request.connection = None
-        is_partial = False
-        if type(answer) is tuple and request.is_write and (refusal := _refusal_in(request, answer)) is not None:
-            is_partial = any(type(result) is tuple and result[:1] == (OK,) for result in answer)
-            answer = refusal
+        if type(answer) is tuple and request.is_write:
+            answer = request.merge(answer)
         if type(answer) is tuple or not isinstance(answer, RaftKVError):
             self._release(request)
             self._end(request, answer)
@@ -481,7 +482,7 @@ class Pipeline:
         call = request.call or self._begin_call(request, address)
         # The connection itself reports its end and time-outs with these errors.
         answered = not isinstance(answer, NotReached | OutcomeUnknown | RequestTimeout)
-        if request.numbers and (is_partial or answer.outcome == "unknown"):
+        if request.numbers and answer.outcome == "unknown":
             request.login = self.connector.logins.get(connection)
         if isinstance(answer, Unauthenticated) and self.connector.log_in_again(connection):
             verdict = call.unauthenticated(answer)
