@@ -101,7 +101,7 @@ class LayeringTests(SynchronousTestCase):
         "bench": {"errors", "protocols", "kvstore", "client"},
         "mirror": {"etcd"},
         "cli": {
-            "mirror",
+            *("access", "mirror", "reading"),
             *("errors", "alarms", "bench", "client", "config", "descriptors", "persistence", "offline", "__version__"),
             "transport",
         },

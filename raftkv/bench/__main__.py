@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from raftkv.bench.codecs import UnexpectedProtocol
 from raftkv.bench.generator_process import LoadMonitor, PipeMonitor
-from raftkv.bench.load import Load
+from raftkv.bench.load import TOKEN_VARIABLE, Load
 from raftkv.bench.measurements import Measurements
 from raftkv.bench.socket_load import run_at_rate, run_closed_loop
 
@@ -29,7 +31,7 @@ _GENERATORS: Final[Mapping[str, Callable[[Load, LoadMonitor], Measurements]]] = 
 
 def main() -> None:
     """Run the generator that the load names."""
-    load = Load.from_json(sys.argv[1])
+    load = replace(Load.from_json(sys.argv[1]), token=os.environ.get(TOKEN_VARIABLE) or None)
     monitor = PipeMonitor()
     gc.freeze()
     if load.generator != "native":

@@ -130,7 +130,9 @@ def run_client_load(load: Load, monitor: LoadMonitor) -> Measurements:
     recorder = ResponseRecorder(load, monitor)
 
     async def all_of_them(reactor: Any) -> None:
-        client = NativeClient((*load.addresses, *load.others))
+        client = NativeClient(
+            (*load.addresses, *load.others), tls=load.tls_context(), token=load.token, namespace=load.namespace
+        )
         call = _call(client, load)
         schedule = _Schedule(load.rate) if load.rate else None
         if schedule is not None:

@@ -15,7 +15,7 @@ from raftkv.bench.load import Load
 from raftkv.kvstore.commands import OK, put
 from raftkv.protocols.framing import MIB, FrameLimits, make_unpacker, pack
 from raftkv.protocols.handshake import HELLO, REFUSAL, Hello, Purpose, client_identity, encode_hello
-from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCY_NUMBERS, ERROR, GET, MAX_ITEMS, RESULT, WRITE
+from raftkv.protocols.rpc_port.rpc_messages import CALL, CONSISTENCY_NUMBERS, ERROR, GET, MAX_ITEMS, RESULT, WRITE
 
 KEY_NOT_FOUND = "key_not_found"  #: the error code of a read without a result: all keys of a load exist
 _MAX_HEAD_BYTES: Final = 64 * 1024
@@ -67,10 +67,28 @@ class RpcCodec:
         self._next = 0
         limits = FrameLimits(max_message_bytes=64 * MIB, max_array_length=MAX_ITEMS)
         self._unpacker = make_unpacker(limits)
+        self._login = {name: each for name, each in (("token", load.token), ("namespace", load.namespace)) if each}
 
     def greeting(self) -> bytes:
         """Return the hello message; requests may follow without waiting."""
         return pack(encode_hello(Hello(identity=client_identity(), purpose=Purpose.CLIENT))) + b"\n"
+
+    def login(self) -> bytes:
+        """Return the message that follows the hello, if the load needs one. Requests must wait for its response."""
+        return pack((CALL, 0, "login", self._login)) + b"\n" if self._login else b""
+
+    def decode_login(self, data: bytes) -> bool:
+        """Return whether the response to the login has arrived.
+
+        :raises ConnectionError: the login failed.
+        """
+        self._unpacker.feed(data)
+        for message in self._unpacker:
+            if isinstance(message, tuple) and message[0] != HELLO:
+                if message[0] != RESULT:
+                    raise ConnectionError(f"the login failed: {message[3 if message[0] == ERROR else 1]}")
+                return True
+        return False
 
     def encode(self, keys: Sequence[bytes]) -> bytes:
         """Return a message for each key."""
@@ -173,8 +191,6 @@ def make_codec(load: Load) -> Codec:
     if load.protocol == "rpc":
         return MixedRpcCodec(load) if load.operation == "mixed" else RpcCodec(load)
     if load.protocol == "http":
-        from raftkv.bench.codecs import HttpCodec, MixedHttpCodec
-
         return MixedHttpCodec(load) if load.operation == "mixed" else HttpCodec(load)
     raise ValueError(f"no protocol {load.protocol!r}")
 
@@ -237,12 +253,13 @@ class HttpCodec(HttpResponseParser):
     def __init__(self, load: Load) -> None:
         super().__init__()
         self._skip = len(load.prefix.encode())
-        host = load.addresses[0]
-        path = f"/v1/kv/{quote(load.prefix)}"
+        headers = f"Host: {load.addresses[0]}" + (f"\r\nAuthorization: Bearer {load.token}" if load.token else "")
+        namespace = f"/ns/{quote(load.namespace)}" if load.namespace else ""
+        path = f"{namespace}/v1/kv/{quote(load.prefix)}"
         length = f"Content-Length: {load.value_bytes}"
         level = "stale" if load.operation == "get-stale" else "linearizable"
-        self._put = f"PUT {path}".encode(), f" HTTP/1.1\r\nHost: {host}\r\n{length}\r\n\r\n".encode() + load.value
-        self._get = f"GET {path}".encode(), f"?consistency={level} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
+        self._put = f"PUT {path}".encode(), f" HTTP/1.1\r\n{headers}\r\n{length}\r\n\r\n".encode() + load.value
+        self._get = f"GET {path}".encode(), f"?consistency={level} HTTP/1.1\r\n{headers}\r\n\r\n".encode()
         self._only = self._put if load.operation == "put" else self._get
 
     def encode(self, keys: Sequence[bytes]) -> bytes:

@@ -23,7 +23,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeAlias
 
-from raftkv.bench.load import Load
+from raftkv.bench.load import TOKEN_VARIABLE, Load
 from raftkv.bench.measurements import Measurements
 
 #: Seconds between two reports: short enough that each report takes some ten microseconds and not a millisecond.
@@ -189,7 +189,7 @@ class GeneratorProcess:
             stdout=subprocess.PIPE,
             # Ctrl-C signals the whole foreground group. In its own session, the generator is only stopped by us.
             start_new_session=True,
-            env=_environment(),
+            env={**_environment(), TOKEN_VARIABLE: load.token or ""},
         )
         pipe: Any = self._process.stdin
         # Unbuffered, so that closing it never has to write.

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import math
+import ssl
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from itertools import cycle, islice
 from typing import Final
 
+TOKEN_VARIABLE: Final = "RAFTKV_TOKEN"
 #: Keys are used in steps of this prime: each once before any is repeated, and neighbouring keys far apart.
 STRIDE: Final = 7919
 _OTHER_STRIDE: Final = 7907  # if the number of keys is a multiple of the first
@@ -32,6 +34,8 @@ class Load:
     :ivar prefix: of all keys.
     :ivar reconnects: whether a connection that is lost, or silent for ``answer_seconds``, only fails its own requests;
         otherwise the generator fails.
+    :ivar tls: whether to connect with TLS, and with the three files if they are given.
+    :ivar token: is not in the JSON, which other users can read; a generator gets it in ``TOKEN_VARIABLE``.
     """
 
     generator: str
@@ -52,10 +56,16 @@ class Load:
     prefix: str = ""
     reconnects: bool = False
     answer_seconds: float = 10.0
+    tls: bool = False
+    ca_file: str | None = None
+    cert_file: str | None = None
+    key_file: str | None = None
+    namespace: str | None = None
+    token: str | None = field(default=None, repr=False)
 
     def to_json(self) -> str:
         """Return the load as an argument for the command line."""
-        return json.dumps(asdict(self))
+        return json.dumps(asdict(self) | {"token": None})
 
     @classmethod
     def from_json(cls, text: str) -> Load:
@@ -64,6 +74,15 @@ class Load:
         value["addresses"] = tuple(value["addresses"])
         value["others"] = tuple(value["others"])
         return cls(**value)
+
+    def tls_context(self) -> ssl.SSLContext | None:
+        """Return the context for the connections; ``None`` without TLS."""
+        if not self.tls:
+            return None
+        context = ssl.create_default_context(cafile=self.ca_file)
+        if self.cert_file:
+            context.load_cert_chain(self.cert_file, self.key_file)
+        return context
 
     def key(self, number: int) -> bytes:
         """Return the key of a request; all keys have the same length."""

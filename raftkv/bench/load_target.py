@@ -7,7 +7,7 @@ So keys are deleted a page at a time, and only those with names that a load gene
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, Literal, Protocol
@@ -99,12 +99,12 @@ class LeaderChangeDetector:
 class LeaderPoller:
     """Asks for the leader twice a second, in its own thread.
 
-    :param addresses: URLs of nodes.
+    :param client: is closed at the end.
     :param changed: called in that thread after each leader change.
     """
 
-    def __init__(self, addresses: Sequence[str], target: LoadTarget, changed: Callable[[LoadTarget], None]) -> None:
-        self._client = KVClient(addresses, timeout=3.0, attempt_timeout=1.0)
+    def __init__(self, client: KVClient, target: LoadTarget, changed: Callable[[LoadTarget], None]) -> None:
+        self._client = client
         self._detector = LeaderChangeDetector(target)
         self._changed = changed
         self._ends = threading.Event()

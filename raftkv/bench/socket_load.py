@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import selectors
 import socket
+import ssl
 import time
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from raftkv.bench.codecs import Codec, CodecFactory, make_codec
+from raftkv.bench.codecs import Codec, CodecFactory, RpcCodec, make_codec
 from raftkv.bench.generator_process import REPORT_SECONDS, LoadMonitor, Redirect
 from raftkv.bench.load import Load
 from raftkv.bench.measurements import Measurements
@@ -25,7 +26,8 @@ _STALL_SECONDS: Final = 60.0  # without a response, for a counted load that does
 _CONNECT_SECONDS: Final = 10.0
 _RECONNECT_SECONDS: Final = 1.0  # shorter, because all other connections wait meanwhile
 _LATE_SECONDS: Final = 1.0  # a tick that is later than this means that this process was stopped
-_READ_BYTES: Final = 1024 * 1024
+_READ_BYTES: Final = 1024 * 1024  # more than a record of TLS, so that no data waits where select cannot see it
+_NOT_READY: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 # Error codes of connections that failed without a response.
 CONNECTION_LOST: Final = "connection_lost"
@@ -41,9 +43,17 @@ class LoadConnection:
     :ivar slot: the number that the loop gave to this connection.
     """
 
-    def __init__(self, address: str, codec: Codec, *, timeout: float = _CONNECT_SECONDS, slot: int = 0) -> None:
+    def __init__(
+        self,
+        address: str,
+        codec: Codec,
+        *,
+        timeout: float = _CONNECT_SECONDS,
+        slot: int = 0,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
         self.address = address
-        self.socket = connect(address, timeout)
+        self.socket = connect(address, timeout, tls)
         self.codec = codec
         self.sent: dict[int, float] = {}
         self.last_received = time.perf_counter()
@@ -52,6 +62,20 @@ class LoadConnection:
         self._next = 0
         self._unsent = memoryview(b"")
         self.send(codec.greeting())
+        if isinstance(codec, RpcCodec) and codec.login():
+            try:
+                self._log_in(codec, timeout)
+            except OSError:
+                self.socket.close()
+                raise
+
+    def _log_in(self, codec: RpcCodec, timeout: float) -> None:
+        self.socket.settimeout(timeout)
+        self.send(codec.login())
+        while not codec.decode_login(data := self.socket.recv(_READ_BYTES)):
+            if not data:
+                raise ConnectionError("the server has closed the connection")
+        self.socket.setblocking(False)
 
     @property
     def is_blocked(self) -> bool:
@@ -80,7 +104,7 @@ class LoadConnection:
         while self._unsent:
             try:
                 count = self.socket.send(self._unsent)
-            except BlockingIOError:
+            except _NOT_READY:
                 return
             self._unsent = self._unsent[count:]
 
@@ -92,7 +116,7 @@ class LoadConnection:
         """
         try:
             data = self.socket.recv(_READ_BYTES)
-        except BlockingIOError:
+        except _NOT_READY:
             return [], []
         if not data:
             raise ConnectionError("the server has closed the connection")
@@ -102,7 +126,7 @@ class LoadConnection:
         return succeeded, failed
 
 
-def connect(address: str, timeout: float = _CONNECT_SECONDS) -> socket.socket:
+def connect(address: str, timeout: float = _CONNECT_SECONDS, tls: ssl.SSLContext | None = None) -> socket.socket:
     """Return a non-blocking connection.
 
     :param address: ``host:port``, or ``[host]:port`` for IPv6.
@@ -112,6 +136,8 @@ def connect(address: str, timeout: float = _CONNECT_SECONDS) -> socket.socket:
     host, _, port = address.rpartition(":")
     made = socket.create_connection((host.strip("[]"), int(port)), timeout=timeout)
     made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if tls is not None:
+        made = tls.wrap_socket(made, server_hostname=host.strip("[]"))
     made.setblocking(False)
     return made
 
@@ -125,6 +151,7 @@ class ClosedLoop:
         self._load = load
         self._monitor = monitor
         self._make_codec = codec
+        self._tls = load.tls_context()
         self._keys: Iterator[bytes] = load.key_stream()
         self._selector = self._make_selector()
         self._connections: list[LoadConnection] = []  # all open ones, those that drain included
@@ -314,7 +341,7 @@ class ClosedLoop:
                 self._lost(connection, CONNECTION_LOST)
 
     def _open(self, address: str, slot: int, *, timeout: float) -> LoadConnection:
-        connection = LoadConnection(address, self._make_codec(self._load), timeout=timeout, slot=slot)
+        connection = LoadConnection(address, self._make_codec(self._load), timeout=timeout, slot=slot, tls=self._tls)
         self._connections.append(connection)
         self._selector.register(connection.socket, selectors.EVENT_READ, connection)
         return connection

@@ -37,6 +37,16 @@ COMMANDS = {
         "lock": ("lease_commands", "Run a command while holding a lock."),
         "elect": ("lease_commands", "Run a command as the leader of an election."),
     },
+    "Accounts": {
+        "login": ("auth_commands", "Log in with a password, for later commands."),
+        "logout": ("auth_commands", "End that login."),
+        "user": ("account_commands", "Show and change users."),
+        "role": ("account_commands", "Show and change roles and their rights."),
+        "token": ("account_commands", "Create, list and revoke the tokens of programs."),
+        "namespace": ("account_commands", "Show and change namespaces and their quotas."),
+        "auth": ("auth_commands", "Close or open the cluster, and check rights."),
+        "audit": ("auth_commands", "List who changed keys and accounts."),
+    },
     "Setup": {
         "cluster": ("cluster_command", "Run a local cluster in the foreground until Ctrl-C."),
         "run": ("run_command", "Run a node in the foreground."),
@@ -115,6 +125,10 @@ class LazyCommands(click.Group):
             raftkv_errors = sys.modules.get("raftkv.errors")
             if raftkv_errors is not None and isinstance(error, raftkv_errors.RaftKVError):
                 shown: click.ClickException = failure_of(error)
+            elif raftkv_errors is not None and isinstance(
+                error, raftkv_errors.ConfigurationError | raftkv_errors.StorageError
+            ):
+                shown = click.ClickException(str(error))
             elif isinstance(error, click.ClickException):
                 shown = error
             elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one

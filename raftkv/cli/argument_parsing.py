@@ -1,10 +1,11 @@
-"""Arguments as people type them: durations, text, and values that begin with a dash."""
+"""Arguments as people type them: durations, text, passwords, and values that begin with a dash."""
 
 from __future__ import annotations
 
 import math
 import os
 import re
+import sys
 from itertools import islice
 from typing import Any, ClassVar
 
@@ -64,7 +65,7 @@ class ProgramArguments(DashedArguments):
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic in click 8.2
-    """A time in seconds, or with a unit, such as ``10m``.
+    """A time in seconds, or with units, such as ``10m`` or ``1h30m``.
 
     :param lowest: in seconds; likewise ``highest``.
     """
@@ -80,10 +81,11 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
         """Return the number of seconds."""
         if isinstance(value, float):
             return value  # the default
-        found = re.fullmatch(r"(\d*\.?\d+)(ms|[smhd])?", value, re.ASCII)
-        if found is None:
+        number = r"(?:\d+(?:\.\d*)?|\.\d+)(?:e[-+]?\d{1,2})?"
+        if not re.fullmatch(rf"{number}|(?:{number}(?:ms|[smhd]))+", value, re.ASCII):
             self.fail(f"{value!r} is not a duration, such as 30 (seconds), 10m or 2h.", param, ctx)
-        seconds = float(found[1]) * self._UNITS[found[2] or "s"]
+        parts = re.findall(rf"({number})(ms|[smhd])?", value)
+        seconds: float = sum(float(count) * self._UNITS[unit or "s"] for count, unit in parts)
         if not self._lowest <= seconds <= self._highest:
             limits = (
                 f"at least {self._lowest:g}" if self._highest == math.inf else f"{self._lowest:g} to {self._highest:g}"
@@ -101,3 +103,16 @@ def check_text(context: click.Context, parameter: click.Parameter, given: Any) -
             name = parameter.get_error_hint(context)
             raise click.ClickException(f"{name}: {os.fsencode(text)!r} is not UTF-8 text") from None
     return given
+
+
+def read_password(*, is_new: bool = False) -> str:
+    """Ask for a password at a terminal, twice if it is new; else read a line of standard input."""
+    if sys.stdin.isatty():
+        return str(click.prompt("Password", hide_input=True, confirmation_prompt=is_new, err=True))
+    try:
+        password = sys.stdin.buffer.readline().decode("utf-8-sig").rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise click.UsageError("The password is not UTF-8 text.") from None
+    if not password:
+        raise click.UsageError("Expected a password on standard input.")
+    return password

@@ -10,22 +10,15 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
-from urllib.parse import urlsplit
 
+from raftkv.cli.connection_settings import ConnectionSettings
+from raftkv.cli.failures import Failure, with_advice
+from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.offline.backup_file import BackupFile
 
 PATH: Final = "/v1/snapshots/latest"
 _PIECE_BYTES: Final = 256 * 1024
 _ATTEMPTS: Final = 5  # to resume a download from one node
-_CONNECT_SECONDS: Final = 5.0  # to connect, before the next node is tried
-
-
-class NotFetched(Exception):
-    """No node has sent a backup; the message has each node's reason."""
-
-
-class _Refused(Exception):
-    """The node has responded with an error."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +40,7 @@ class DownloadedBackup:
 def fetch(
     addresses: Sequence[str],
     file: BackupFile,
+    settings: ConnectionSettings,
     *,
     query: str,
     patience_seconds: float,
@@ -60,18 +54,19 @@ def fetch(
     :param query: of the URL, with its question mark; may be empty.
     :param patience_seconds: without a byte until a connection is given up.
     :param progress: called with the bytes received and the total.
-    :raises NotFetched: no node sends one.
-    :raises ValueError: an address is invalid.
+    :raises Failure: no node sends one; the message has each node's reason.
     :raises raftkv.errors.StorageError: the received data is damaged or cannot be written.
     """
     complaints = []
+    code = "unreachable"
     for address in addresses:
-        transfer = _Transfer(address, file, query=query, patience_seconds=patience_seconds, progress=progress)
+        transfer = _Transfer(address, file, settings, query=query, patience_seconds=patience_seconds, progress=progress)
         for _ in range(_ATTEMPTS):
             try:
                 transfer.run()
-            except _Refused as refused:
+            except Failure as refused:
                 complaints.append(f"{address}: {refused}")
+                code = refused.code
                 break
             except (OSError, http.client.HTTPException) as error:
                 reason = str(error) or type(error).__name__
@@ -84,7 +79,7 @@ def fetch(
                 file.finish(fetched.checksum)
                 return fetched
         file.restart()
-    raise NotFetched("; ".join(complaints))
+    raise Failure(with_advice("; ".join(complaints), code), code)
 
 
 class _Transfer:
@@ -94,17 +89,14 @@ class _Transfer:
         self,
         address: str,
         file: BackupFile,
+        settings: ConnectionSettings,
         *,
         query: str,
         patience_seconds: float,
         progress: Callable[[int, int], None],
     ) -> None:
-        url = urlsplit(address if "//" in address else f"http://{address}")
-        if url.scheme not in ("http", "https") or not url.hostname:
-            raise ValueError(f"{address!r} is not the URL of a node, such as http://127.0.0.1:8080")
         self._address = address
-        self._kind = http.client.HTTPSConnection if url.scheme == "https" else http.client.HTTPConnection
-        self._host, self._port = url.hostname, url.port
+        self._settings = settings
         self._file = file
         self._query = query
         self._patience_seconds = patience_seconds
@@ -114,16 +106,19 @@ class _Transfer:
     def run(self) -> None:
         """Download the missing part of the file.
 
-        :raises _Refused: the node does not send one.
+        :raises Failure: the node does not send one.
         """
-        connection = self._kind(self._host, self._port, timeout=min(_CONNECT_SECONDS, self._patience_seconds))
         try:
-            connection.connect()
-            connection.sock.settimeout(self._patience_seconds)
-            connection.request("GET", PATH + self._target(), headers=self._conditions())
+            node = connect([self._address], self._settings, patience_seconds=0)
+        except NoNodeAnswers as error:
+            reason = error.reasons.get(self._address, "no response")
+            raise ConnectionError(with_advice(reason, "tls_required") if error.is_tls_failure else reason) from None
+        connection = node.http_connection(self._patience_seconds)
+        try:
+            connection.request("GET", PATH + self._target(), headers=self._settings.headers | self._conditions())
             answer = connection.getresponse()
             if answer.status not in (200, 206):
-                raise _Refused(_reason(answer.status, answer.read(1 << 20)))
+                raise _refusal(answer.status, answer.read(1 << 20))
             if answer.status == 200:
                 self._file.restart()
             self._headers = {name.lower(): value for name, value in answer.getheaders()}
@@ -140,7 +135,7 @@ class _Transfer:
     def fetched(self) -> DownloadedBackup:
         """Return the properties of the backup from the response headers.
 
-        :raises _Refused: they are missing.
+        :raises Failure: they are missing.
         """
         try:
             return DownloadedBackup(
@@ -152,7 +147,7 @@ class _Transfer:
                 revision=int(self._headers["x-raft-snapshot-revision"]),
             )
         except (KeyError, ValueError) as error:
-            raise _Refused(f"not a response of a raftkv node: {error}") from None
+            raise Failure(f"not a response of a raftkv node: {error}", "failed") from None
 
     def _target(self) -> str:
         # Resume the same snapshot; the query would make the node take another one.
@@ -165,9 +160,9 @@ class _Transfer:
         return {"Range": f"bytes={self._file.received_bytes}-", "If-Range": etag}
 
 
-def _reason(status: int, body: bytes) -> str:
+def _refusal(status: int, body: bytes) -> Failure:
     try:
         error: Any = json.loads(body)["error"]
-        return f"{error['message']} ({error['code']})"
+        return Failure(error["message"], error["code"])
     except (ValueError, KeyError, TypeError):
-        return f"HTTP status {status}"
+        return Failure(f"HTTP status {status}", "failed")

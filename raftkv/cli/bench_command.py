@@ -11,8 +11,7 @@ from raftkv.bench.load import Load
 from raftkv.bench.load_target import Via
 from raftkv.cli.bench_output import BenchPlan
 from raftkv.cli.bench_run import BenchRun
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES, address_option
-from raftkv.client.addresses import parse_addresses
+from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.client.session import SESSION_WINDOW
 
 _MIB: Final = 1024 * 1024
@@ -70,18 +69,9 @@ Work = Literal["put", "get", "get-stale", "mixed"]
 )
 @click.option("--keep", is_flag=True, help="Do not delete the keys afterwards.")
 @click.option("--clean", is_flag=True, help="Only delete the keys of an earlier run.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@address_option
-@click.option(
-    "--timeout",
-    type=click.FloatRange(0.1, 600),
-    default=10.0,
-    show_default=True,
-    help="Time limit for each request besides the load, in seconds.",
-)
-@click.pass_context
+@cluster_command
 def bench(
-    context: click.Context,
+    calls: ClusterCalls,
     via: Via,
     work: Work,
     reads: float | None,
@@ -97,9 +87,6 @@ def bench(
     overwrite: bool,
     keep: bool,
     clean: bool,
-    as_json: bool,
-    addresses: tuple[str, ...],
-    timeout: float,
 ) -> None:
     """Measure the throughput and latency of a running cluster.
 
@@ -113,16 +100,10 @@ def bench(
         raise click.UsageError("--connections cannot be used with --via client, which opens one for each node")
     if via == "client" and outstanding > SESSION_WINDOW:
         raise click.UsageError(f"--outstanding: a client has at most {SESSION_WINDOW} concurrent writes")
-    if requests is not None and _is_given(context, "seconds", "warmup"):
+    if requests is not None and _is_given(click.get_current_context(), "seconds", "warmup"):
         raise click.UsageError("--requests cannot be combined with --seconds or --warmup")
     if keep and clean:
         raise click.UsageError("--keep and --clean cannot be combined")
-    try:
-        urls = parse_addresses(addresses or DEFAULT_ADDRESSES)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from None
-    if via == "http" and urls[0].startswith("https:"):
-        raise click.UsageError("--via http does not support TLS; --via native and --via client use the RPC port")
     if connections is None:
         connections = min(outstanding, _MAX_CONNECTIONS) if via == "http" else 1
     load = Load(
@@ -141,11 +122,15 @@ def bench(
         requests=requests or 0,
         prefix=prefix,
         reconnects=True,
+        tls=calls.scheme == "https",
+        ca_file=calls.settings.ca,
+        cert_file=calls.settings.cert,
+        key_file=calls.settings.key,
+        token=calls.settings.token,
+        namespace=calls.settings.namespace,
     )
-    plan = BenchPlan(
-        addresses=urls, timeout=timeout, via=via, load=load, overwrites=overwrite, keeps=keep, as_json=as_json
-    )
-    run = BenchRun(plan)
+    plan = BenchPlan(addresses=calls.urls, via=via, load=load, overwrites=overwrite, keeps=keep, as_json=calls.as_json)
+    run = BenchRun(plan, calls)
     raise SystemExit(run.clean() if clean else run.run())
 
 

@@ -39,14 +39,12 @@ class BenchPlan:
     """The parameters of a run.
 
     :ivar addresses: URLs of nodes, as given by the user.
-    :ivar timeout: seconds for each request besides the load.
     :ivar load: without addresses, which are those of the leader.
     :ivar overwrites: whether to run although there are keys with the prefix.
     :ivar keeps: whether the keys are kept.
     """
 
     addresses: tuple[str, ...]
-    timeout: float
     via: Via
     load: Load
     overwrites: bool
@@ -57,6 +55,8 @@ class BenchPlan:
         """Return the given addresses and those of all members, so that the cluster is reached if some nodes are
         down."""
         scheme = urlsplit(self.addresses[0]).scheme
+        if scheme == "unix":
+            return self.addresses
         members = (f"{scheme}://{member.http_addr}" for member in target.members if member.http_addr)
         return tuple(dict.fromkeys((*self.addresses, *members)))
 
@@ -78,6 +78,8 @@ class BenchPlan:
         words = ["raftkv", "bench", "--clean", "--prefix", self.load.prefix]
         for address in self.addresses:
             words += ["-a", address]
+        if self.load.namespace:
+            words += ["--namespace", self.load.namespace]
         return shlex.join(words)
 
     def work(self) -> str:

@@ -22,14 +22,16 @@ from raftkv.bench.load import Load
 from raftkv.bench.load_target import LeaderPoller, LoadTarget, NoAddress, delete_load_keys, target_of
 from raftkv.bench.measurements import LeaderChange, LoadResults
 from raftkv.cli.bench_output import BenchOutput, BenchPlan, size
+from raftkv.cli.client_calls import ClusterCalls
 from raftkv.client import NotReached, UnexpectedAnswer
 from raftkv.client.sync import KVClient
-from raftkv.errors import Forbidden, NoLeader, RaftKVError, TooLarge
+from raftkv.errors import NoLeader, RaftKVError, TooLarge
 
 _FILL_OUTSTANDING: Final = 64
 _FILL_BYTES: Final = 4 * 1024 * 1024  # of all outstanding values while the keys are written
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _UNAUTHORISED: Final = (401, 403)
+_TLS_MODES: Final = ("required", "migrating")
 _NOT_FOUND: Final = 404
 
 
@@ -40,7 +42,8 @@ class _Abandoned(Exception):
 class BenchRun:
     """One run of a plan."""
 
-    def __init__(self, plan: BenchPlan) -> None:
+    def __init__(self, plan: BenchPlan, calls: ClusterCalls) -> None:
+        self._calls = calls
         self._plan = plan
         self._output = BenchOutput(plan)
         self._results = LoadResults()
@@ -81,10 +84,13 @@ class BenchRun:
         """Find the leader; return a client that knows all members."""
         plan = self._plan
         try:
-            with KVClient(plan.addresses, timeout=plan.timeout) as first:
+            with self._calls.client() as first:
                 target = target_of(first.cluster())
+                if plan.via != "http" and plan.load.tls and first.status().raw.get("tls_mode") not in _TLS_MODES:
+                    # A proxy has added TLS to the HTTP port only.
+                    self._plan = replace(plan, load=replace(plan.load, tls=False))
             target.address(plan.via)
-            with KVClient(plan.urls(target), timeout=plan.timeout) as client:
+            with self._calls.client_of(plan.urls(target)) as client:
                 yield client, target
         except NoAddress as error:
             raise click.ClickException(f"{error}; try another --via") from None
@@ -178,7 +184,8 @@ class BenchRun:
         results = self._results
         self._began = time.monotonic() + self._plan.load.warmup_seconds
         with self._running(self._plan.load, target) as generator:
-            watch = LeaderPoller(self._plan.urls(target), target, lambda now: self._leader_changed(generator, now))
+            client = self._calls.client_of(self._plan.urls(target), timeout=3.0, attempt_timeout=1.0)
+            watch = LeaderPoller(client, target, lambda now: self._leader_changed(generator, now))
             watch.start()
             try:
                 has_begun = False
@@ -257,6 +264,6 @@ def _complain(error: RaftKVError, addresses: Sequence[str]) -> NoReturn:
         ) from None
     if isinstance(error, UnexpectedAnswer) and error.status == _NOT_FOUND:
         raise click.ClickException(f"the server at {where} is not raftkv: {error}") from None
-    if isinstance(error, Forbidden) or (isinstance(error, UnexpectedAnswer) and error.status in _UNAUTHORISED):
+    if isinstance(error, UnexpectedAnswer) and error.status in _UNAUTHORISED:
         raise click.ClickException(f"the cluster refused access: {error} ({error.code})") from None
-    raise click.ClickException(f"{error} ({error.code}, outcome {error.outcome})") from None
+    raise error

@@ -17,12 +17,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import update_wrapper
+from functools import cached_property, update_wrapper
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 import click
 
 from raftkv.cli.argument_parsing import Duration
+from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
 
@@ -39,24 +41,33 @@ DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
+_TABLE_ROWS = 10_000  # a longer list is printed as several tables, so that it need not fit into memory
 _MEMBERS_SECONDS = 2.0
-_URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:\d{1,5})?", re.ASCII)
+_URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:[1-5]?\d{1,4})?", re.ASCII)
 
 
-def node_urls(addresses: Sequence[str]) -> tuple[str, ...]:
+def node_urls(addresses: Sequence[str], scheme: str = "http") -> tuple[str, ...]:
     """Return the URLs of addresses as people type them.
 
-    :param addresses: each has one or more addresses, separated by commas: ``host``, ``host:port`` or a URL.
+    :param addresses: each has one or more addresses, separated by commas: ``host[:port]``, a URL or ``unix:PATH``.
+    :param scheme: of those without one.
     :raises click.UsageError: an address is invalid.
     """
     urls = []
     for address in (part.strip() for text in addresses for part in text.split(",")):
         if not address:
             continue
+        if re.match(r"unix:(?!\d*$)", address):  # with a port, it is the name of a host
+            urls.append("unix:" + address.removeprefix("unix:").removeprefix("//"))
+            continue
+        if "@" in address:  # not repeated, since it may have a password
+            raise click.UsageError("An address cannot have a user or password; use 'raftkv login'.")
+        if "/ns/" in address:
+            raise click.UsageError(f"{address!r}: give the namespace with --namespace, or in RAFTKV_NAMESPACE.")
         url = address.rstrip("/")
         if "://" not in address:
             has_port = re.search(r":\d+$", url) and (url.count(":") == 1 or "]:" in url)
-            url = f"http://{url}" if has_port else f"http://{url}:{DEFAULT_PORT}"
+            url = f"{scheme}://{url}" if has_port else f"{scheme}://{url}:{DEFAULT_PORT}"
         if not _URL.fullmatch(url):
             from raftkv.client.addresses import parse_addresses
 
@@ -68,27 +79,17 @@ def node_urls(addresses: Sequence[str]) -> tuple[str, ...]:
     return tuple(urls)
 
 
-def _parse_option(context: click.Context, parameter: click.Parameter, given: Sequence[str]) -> tuple[str, ...]:
-    try:
-        return node_urls(given)
-    except click.UsageError as error:
-        if context.command.name == "save":  # its released exit status is 1
-            raise Failure(error.message, "usage") from None
-        raise
-
-
-address_option = click.option(
+_address_option = click.option(
     "-a",
     "--address",
     "addresses",
     multiple=True,
     envvar="RAFTKV_ADDRESSES",
     metavar="HOST:PORT",
-    callback=_parse_option,
-    help="HTTP address of a node. Can be repeated, or set in RAFTKV_ADDRESSES.  "
+    help="HTTP address of a node, or unix:PATH of its control socket. Can be repeated, or set in RAFTKV_ADDRESSES.  "
     "[default: ports 8080, 8180 and 8280 of 127.0.0.1]",
 )
-timeout_option = click.option(
+_timeout_option = click.option(
     "--timeout",
     type=Duration(0.1, 600),
     default=10.0,
@@ -107,13 +108,36 @@ class ClusterCalls:
     """
 
     def __init__(
-        self, urls: Sequence[str], *, timeout_seconds: float, patience_seconds: float, as_json: bool = False
+        self,
+        urls: Sequence[str],
+        settings: ConnectionSettings,
+        *,
+        timeout_seconds: float,
+        patience_seconds: float,
+        as_json: bool = False,
     ) -> None:
-        self.urls = tuple(urls or DEFAULT_ADDRESSES)
+        self.urls = tuple(urls or (url.replace("http", settings.scheme, 1) for url in DEFAULT_ADDRESSES))
+        self._settings = settings
         self.timeout_seconds = timeout_seconds
         self.as_json = as_json
         self._has_default = not urls
         self._patience_seconds = patience_seconds
+
+    @cached_property
+    def settings(self) -> ConnectionSettings:
+        """Those that were given; without credentials in them, with the token of ``raftkv login``."""
+        given = self._settings
+        return given if given.token or given.cert else given._replace(token=stored_token(self.urls))
+
+    @property
+    def is_control(self) -> bool:
+        """Whether the address is a control socket."""
+        return self.urls[0].startswith("unix:")
+
+    @property
+    def scheme(self) -> str:
+        """The scheme of the members' HTTP addresses."""
+        return self._settings.scheme if self.is_control else self.urls[0].partition(":")[0]
 
     def connect(self) -> Node:
         """Connect to the first node that accepts a connection.
@@ -123,14 +147,18 @@ class ClusterCalls:
         from raftkv.cli.first_node import NoNodeAnswers, connect
 
         try:
-            return connect(self.urls, patience_seconds=self._patience_seconds)
+            return connect(self.urls, self.settings, patience_seconds=self._patience_seconds)
         except NoNodeAnswers as error:
-            if self._has_default:
+            if self._has_default and not error.is_tls_failure:
                 where = ", ".join(url.removeprefix("http://") for url in self.urls)
                 advice = "start one, for example with 'raftkv cluster', or give the HTTP address of a node with -a"
             else:
                 where = ", ".join(f"{url.removeprefix('http://')} ({why})" for url, why in error.reasons.items())
                 advice = "check that the node runs, and that this is its HTTP address"
+            if error.is_tls_failure:
+                advice = "check that the node uses TLS, and give the certificate of its CA with --ca or in RAFTKV_CA"
+            elif self.is_control:
+                advice = "check that the node runs, and use its user or root"
             raise Failure(f"no node answers at {where}; {advice}", "unreachable") from None
 
     def client(self, *, all_members: bool = False, **settings: Any) -> KVClient:
@@ -144,7 +172,7 @@ class ClusterCalls:
         from raftkv.errors import RaftKVError
 
         urls = [node.url, *self.urls]
-        if all_members:
+        if all_members and not self.is_control:
             with self.client_of([node.url], timeout=_MEMBERS_SECONDS) as client, suppress(RaftKVError):
                 # Without an answer, or without the right to ask, the given addresses have to do.
                 urls += self.member_urls(client.cluster()).values()
@@ -154,16 +182,22 @@ class ClusterCalls:
         """Return a blocking client of certain nodes."""
         from raftkv.client.sync import KVClient
 
-        return KVClient(urls, **{"timeout": self.timeout_seconds, **settings})
+        return KVClient(urls, **{"timeout": self.timeout_seconds, **self.settings.keywords(urls), **settings})
+
+    def request(
+        self, method: str, path: str, document: Mapping[str, Any] | None = None, **query: str | None
+    ) -> dict[str, Any]:
+        """Send one request with a client, and return the JSON object of its response."""
+        with self.client() as client:
+            return client.request(method, path, document, query=query)
 
     def member_urls(self, cluster: Cluster) -> dict[str, str]:
         """Return the URLs of the members whose address is known, by id."""
-        scheme = self.urls[0].partition(":")[0]
-        return {member.id: f"{scheme}://{member.http_addr}" for member in cluster.members if member.http_addr}
+        return {member.id: f"{self.scheme}://{member.http_addr}" for member in cluster.members if member.http_addr}
 
     def variables(self) -> dict[str, str]:
         """Return the environment variables with which the commands of a child process use the same cluster."""
-        return {"RAFTKV_ADDRESSES": ",".join(self.urls)}
+        return {"RAFTKV_ADDRESSES": ",".join(self.urls), **self.settings.variables()}
 
     def note(self, text: str) -> None:
         """Print a remark for people on standard error, unless the output is JSON."""
@@ -176,9 +210,13 @@ class ClusterCalls:
             for document in documents:
                 self.show(document, None)
             return
-        rows = list(documents)
-        numbers = [name for name in columns if any(type(row.get(name)) in (int, float) for row in rows)]
-        print_table(columns, ([row.get(name) for name in columns] for row in rows), right=numbers)
+        rest = iter(documents)
+        rows = list(islice(rest, _TABLE_ROWS))
+        while True:
+            numbers = [name for name in columns if any(type(row.get(name)) in (int, float) for row in rows)]
+            print_table(columns, ([row.get(name) for name in columns] for row in rows), right=numbers)
+            if not (rows := list(islice(rest, _TABLE_ROWS))):
+                return
 
     def show(self, document: Mapping[str, Any], text: str | None) -> None:
         """Print a result: a line of JSON with ``--json``, else the text; ``None`` prints nothing."""
@@ -188,21 +226,35 @@ class ClusterCalls:
             click.echo(text)
 
 
+def cluster_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that :func:`take_calls` reads, except ``--timeout``."""
+    return json_option(_address_option(connection_options(command)))
+
+
+def take_calls(options: dict[str, Any], *, is_patient: bool = False) -> ClusterCalls:
+    """Remove the shared options from those of a command, and return what they describe.
+
+    :param is_patient: whether to wait for the whole time-out for a node that accepts connections.
+    """
+    settings, timeout = take_settings(options), options.pop("timeout")
+    return ClusterCalls(
+        node_urls(options.pop("addresses", None) or (), settings.scheme),
+        settings,
+        timeout_seconds=timeout,
+        patience_seconds=timeout if is_patient else PATIENCE_SECONDS,
+        as_json=options.pop("as_json", False),
+    )
+
+
 def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> Callable[..., None]:
-    """Add the options ``--address``, ``--timeout`` and ``--json`` to a command, and pass it a :class:`ClusterCalls`."""
+    """Add the options for the address, credentials and ``--json`` to a command, and pass it a :class:`ClusterCalls`."""
 
-    def call(*args: Any, addresses: tuple[str, ...], timeout: float, as_json: bool, **kwargs: Any) -> None:
+    def call(*args: Any, **options: Any) -> None:
         source = click.get_current_context().get_parameter_source("timeout")
-        is_given = source is not click.core.ParameterSource.DEFAULT
-        calls = ClusterCalls(
-            addresses,
-            timeout_seconds=timeout,
-            patience_seconds=timeout if is_given else PATIENCE_SECONDS,
-            as_json=as_json,
-        )
-        function(calls, *args, **kwargs)
+        calls = take_calls(options, is_patient=source is not click.core.ParameterSource.DEFAULT)
+        function(calls, *args, **options)
 
-    return json_option(address_option(timeout_option(update_wrapper(call, function))))
+    return cluster_options(_timeout_option(update_wrapper(call, function)))
 
 
 def _parse_lock(context: click.Context, parameter: click.Parameter, given: str | None) -> Fence | None:

@@ -1,14 +1,14 @@
 """``raftkv cluster``: runs a local cluster in the foreground, for trials.
 
 It starts one process for each configuration file, reports leader changes, and stops all nodes at the end. It watches
-the nodes through their HTTP interface and has no state of its own.
+the nodes through their control sockets or HTTP ports, and has no state of its own.
 """
 
 from __future__ import annotations
 
-import http.client
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -24,9 +24,11 @@ from typing import Any
 import click
 
 from raftkv.cli.client_calls import DEFAULT_ADDRESSES, json_option
-from raftkv.cli.local_configs import local_configs
+from raftkv.cli.connection_settings import ConnectionSettings
+from raftkv.cli.first_node import NoNodeAnswers, connect
+from raftkv.cli.local_configs import local_configs, with_tls
 from raftkv.cli.printing import json_line
-from raftkv.config import Address, NodeConfig, load_config
+from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError
 
 _EXAMPLES = ("conf/node1.yaml", "conf/node2.yaml", "conf/node3.yaml")
@@ -45,8 +47,9 @@ _TIMEOUT_SECONDS = 0.5
     type=click.Path(file_okay=False),
     help=f"Folder for data and configuration files, without CONFIGS.  [default: {_DATA_DIR}]",
 )
+@click.option("--tls", is_flag=True, help="Create certificates in the folder of --data-dir, and use TLS on all ports.")
 @json_option
-def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, as_json: bool) -> None:
+def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, tls: bool, as_json: bool) -> None:
     """Start a node for each of CONFIGS in the foreground, until Ctrl-C stops them all.
 
     Without arguments, use conf/node1.yaml, conf/node2.yaml and conf/node3.yaml if they exist. Otherwise start three
@@ -60,6 +63,9 @@ def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, a
                 configs = _EXAMPLES
             else:
                 configs = tuple(local_configs(Path(data_dir or _DATA_DIR), None if nodes is None else int(nodes)))
+        if tls:
+            _refuse_running([load_config(path) for path in configs])  # before their files change
+            configs = tuple(with_tls(path, Path(data_dir or _DATA_DIR)) for path in configs)
         members = [LocalNode(path, load_config(path)) for path in configs]
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
@@ -80,13 +86,7 @@ class _LocalCluster:
         """Start the nodes, watch them until a signal arrives or none is left, and stop them; return the exit status."""
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, self._on_signal)
-        taken = [node for node in self._nodes if ask_status(node.config) is not None]
-        if taken:
-            # The watch would take the answers of these nodes for those of ours.
-            names = ", ".join(f"{node.config.node_id} ({node.url})" for node in taken)
-            raise click.ClickException(
-                f"already running: {names}; stop these nodes first, or choose another --data-dir"
-            )
+        _refuse_running([node.config for node in self._nodes])
         try:
             for node in self._nodes:
                 node.start()
@@ -125,11 +125,18 @@ class _LocalCluster:
         click.echo(self._watch.summary())
         click.echo("Try in another terminal:")
         urls = [node.url for node in self._nodes]
-        if urls[0] not in DEFAULT_ADDRESSES:
+        if urls[0].replace("https", "http") not in DEFAULT_ADDRESSES:
             click.echo(f"  export RAFTKV_ADDRESSES={','.join(urls)}")
+        first = self._nodes[0].config
+        ca = shlex.quote(_authority(first) or "")
+        if first.has_tls:
+            click.echo(f"  export RAFTKV_CA={ca}")
+        if self._watch.is_closed:
+            click.echo(f"  {_command()} login")
         for arguments in ("set greeting hello", "get greeting", "status"):
             click.echo(f"  {_command()} {arguments}")
-        click.echo(f"  curl {urls[-1]}/v1/kv/greeting")
+        options = f"--cacert {ca} " * first.has_tls + "-u USER " * self._watch.is_closed
+        click.echo(f"  curl {options}{urls[-1]}/v1/kv/greeting")
         click.echo(f"The dashboard is at {urls[0]}/")
         folder = _short(os.path.commonpath([os.path.abspath(node.config.data_dir) for node in self._nodes]))
         click.echo(f"Press Ctrl-C to stop all nodes; their data is kept in {folder}.")
@@ -215,7 +222,7 @@ class LocalNode:
     @property
     def url(self) -> str:
         """URL of its HTTP server."""
-        return f"http://{self.config.http_advertised_addr}"
+        return _url(self.config)
 
     @property
     def pid(self) -> int | None:
@@ -276,18 +283,39 @@ class LocalNode:
         return next((line.removeprefix("raftkv: ") for line in reversed(lines) if line), "")
 
 
+def _url(config: NodeConfig) -> str:
+    return f"{'https' if config.has_tls else 'http'}://{config.http_advertised_addr}"
+
+
+def _authority(config: NodeConfig) -> str | None:
+    return os.path.abspath(os.path.join(config.tls_dir, "ca.crt")) if config.has_tls else None
+
+
+def _refuse_running(configs: Sequence[NodeConfig]) -> None:
+    """Fail if nodes answer already: the watch would take their answers for those of ours."""
+    if names := ", ".join(f"{each.node_id} ({_url(each)})" for each in configs if ask_status(each) is not None):
+        raise click.ClickException(f"already running: {names}; stop these nodes first, or choose another --data-dir")
+
+
 def ask_status(config: NodeConfig) -> dict[str, Any] | None:
-    """Return a node's ``/v1/status``, or ``None`` without a valid response."""
-    address = Address.parse(config.http_advertised_addr)
-    connection = http.client.HTTPConnection(address.host, address.port, timeout=_TIMEOUT_SECONDS)
+    """Return a node's ``/v1/status``, or ``None`` without a valid response.
+
+    The result is empty for a ready node of a closed cluster that has no control socket.
+    """
+    path = config.control_socket_path
+    urls = [f"unix:{_short(path)}", _url(config)] if os.path.exists(path) else [_url(config)]
+
+    def get(target: str) -> tuple[int, bytes]:
+        node = connect(urls, ConnectionSettings(ca=_authority(config)), patience_seconds=0)
+        return node.request("GET", target, {}, timeout_seconds=_TIMEOUT_SECONDS) or (0, b"")
+
     try:
-        connection.request("GET", "/v1/status")
-        value = json.loads(connection.getresponse().read())
-    except (OSError, http.client.HTTPException, ValueError):
+        status, body = get("/v1/status")
+        if status == 200:
+            return dict(json.loads(body))
+        return {} if status == 401 and get("/health/ready")[0] == 200 else None
+    except (NoNodeAnswers, OSError, ValueError):
         return None
-    finally:
-        connection.close()
-    return value if isinstance(value, dict) and "role" in value else None
 
 
 class LocalLeaderWatch:
@@ -295,17 +323,24 @@ class LocalLeaderWatch:
 
     :param configs: of the nodes.
     :param ask: returns the status of one node.
+    :ivar is_closed: whether the cluster requires credentials.
     """
 
     def __init__(self, configs: Sequence[NodeConfig], ask: Ask = ask_status) -> None:
         self._configs = configs
         self._ask = ask
+        self.is_closed = False
         self._known: tuple[int, str] | None = None
         self._statuses: list[dict[str, Any]] = []
 
     def look(self) -> str | None:
         """Ask all nodes; return a sentence if the leader or its term has changed since the last call."""
-        self._statuses = [status for status in map(self._ask, self._configs) if status is not None]
+        answers = [status for status in map(self._ask, self._configs) if status is not None]
+        self._statuses = [status for status in answers if status]
+        self.is_closed = any(not status or status.get("open") is False for status in answers)
+        if {} in answers and self._known is None:
+            self._known = (0, "")
+            return self._sentence()
         # A deposed leader may not know yet of its successor; the later term is right (section 5.1).
         leaders = [(status["term"], status["node_id"]) for status in self._statuses if status["role"] == "leader"]
         if not leaders or (self._known is not None and max(leaders) <= self._known):
@@ -321,4 +356,6 @@ class LocalLeaderWatch:
         return f"{self._sentence()}{holds}"
 
     def _sentence(self) -> str:
+        if self._known == (0, ""):
+            return "the cluster is ready; without a control socket, its leader cannot be shown"
         return "no leader is known" if self._known is None else f"{self._known[1]} leads in term {self._known[0]}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from raftkv.cli.client_calls import ClusterCalls, json_option
+from raftkv.cli.client_calls import json_option, take_calls
 from raftkv.cli.printing import json_line
 
 _MAX_KEYS = 100
@@ -62,11 +62,11 @@ def complete_key(context: click.Context, parameter: click.Parameter, typed: str)
     import json
     from urllib.parse import quote
 
-    calls = ClusterCalls(context.params.get("addresses") or (), timeout_seconds=_SECONDS, patience_seconds=0)
     target = f"/v1/kv?prefix={quote(typed, safe='')}&limit={_MAX_KEYS}&keys_only=true&consistency=stale"
     try:
-        response = calls.connect().request("GET", target, {}, timeout_seconds=_SECONDS)
-    except click.ClickException:
+        calls = take_calls({**context.params, "timeout": _SECONDS})
+        response = calls.connect().request("GET", calls.settings.path_prefix + target, {}, timeout_seconds=_SECONDS)
+    except (click.ClickException, OSError):
         return []
     if response is None or response[0] != 200:
         return []

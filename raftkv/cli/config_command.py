@@ -7,13 +7,13 @@ from typing import Any
 
 import click
 
+from raftkv.cli.client_calls import json_option
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
 from raftkv.config.file_warnings import file_warnings
 from raftkv.config.value_text import value_text
 from raftkv.errors import ConfigurationError
 
 _file = click.argument("file", type=click.Path())
-_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group()
@@ -23,7 +23,7 @@ def config() -> None:
 
 @config.command(short_help="List all errors and warnings in FILE.")
 @_file
-@_json
+@json_option
 def check(file: str, as_json: bool) -> None:
     """List all errors in the configuration FILE, with their lines, and warnings.
 
@@ -52,7 +52,7 @@ def check(file: str, as_json: bool) -> None:
 
 @config.command(short_help="Print the settings that a node uses with FILE.")
 @_file
-@_json
+@json_option
 def show(file: str, as_json: bool) -> None:
     """Print all settings that a node uses with the configuration FILE, and where each value comes from.
 

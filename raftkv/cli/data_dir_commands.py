@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.errors import ConfigurationError, StorageError
 from raftkv.offline.cluster_recovery import SurvivorState, create_cluster_of_one, read_survivor
@@ -23,7 +24,6 @@ from raftkv.persistence.log_record import LogRecord
 from raftkv.persistence.segmented_log import LogSettings
 
 _directory = click.argument("data_dir", type=click.Path(file_okay=False))
-_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 _SEGMENTS = "{:<28}{:>17}{:>10}{:>9}{:>9}{:>12}{:>12}"
 _DUMP = "{:<28}{:>10}{:>8}  {:<9}{:>9}{:>7}  {:<14}{:>9}  {}"
 
@@ -35,7 +35,7 @@ def wal() -> None:
 
 @wal.command(short_help="Check the log in DATA_DIR.")
 @_directory
-@_json
+@json_option
 def check(data_dir: str, as_json: bool) -> None:
     """Show the contents of the log in DATA_DIR and check it for damage.
 
@@ -50,7 +50,7 @@ def check(data_dir: str, as_json: bool) -> None:
 
 @wal.command(short_help="Print the records of the log in DATA_DIR.")
 @_directory
-@_json
+@json_option
 @click.option("--from", "first", type=click.IntRange(1), default=1, help="Index of the first entry to print.")
 @click.option(
     "--to", "last", type=click.IntRange(1), help="Index of the last entry to print.  [default: the end of the log]"

@@ -10,7 +10,8 @@ from typing import Any
 import click
 
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.cluster_checks import Finding, problem
+from raftkv.cli.cluster_checks import Finding, check_cluster, problem
+from raftkv.cli.failures import Failure
 
 _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
@@ -50,7 +51,9 @@ def _machine(calls: ClusterCalls, path: str) -> Iterator[Finding]:
             yield problem("configuration", str(mistake), "correct the file")
         return
     if click.get_current_context().get_parameter_source("addresses") is click.core.ParameterSource.DEFAULT:
-        calls.urls = (f"http://{checked.config.http_advertised_addr}",)
+        calls.urls = (
+            f"{'https' if checked.config.tls_mode == 'required' else calls.scheme}://{checked.config.http_advertised_addr}",
+        )
     yield from check_machine(checked.config)
 
 
@@ -59,9 +62,6 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
 
     :param is_alone: whether this is the only check, so that its error is the command's.
     """
-    from raftkv.cli.cluster_checks import check_cluster
-    from raftkv.cli.failures import Failure
-
     try:
         cluster = _get(calls, "/v1/cluster")
         statuses = _get(calls, "/v1/cluster/status")
@@ -71,30 +71,16 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         yield problem("cluster", error.message, "start the node")
         return
     if not statuses:
-        reason = _get(calls, "/health/ready").get("error", {}).get("message", "no reason is known")
+        reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")
         yield problem("cluster", f"the node has not found its cluster: {reason}", "start the other nodes")
         return
     yield from check_cluster(cluster, statuses)
 
 
-def _get(calls: ClusterCalls, path: str) -> dict[str, Any]:
-    """Return the JSON object of a response, also that of an error.
-
-    :raises raftkv.cli.failures.Failure: no node answers.
-    """
-    from urllib.error import HTTPError
-    from urllib.request import ProxyHandler, build_opener
-
-    from raftkv.cli.failures import Failure
-
+def _get(calls: ClusterCalls, path: str, *, with_errors: bool = False) -> dict[str, Any]:
+    """Return the JSON object of a response. The client library would wait for the problems to pass."""
     node = calls.connect()
-    node.close()
-    try:
-        with build_opener(ProxyHandler({})).open(node.url + path, timeout=calls.timeout_seconds) as response:
-            found = json.load(response)
-    except HTTPError as error:
-        found = json.loads(error.read() or "{}")
-    except OSError as error:
-        raise Failure(f"{node.url} does not answer: {getattr(error, 'reason', error)}", "unreachable") from None
-    assert isinstance(found, dict)
-    return found
+    response = node.request("GET", path, {}, timeout_seconds=calls.timeout_seconds)
+    if response is None or (response[0] != 200 and not with_errors):
+        return calls.request("GET", path)  # tries the other nodes, and raises the error
+    return dict(json.loads(response[1]))

@@ -8,11 +8,9 @@ import json
 import os
 import stat
 import sys
-import tempfile
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import nullcontext
 from itertools import chain
-from typing import IO
 
 import click
 
@@ -20,7 +18,7 @@ from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure, failure_of
-from raftkv.cli.printing import counted, json_line, progress_bar
+from raftkv.cli.printing import counted, json_line, progress_bar, replacing_file
 from raftkv.errors import RaftKVError
 
 
@@ -40,7 +38,7 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) 
     count = 0
     with (
         calls.client() as client,
-        nullcontext(sys.stdout.buffer) if output == "-" else _replacing(output) as file,
+        nullcontext(sys.stdout.buffer) if output == "-" else replacing_file(output) as file,
         nullcontext() if file.isatty() else progress_bar("exporting") as progress,
     ):
         for line in client.export_lines(prefix=prefix, revision=revision, progress=progress):
@@ -51,26 +49,6 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) 
         calls.show({"exported": count}, f"{counted(count, 'key')} exported")
     elif prefix and not count:
         calls.note(f"No key begins with {prefix!r}. To write a file, use -o FILE.")
-
-
-@contextmanager
-def _replacing(path: str) -> Iterator[IO[bytes]]:
-    """Yield a file that only its owner can read. It gets its name when it is complete and on disk."""
-    if os.path.exists(path) and not os.path.isfile(path):  # a pipe or a device
-        with open(path, "wb") as file:
-            yield file
-        return
-    folder, name = os.path.split(os.path.realpath(path))
-    descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=f"{name}.")
-    try:
-        with open(descriptor, "wb") as file:
-            yield file
-            file.flush()
-            os.fsync(descriptor)
-        os.replace(temporary, os.path.join(folder, name))
-    finally:
-        with suppress(FileNotFoundError):
-            os.unlink(temporary)
 
 
 @click.command("import")

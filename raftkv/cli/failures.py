@@ -15,6 +15,10 @@ if TYPE_CHECKING:
     from raftkv.errors import RaftKVError
 
 CONDITION_STATUS = 3  #: exit status if the condition of a write does not hold, or a lock is not free
+_ADVICE = {
+    "unauthenticated": "run 'raftkv login' with the same addresses, or set RAFTKV_TOKEN",
+    "tls_required": "for your own CA, give its certificate with --ca or in RAFTKV_CA",
+}
 
 
 class Failure(click.ClickException):
@@ -64,14 +68,21 @@ def failure_of(error: RaftKVError) -> Failure:
     from raftkv.errors import LockHeld, LockNotHeld, PreconditionFailed
 
     fields = {name: getattr(error, name) for name in error.json_fields}
+    if needs := getattr(error, "needs", None):
+        fields["needs"] = needs
     is_condition = isinstance(error, PreconditionFailed | LockHeld | LockNotHeld)
     return Failure(
-        _sentence(error),
+        with_advice(_sentence(error), error.code),
         error.code,
         outcome=error.outcome,
         exit_code=CONDITION_STATUS if is_condition else 1,
         **fields,
     )
+
+
+def with_advice(message: str, code: str) -> str:
+    """Add to the message of a node which options of the command can help."""
+    return f"{message}; {_ADVICE[code]}" if code in _ADVICE else message
 
 
 def _sentence(error: RaftKVError) -> str:

@@ -12,10 +12,17 @@ import select
 import socket
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
+
+from raftkv.cli.connection_settings import ConnectionSettings
+
+if TYPE_CHECKING:
+    from http.client import HTTPConnection
 
 _NEXT_NODE_SECONDS = 0.25  # after which the next address is tried too, while the connection to the last is pending
 _CONNECT_SECONDS = 3.0  # to wait for connections that are neither accepted nor refused
+_TLS = "TLS: "  # begins the reason of a failed handshake
 _READ_BYTES = 256 * 1024
 
 
@@ -28,6 +35,7 @@ class NoNodeAnswers(Exception):
     def __init__(self, reasons: Mapping[str, str]) -> None:
         super().__init__(reasons)
         self.reasons = reasons
+        self.is_tls_failure = any(reason.startswith(_TLS) for reason in reasons.values())
 
 
 class Node:
@@ -36,9 +44,34 @@ class Node:
     :ivar url: its address.
     """
 
-    def __init__(self, url: str, connected: socket.socket) -> None:
+    def __init__(self, url: str, connected: socket.socket, settings: ConnectionSettings) -> None:
         self.url = url
         self._connected = connected
+        self._settings = settings
+
+    def _complete(self) -> str:
+        """Finish connecting, with the handshake of TLS; return why that failed, or nothing."""
+        if number := self._connected.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            return os.strerror(number)
+        if self.url.startswith("https:"):
+            context = self._settings.tls_context()
+            self._connected.settimeout(_CONNECT_SECONDS)
+            try:
+                self._connected = context.wrap_socket(self._connected, server_hostname=urlsplit(self.url).hostname)
+            except TimeoutError:
+                return "no response"
+            except OSError as error:
+                return _TLS + str(getattr(error, "verify_message", None) or getattr(error, "reason", None) or error)
+        return ""
+
+    def http_connection(self, timeout_seconds: float) -> HTTPConnection:
+        """Return the connection for a request whose response is read in pieces."""
+        from http.client import HTTPConnection
+
+        connection = HTTPConnection(urlsplit(self.url).netloc or "localhost")
+        self._connected.settimeout(timeout_seconds)
+        connection.sock, connection.auto_open = self._connected, 0  # it would connect again without TLS
+        return connection
 
     def close(self) -> None:
         """Close the connection."""
@@ -49,12 +82,14 @@ class Node:
     ) -> tuple[int, bytes] | None:
         """Send one request, and close the connection.
 
-        :return: the status and the body; ``None`` without a complete response, or if the node needs TLS.
+        :return: the status and the body; ``None`` without a complete response.
         """
-        if not self.url.startswith("http:"):
-            return None
-        lines = [f"{method} {target} HTTP/1.1", f"Host: {urlsplit(self.url).netloc}", "Connection: close"]
-        lines += [f"{name}: {value}" for name, value in headers.items()]
+        lines = [
+            f"{method} {target} HTTP/1.1",
+            f"Host: {urlsplit(self.url).netloc or 'localhost'}",
+            "Connection: close",
+        ]
+        lines += [f"{name}: {value}" for name, value in {**self._settings.headers, **headers}.items()]
         if body or method != "GET":
             lines.append(f"Content-Length: {len(body)}")
         deadline = time.monotonic() + timeout_seconds
@@ -72,7 +107,7 @@ class Node:
         return _parse(b"".join(parts))
 
 
-def connect(urls: Sequence[str], *, patience_seconds: float) -> Node:
+def connect(urls: Sequence[str], settings: ConnectionSettings, *, patience_seconds: float) -> Node:
     """Connect to the first node that accepts a connection, in the order of the addresses.
 
     :param patience_seconds: how long to try again while all nodes refuse connections.
@@ -81,7 +116,7 @@ def connect(urls: Sequence[str], *, patience_seconds: float) -> Node:
     deadline = time.monotonic() + patience_seconds
     while True:
         reasons: dict[str, str] = {}
-        node = _connect_once(urls, reasons, max(patience_seconds, _CONNECT_SECONDS))
+        node = _connect_once(urls, settings, reasons, max(patience_seconds, _CONNECT_SECONDS))
         if node is not None:
             return node
         if time.monotonic() > deadline:
@@ -89,7 +124,9 @@ def connect(urls: Sequence[str], *, patience_seconds: float) -> Node:
         time.sleep(0.1)
 
 
-def _connect_once(urls: Sequence[str], reasons: dict[str, str], limit_seconds: float) -> Node | None:
+def _connect_once(
+    urls: Sequence[str], settings: ConnectionSettings, reasons: dict[str, str], limit_seconds: float
+) -> Node | None:
     """Try each address once.
 
     :param reasons: receives the reason of each failure, by URL.
@@ -108,7 +145,7 @@ def _connect_once(urls: Sequence[str], reasons: dict[str, str], limit_seconds: f
                 error = connecting.connect_ex(address)
                 if error in (0, errno.EINPROGRESS):
                     poll.register(connecting, select.POLLOUT)
-                    pending[connecting.fileno()] = Node(url, connecting)
+                    pending[connecting.fileno()] = Node(url, connecting, settings)
                 else:
                     connecting.close()
                     reasons[url] = os.strerror(error)
@@ -117,11 +154,12 @@ def _connect_once(urls: Sequence[str], reasons: dict[str, str], limit_seconds: f
             for descriptor, _ in poll.poll(max(0.0, wait_seconds) * 1000) if pending else ():
                 poll.unregister(descriptor)
                 node = pending.pop(descriptor)
-                error = node._connected.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-                if not error:
+                began = time.monotonic()
+                if not (reason := node._complete()):
                     return node
                 node.close()
-                reasons[node.url] = os.strerror(error)
+                reasons[node.url] = reason
+                deadline += time.monotonic() - began  # a stalled handshake must leave time for the other nodes
         reasons.update({node.url: "no response" for node in pending.values()})
         return None
     finally:
@@ -129,15 +167,18 @@ def _connect_once(urls: Sequence[str], reasons: dict[str, str], limit_seconds: f
             node.close()
 
 
-def _endpoints(urls: Sequence[str], reasons: dict[str, str]) -> Iterator[tuple[str, int, tuple[object, ...]]]:
+def _endpoints(urls: Sequence[str], reasons: dict[str, str]) -> Iterator[tuple[str, int, str | tuple[object, ...]]]:
     """Yield the addresses of all nodes; a host name can have several."""
     for url in urls:
+        if url.startswith("unix:"):
+            yield url, socket.AF_UNIX, url.removeprefix("unix:")
+            continue
         parts = urlsplit(url)
         port = parts.port or (443 if parts.scheme == "https" else 80)
         try:
             found = socket.getaddrinfo(parts.hostname, port, type=socket.SOCK_STREAM)
-        except OSError as error:
-            reasons[url] = error.strerror or str(error)
+        except (OSError, UnicodeError) as error:  # the latter for a name such as a..b
+            reasons[url] = getattr(error, "strerror", None) or str(error)
             continue
         for family, _, _, _, address in found:
             yield url, family, address

@@ -79,11 +79,18 @@ def _read(
     accept = "application/json" if calls.as_json else "application/octet-stream"
     path = "/v1/kv/" + quote(key, safe="").replace(".", "%2E")  # no proxy may take ".." for a relative path
     node = calls.connect()
-    response = node.request("GET", f"{path}?{query}", {"Accept": accept}, timeout_seconds=calls.timeout_seconds / 3)
+    response = node.request(
+        "GET",
+        f"{calls.settings.path_prefix}{path}?{query}",
+        {"Accept": accept},
+        timeout_seconds=calls.timeout_seconds / 3,
+    )
     if response is not None and response[0] == 200:
         return response[1]
     if response is not None and response[0] == 404 and b'"key_not_found"' in response[1]:
         return None
+    if response is None:  # the node may hang, so begin with another one
+        calls.urls = tuple(sorted(calls.urls, key=node.url.__eq__))
     return _read_patiently(calls, key, revision, consistency, max_stale)
 
 

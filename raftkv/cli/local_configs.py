@@ -1,15 +1,16 @@
-"""Configuration files of a local cluster: writes them into an empty folder, and finds them there again."""
+"""Configuration files of a local cluster: writes them into an empty folder, finds them there again, and adds TLS."""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 import yaml
 
-from raftkv.config import load_config
+from raftkv.config import Address, load_config
 from raftkv.errors import ConfigurationError
 
 _FIRST_PORTS: Final = range(8080, 32_000, 1000)  # below the ports that systems choose for outgoing connections
@@ -55,6 +56,45 @@ def local_configs(folder: Path, size: int | None) -> Sequence[str]:
     return [str(path) for path in paths]
 
 
+def with_tls(path: str, folder: Path) -> str:
+    """Create a node's certificate in ``folder/certs``, and return the path of a configuration that uses it.
+
+    Files of :func:`local_configs` are changed, so that TLS stays on. The user's own files are copied.
+    """
+    from raftkv.transport.certificate_authority import CertificateFolder
+
+    config = load_config(path)
+    if config.has_tls:
+        return path
+    if config.tls_mode:
+        raise ConfigurationError(f"{path}: tls.mode: found {config.tls_mode}; expected none with --tls")
+    certificates = CertificateFolder(folder.resolve() / "certs", now=datetime.now(UTC))
+    certificates.create_authority()
+    hosts = [Address.parse(each).host for each in (config.http_advertised_addr, config.rpc_advertised_addr)]
+    certificates.add_node(config.node_id, hosts, node_name=config.tls_node_name)
+    tls_dir = certificates.node_path(config.node_id).parent
+    text, line = Path(path).read_bytes(), f"\ntls.dir: {_quoted(tls_dir)}\n".encode()
+    if text.startswith(_TEXT.partition("\n")[0].format(name=config.node_id).encode()):
+        Path(path).write_bytes(text + line)
+        return path
+    # Nodes of YAML keep each value as it was written.
+    try:
+        settings, added = (yaml.compose(each, yaml.SafeLoader) for each in (text, line))
+    except yaml.YAMLError:  # a node also accepts some files that are not strictly YAML
+        raise ConfigurationError(f"{path}: cannot be copied; add this line to it: tls.dir: {tls_dir}") from None
+    assert settings is not None
+    assert added is not None
+    settings.value += added.value
+    copy = folder / "certs" / f"{config.node_id}.yaml"
+    copy.write_text(f'# A copy that each "raftkv cluster --tls" writes again.\n{yaml.serialize(settings)}')
+    return str(copy)
+
+
+def _quoted(path: Path) -> str:
+    escaped = str(path).replace("$", "$$")  # variables are expanded
+    return yaml.safe_dump(escaped, default_style='"', width=10_000, allow_unicode=True).strip()
+
+
 def _write(folder: Path, size: int) -> Sequence[str]:
     first = _first_port(size)
     raft_ports = {f"node{number + 1}": first + 100 * number + 2 for number in range(size)}
@@ -64,14 +104,13 @@ def _write(folder: Path, size: int) -> Sequence[str]:
         folder.mkdir(parents=True, exist_ok=True)
         for name, raft in raft_ports.items():
             path = folder / f"{name}.yaml"
-            data_dir = str(folder.resolve() / name).replace("$", "$$")  # variables are expanded
             text = _TEXT.format(
                 name=name,
                 path=path,
                 http=raft - 2,
                 rpc=raft - 1,
                 raft=raft,
-                data_dir=yaml.safe_dump(data_dir, default_style='"', width=10_000, allow_unicode=True).strip(),
+                data_dir=_quoted(folder.resolve() / name),
                 peers=peers,
             )
             path.write_text(text, encoding="utf-8")

@@ -6,6 +6,7 @@ import json
 import sys
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -14,8 +15,10 @@ from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.printing import counted, print_table
-from raftkv.client import Cluster, Member, Status
-from raftkv.errors import RaftKVError
+from raftkv.client import Cluster, Member
+from raftkv.errors import Forbidden, RaftKVError
+
+NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
 
 _NODE_TIMEOUT_SECONDS = 1.5
 _SNAPSHOT_SECONDS = 600.0
@@ -33,9 +36,9 @@ def status(calls: ClusterCalls) -> None:
     """
     with calls.client() as client:
         cluster = client.cluster()
-    nodes = _ask_all(calls, cluster)
+    nodes = calls.request("GET", "/v1/cluster/status") if calls.is_control else _ask_all(calls, cluster)
     if calls.as_json:
-        value = {**cluster.raw, "nodes": {name: node and dict(node.raw) for name, node in nodes.items()}}
+        value = {**cluster.raw, "nodes": nodes}
         click.echo(json.dumps(value, indent=2, sort_keys=True))
     else:
         leader = f"{cluster.leader} leads in term {cluster.term}" if cluster.leader else "no leader is known"
@@ -46,16 +49,16 @@ def status(calls: ClusterCalls) -> None:
         raise SystemExit(1)
 
 
-def _ask_all(calls: ClusterCalls, cluster: Cluster) -> dict[str, Status | None]:
+def _ask_all(calls: ClusterCalls, cluster: Cluster) -> dict[str, NodeStatus | None]:
     """Return the status that each member reports; ``None`` if it does not answer."""
 
-    def ask(member: Member) -> Status | None:
+    def ask(member: Member) -> NodeStatus | None:
         url = calls.member_urls(cluster).get(member.id)
         if url is None:
             return None
         with calls.client_of([url], timeout=_NODE_TIMEOUT_SECONDS, follow_leader=False) as client:
             try:
-                return client.status()
+                return client.status().raw
             except RaftKVError:
                 return None
 
@@ -63,17 +66,17 @@ def _ask_all(calls: ClusterCalls, cluster: Cluster) -> dict[str, Status | None]:
         return dict(zip([member.id for member in cluster.members], threads.map(ask, cluster.members), strict=True))
 
 
-def _print_nodes(cluster: Cluster, nodes: Mapping[str, Status | None]) -> None:
+def _print_nodes(cluster: Cluster, nodes: Mapping[str, NodeStatus | None]) -> None:
     rows = []
     for member in cluster.members:
         node = nodes[member.id]
-        own = [node.term, node.applied_index, node.revision, node.keys] if node else ["-"] * 4
+        own = [node and node[name] for name in ("term", "applied_index", "revision", "keys")]
         rows.append(
             [
                 member.id,
-                node.role if node else member.role,
+                node["role"] if node else member.role,
                 member.http_addr,
-                *map(str, own),
+                *own,
                 _node_health(member, node),
             ]
         )
@@ -81,11 +84,11 @@ def _print_nodes(cluster: Cluster, nodes: Mapping[str, Status | None]) -> None:
     print_table(["node", "role", "http", *numbers, "health"], rows, right=numbers)
 
 
-def _node_health(member: Member, node: Status | None) -> str:
+def _node_health(member: Member, node: NodeStatus | None) -> str:
     if node is None:
         return "no answer"
-    if node.alarms:
-        return f"alarm: {', '.join(map(str, node.alarms))}"
+    if node.get("alarms"):
+        return f"alarm: {', '.join(map(str, node['alarms']))}"
     if member.healthy is False:
         return f"silent for {member.last_contact:.1f} s"
     return "ok" if member.healthy else "answers"
@@ -162,7 +165,8 @@ def transfer(calls: ClusterCalls, node_id: str | None) -> None:
 
 def _confirm_voters(calls: ClusterCalls, leaving: tuple[str, ...], yes: bool) -> None:
     """Warn if a change leaves too few voters to survive a failure. Ask only at a terminal, so that scripts continue."""
-    with calls.client() as client:
+    voters = []
+    with calls.client() as client, suppress(Forbidden):  # changing the members does not need the right to list them
         voters = [each.id for each in client.cluster().members if each.role == "voter"]
     left = [name for name in voters if name not in leaving]
     if 0 < len(left) < min(len(voters), _TOLERANT_VOTERS):
@@ -247,7 +251,7 @@ def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -
     """Make a member take a snapshot at a feature level; return why that failed, or nothing."""
     url = calls.member_urls(cluster).get(name)
     if url is None:
-        return "it cannot be reached through this address; use an HTTP address"
+        return "its HTTP address is unknown"
     calls.note(f"{name} takes a snapshot …")
     try:
         with calls.client_of([url], follow_leader=False) as client:

@@ -1,14 +1,15 @@
-"""The output of commands: tables, JSON with the fields of the HTTP API, and progress bars.
+"""The output of commands: tables, JSON with the fields of the HTTP API, progress bars, and files.
 
 Keys, values and names come from other users, so control characters in them are escaped for the terminal.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from contextlib import contextmanager, suppress
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
@@ -109,3 +110,25 @@ def progress_bar(what: str, *, in_bytes: bool = False) -> Iterator[Callable[[int
     ) as shown:
         task = shown.add_task(what, total=None)
         yield lambda done, total: shown.update(task, completed=done, total=total)
+
+
+@contextmanager
+def replacing_file(path: str) -> Iterator[IO[bytes]]:
+    """Yield a file that only its owner can read. It gets its name when it is complete and on disk."""
+    import tempfile
+
+    if os.path.exists(path) and not os.path.isfile(path):  # a pipe or a device
+        with open(path, "wb") as file:
+            yield file
+        return
+    folder, name = os.path.split(os.path.realpath(path))
+    descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=f"{name}.")
+    try:
+        with open(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+        os.replace(temporary, os.path.join(folder, name))
+    finally:
+        with suppress(FileNotFoundError):
+            os.unlink(temporary)

@@ -13,9 +13,10 @@ from typing import Any, Final
 import click
 
 from raftkv.cli.argument_parsing import check_text
-from raftkv.cli.backup_download import NotFetched, fetch
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES, address_option
-from raftkv.cli.printing import progress_bar
+from raftkv.cli.backup_download import fetch
+from raftkv.cli.client_calls import cluster_options, json_option, take_calls
+from raftkv.cli.failures import Failure
+from raftkv.cli.printing import counted, progress_bar
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
@@ -25,8 +26,6 @@ from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.segmented_log import LogSettings
 
 _MAX_MARGIN: Final = 2**40  # revisions must stay within the integers of every JSON parser
-
-_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group()
@@ -50,17 +49,21 @@ def snapshot() -> None:
     show_default=True,
     help="Seconds without data before the next node is tried.",
 )
-@_json
-@address_option
-def save(file: str, consistency: str, timeout: float, as_json: bool, addresses: tuple[str, ...]) -> None:
+@cluster_options
+def save(file: str, consistency: str, **options: Any) -> None:
     """Save a backup of the cluster's current state to FILE.
 
     An existing FILE is replaced only after the backup is complete, verified and synced.
     """
+    try:
+        calls = take_calls(options)
+    except click.UsageError as error:
+        raise Failure(error.message, "usage") from None  # this command's exit status for an invalid address is 1
     query = f"?fresh=true&consistency={consistency}"
     with _told_plainly(), BackupFile(file) as backup, progress_bar("saving", in_bytes=True) as progress:
-        urls = [url for text in addresses for url in text.split(",") if url] or DEFAULT_ADDRESSES
-        fetched = fetch(urls, backup, query=query, patience_seconds=timeout, progress=progress)
+        fetched = fetch(
+            calls.urls, backup, calls.settings, query=query, patience_seconds=calls.timeout_seconds, progress=progress
+        )
     facts = {
         "file": os.path.abspath(file),
         "address": fetched.address,
@@ -70,7 +73,7 @@ def save(file: str, consistency: str, timeout: float, as_json: bool, addresses: 
         "bytes": fetched.size_bytes,
         "checksum": fetched.checksum,
     }
-    if as_json:
+    if calls.as_json:
         _print_json(facts)
     else:
         click.echo(
@@ -81,7 +84,7 @@ def save(file: str, consistency: str, timeout: float, as_json: bool, addresses: 
 
 @snapshot.command(short_help="Verify the backup in FILE and describe it.")
 @click.argument("file", type=click.Path(dir_okay=False))
-@_json
+@json_option
 def status(file: str, as_json: bool) -> None:
     """Verify every byte of the backup in FILE and describe it.
 
@@ -130,7 +133,7 @@ def status(file: str, as_json: bool) -> None:
     default="",
     help="Any text, the same for all nodes. Use a new one to restore a backup again for the same peers.",
 )
-@_json
+@json_option
 def restore_(
     file: str | None,
     config_path: str,
@@ -219,7 +222,7 @@ def _restored_text(facts: dict[str, Any]) -> str:
     return (
         f"{facts['data_dir']} is the data directory of {facts['node_id']} in the new cluster {facts['cluster_id']} "
         f"({', '.join(facts['members'])}).\n"
-        f"  {facts['keys']} keys as of revision {facts['restored_revision']}{replayed}\n"
+        f"  {counted(facts['keys'], 'key')} as of revision {facts['restored_revision']}{replayed}\n"
         f"  it continues at revision {facts['revision']}; earlier revisions are compacted\n"
         "Run the command for the other members, check that the cluster id is the same, and start all nodes."
     )
@@ -261,5 +264,5 @@ def _told_plainly() -> Iterator[None]:
         raise click.ClickException(
             f"{error.path}: at offset {error.offset}: {error.reason.partition(': ')[2]}"
         ) from None
-    except (ConfigurationError, StorageError, NotFetched, ValueError) as error:
+    except (ConfigurationError, StorageError, ValueError) as error:
         raise click.ClickException(str(error)) from None

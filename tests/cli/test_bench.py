@@ -130,7 +130,6 @@ class OptionsTests(SynchronousTestCase):
         self.assertIn("--prefix must not be empty", self.refused("--prefix", ""))
         self.assertIn("UTF-8", self.refused("--prefix", "\udcff"))
         self.assertIn("not the address of a node", self.refused("-a", "ftp://localhost"))
-        self.assertIn("TLS", self.refused("--via", "http", "-a", "https://localhost"))
         self.assertIn("--connections", self.refused("--via", "client", "--connections", "2"))
         self.assertIn("cannot be combined", self.refused("--keep", "--clean"))
         for option in ("--outstanding", "--keys", "--value-bytes", "--rate", "--connections"):
@@ -187,7 +186,7 @@ class OutputTests(SynchronousTestCase):
         }
         load = Load(**values)  # type: ignore[arg-type]
         flags = {"overwrites": False, "keeps": False, "as_json": as_json}
-        return BenchPlan(addresses=("http://n9:1",), timeout=1, via="native", load=load, **flags)
+        return BenchPlan(addresses=("http://n9:1",), via="native", load=load, **flags)
 
     def results(self) -> LoadResults:
         """Return results with errors, a leader change and unsent requests."""

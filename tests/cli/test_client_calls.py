@@ -61,6 +61,8 @@ class DurationTests(SynchronousTestCase):
             "250ms": 0.25,
             "10m": 600,
             "2h": 7200,
+            "1h30m": 5400,
+            "1e1": 10,
             "7d": 604800,
         }.items():
             self.assertEqual(Duration().convert(text, None, None), seconds)

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli import backup_download, main
+from raftkv.cli import first_node, main
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import pack_batch, put
 from raftkv.persistence.data_directory import load_meta
@@ -311,7 +311,7 @@ class SaveTests(SnapshotCommandTestCase):
         """An error of the node is reported, no partial file is left, and an existing file is kept."""
         self.file.write_bytes(b"an older backup")
         self.answer(503, b'{"error":{"code":"no_leader","message":"nobody leads","outcome":"not_applied"}}\n')
-        self.assert_refused(self.save(), "nobody leads (no_leader)")
+        self.assert_refused(self.save(), "nobody leads")
         self.answer(404, b"gone")
         self.assert_refused(self.save(), "HTTP status 404")
         self.answer(200, b"hello", X_Raft_Snapshot_Bytes="many")
@@ -334,7 +334,7 @@ class SaveTests(SnapshotCommandTestCase):
 
     def test_host_without_an_answer(self) -> None:
         """field-B9: a host that accepts no connection delays the command by a few seconds, not by ``--timeout``."""
-        self.patch(backup_download, "_CONNECT_SECONDS", 0.2)
+        self.patch(first_node, "_CONNECT_SECONDS", 0.2)
         self.answer()
         with socket.socket() as full, ExitStack() as waiting:
             full.bind(("127.0.0.1", 0))

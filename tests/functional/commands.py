@@ -8,6 +8,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import chdir
 from typing import Any
 
 from click.testing import CliRunner
@@ -62,10 +63,12 @@ class CommandTestCase(FunctionalTestCase):
             check=False,
         )
 
-    def expect(self, output: str, *arguments: str, status: int = 0, data: str | None = None) -> None:
-        """Run a command, and check its exit status and output; of standard error, if the status is not 0."""
-        done = self.raftkv(*arguments, data=data)
-        self.assertEqual((done.returncode, done.stderr if status else done.stdout), (status, output), done)
+    def expect(self, output: str, *arguments: str, status: int = 0) -> None:
+        """Run a command in this process; check its exit status and output, of standard error if the status is not 0."""
+        with chdir(self.folder):
+            done = CliRunner().invoke(main, arguments, env=self.variables, catch_exceptions=False)
+        printed = os.fsdecode(done.stderr_bytes if status else done.stdout_bytes)
+        self.assertEqual((done.exit_code, printed), (status, output), done.output)
 
     def call(self, line: str, *, status: int = 0, data: str | bytes | None = None, **variables: str | None) -> str:
         """Run a command in this process, which is much faster; check its exit status, and return all its output."""

@@ -46,7 +46,7 @@ class KeyCommandTests(CommandTestCase):
     def test_many_keys(self) -> None:
         """Keys are listed by folder or prefix, and read and deleted by prefix."""
         for key in ("config", "config/port", "config/tls/cert", "configure"):
-            self.raftkv("set", key, f"of {key}")
+            self.call(f"set {key} 'of {key}'")
         self.expect("config\nconfig/\nconfigure\n", "ls")
         self.expect("config/port\nconfig/tls/\n", "ls", "config")
         self.expect("config/port\nconfig/tls/cert\n", "ls", "config", "-r")
@@ -120,7 +120,7 @@ class KeyCommandTests(CommandTestCase):
             self.assertEqual(self.call(f"import {path}"), "2 keys imported\n")
             self.assertEqual(self.call("get é/ --prefix"), before)
         of_etcd = {"header": {"revision": 3}, "kvs": [{"key": "ZS8x", "value": "aGk="}, {"key": "ZS8y"}]}
-        self.expect("2 keys imported\n", "import", data=json.dumps(of_etcd))
+        self.assertEqual(self.raftkv("import", data=json.dumps(of_etcd)).stdout, "2 keys imported\n")
         self.assertEqual(self.call("get e/ --prefix"), "e/1\thi\ne/2\t\n")
         path.write_text(text + "nonsense\n")
         self.assertRegex(self.call(f"import {path}", status=1), "line 3, .* Some keys may have been imported")

@@ -1,0 +1,156 @@
+"""How a command connects besides the address: certificates, its token, its namespace; and the file of logins.
+
+A token is never an argument, since other users of the machine can read those.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
+
+import click
+
+from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.failures import Failure
+from raftkv.cli.printing import json_line, replacing_file
+
+if TYPE_CHECKING:
+    import ssl
+
+TOKEN_VARIABLE = "RAFTKV_TOKEN"
+
+
+class ConnectionSettings(NamedTuple):
+    """The keywords of a client, with the same names; ``None`` if not given."""
+
+    ca: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    token: str | None = None
+    namespace: str | None = None
+
+    def __repr__(self) -> str:
+        return "ConnectionSettings(***)"
+
+    @property
+    def scheme(self) -> str:
+        """The scheme of addresses that have none."""
+        return "https" if self.ca or self.cert else "http"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers of each request."""
+        return {"Authorization": f"Bearer {self.token}"} if self.token else {}
+
+    @property
+    def path_prefix(self) -> str:
+        """The beginning of the paths of keys."""
+        return f"/ns/{quote(self.namespace, safe='')}" if self.namespace else ""
+
+    def tls_context(self) -> ssl.SSLContext:
+        """Return a context that verifies nodes. The client library has one too, but takes long to import."""
+        import ssl
+
+        problem = f"--ca {self.ca}: expected certificates in PEM format"
+        try:
+            context = ssl.create_default_context(cafile=self.ca)
+            problem = (
+                f"--cert {self.cert}: expected a certificate in PEM format, and its key without a password in --key"
+            )
+            if self.cert:
+                context.load_cert_chain(self.cert, self.key, password=b"")
+        except ssl.SSLError:
+            raise click.UsageError(problem) from None
+        return context
+
+    def keywords(self, urls: Sequence[str]) -> dict[str, Any]:
+        """Return the keywords of a client for these addresses."""
+        tls = self.tls_context() if any(url.startswith("https:") for url in urls) else None
+        return {"tls": tls, "token": self.token, "namespace": self.namespace}
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables with the same effect."""
+        paths = {"ca": self.ca, "cert": self.cert, "key": self.key}
+        values = self._asdict() | {name: os.path.abspath(path) for name, path in paths.items() if path}
+        return {"RAFTKV_TOKEN_FILE": ""} | {f"RAFTKV_{name.upper()}": value or "" for name, value in values.items()}
+
+
+def connection_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that :func:`take_settings` reads."""
+    namespace = click.option(
+        "--namespace",
+        envvar="RAFTKV_NAMESPACE",
+        show_envvar=True,
+        callback=check_text,
+        metavar="NAME",
+        help="Namespace of keys, leases and locks.",
+    )
+    for option, name, text in (
+        ("token-file", "token_file", f"A token, instead of {TOKEN_VARIABLE} or that of 'raftkv login'."),
+        ("key", "key_file", "Private key of --cert."),
+        ("cert", "cert_file", "Certificate to log in with."),
+        ("ca", "ca_file", "Use TLS, and trust this CA."),
+    ):
+        variable = f"RAFTKV_{option.upper().replace('-', '_')}"
+        # Click would repeat a token that is given instead of its file in the error.
+        file = click.Path(exists=name != "token_file", dir_okay=False)
+        command = click.option(f"--{option}", name, type=file, envvar=variable, show_envvar=True, help=text)(command)
+    return namespace(command)
+
+
+def take_settings(options: dict[str, Any]) -> ConnectionSettings:
+    """Remove the values of :func:`connection_options` from those of a command, and return them."""
+    ca, cert, key, token_file = (options.pop(f"{name}_file", None) for name in ("ca", "cert", "key", "token"))
+    if key and not cert:
+        raise click.UsageError("--key is the private key of --cert, which is missing.")
+    token = os.environ.get(TOKEN_VARIABLE, "").strip() or None
+    if token_file:
+        try:
+            with open(token_file, encoding="utf-8-sig", errors="replace") as file:
+                token = file.read(1024).strip()
+        except OSError as error:
+            raise click.UsageError(f"--token-file: {error.strerror}") from None
+    if token is not None and not re.fullmatch(r"[!-~]+", token):
+        raise click.UsageError(f"{token_file or TOKEN_VARIABLE}: expected only a token, which begins with rkv_")
+    return ConnectionSettings(ca, cert, key, token, options.pop("namespace", None) or None)
+
+
+def stored_token(urls: Sequence[str]) -> str | None:
+    """Return the token of ``raftkv login`` if it is for all of these nodes, so that no other cluster receives it."""
+    logins = _read_logins()
+    tokens = {logins.get(url) for url in urls}
+    return tokens.pop() if len(tokens) == 1 else None
+
+
+def store_token(urls: Sequence[str], token: str | None) -> None:
+    """Store the token for some nodes. ``None`` removes their token, also for other nodes that have it."""
+    logins = _read_logins()
+    if token is None:
+        removed = {logins.get(url) for url in urls}
+        logins = {url: each for url, each in logins.items() if each not in removed}
+    else:
+        logins |= dict.fromkeys(urls, token)
+    os.makedirs(os.path.dirname(_logins_path()), mode=0o700, exist_ok=True)
+    with replacing_file(_logins_path()) as file:
+        file.write(json_line(logins))
+
+
+def _logins_path() -> str:
+    return os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "raftkv", "logins.json")
+
+
+def _read_logins() -> dict[str, str]:
+    """Return the stored tokens by URL."""
+    path = _logins_path()
+    if not os.access(path, os.R_OK):
+        return {}
+    import json
+
+    try:
+        with open(path, "rb") as file:
+            return {url: token.strip() for url, token in json.load(file).items()}
+    except (ValueError, AttributeError):
+        raise Failure(f"{path} is damaged; delete it, and log in again", "failed") from None

@@ -1,0 +1,49 @@
+"""Addresses, tokens and stored logins."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from unittest import mock
+
+from click import UsageError
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.bench.load import Load
+from raftkv.cli.client_calls import node_urls, take_calls
+from raftkv.cli.connection_settings import store_token, stored_token, take_settings
+
+
+class ConnectionSettingsTests(SynchronousTestCase):
+    """What a command would send, and to which address."""
+
+    def setUp(self) -> None:
+        self.folder = Path(self.mktemp())
+        self.enterContext(mock.patch.dict(os.environ, {"XDG_CONFIG_HOME": str(self.folder), "RAFTKV_TOKEN": ""}))
+
+    def test_scheme(self) -> None:
+        """With a CA, addresses without a scheme use TLS."""
+        calls = take_calls({"addresses": ["a,unix:81", "http://c:1", "unix:///d"], "ca_file": "ca.crt", "timeout": 1})
+        self.assertEqual(calls.urls, ("https://a:8080", "https://unix:81", "http://c:1", "unix:/d"))
+
+    def test_stored_login(self) -> None:
+        """A login is private, and never used for another address, or without TLS."""
+        store_token(["https://a:1", "https://b:1"], "rkv_1")
+        store_token(["https://c:1"], "rkv_2")
+        self.assertEqual((self.folder / "raftkv/logins.json").stat().st_mode & 0o777, 0o600)
+        self.assertEqual(stored_token(["https://b:1"]), "rkv_1")
+        for urls in (["http://a:1"], ["https://a:1", "https://c:1"], ["https://a:1", "https://d:1"]):
+            self.assertIsNone(stored_token(urls))
+        store_token(["https://a:1"], None)
+        self.assertEqual([stored_token(["https://b:1"]), stored_token(["https://c:1"])], [None, "rkv_2"])
+
+    def test_secrets_are_not_shown(self) -> None:
+        """B71: a secret is neither in an error nor in the arguments of a load generator."""
+        os.environ["RAFTKV_TOKEN"] = "canary\nsecond line"
+        for shown in (
+            self.assertRaises(UsageError, take_settings, {}),
+            self.assertRaises(UsageError, take_settings, {"token_file": "canary"}),
+            self.assertRaises(UsageError, node_urls, ["https://alice:canary@a:1"]),
+            Load(generator="closed", protocol="rpc", addresses=(), token="canary").to_json(),
+        ):
+            self.assertNotIn("canary", str(shown))

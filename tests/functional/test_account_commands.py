@@ -1,0 +1,132 @@
+"""The commands for accounts, and the others against a closed cluster with TLS."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+
+from tests.functional import canaries
+from tests.functional.commands import CommandTestCase
+from tests.functional.processes import RAFTKV, Node
+
+PASSWORD = f"{canaries.PASSWORD} ö \n"
+
+
+class ClosedClusterTests(CommandTestCase):
+    """A cluster that the administrator alice has closed."""
+
+    def close(self, node: Node, ca: object) -> None:
+        """Create the administrator through the control socket, close the cluster, and log in."""
+        # The path of a socket has at most 107 bytes.
+        folder = os.open(node.data_dir, os.O_RDONLY)
+        self.addCleanup(os.close, folder)
+        self.control = f"-a unix:/proc/self/fd/{folder}/control.sock"
+        self.variables = {
+            "RAFTKV_ADDRESSES": f"127.0.0.1:{node.http_port}",
+            "RAFTKV_CA": str(ca),
+            "XDG_CONFIG_HOME": str(self.folder),
+        }
+        self.call(f"user add alice --role admin {self.control}", data=PASSWORD)
+        self.assertEqual(self.call(f"auth close {self.control}"), "the cluster is closed\n")
+        self.assertIn("run 'raftkv login'", self.call("get k", status=1))
+        self.assertEqual(self.call("login alice", data=PASSWORD), "logged in as alice\n")
+
+    def error(self, line: str, **variables: str) -> str:
+        """Return the code with which a command fails."""
+        return str(self.documents(line, status=1, **variables)[-1]["error"]["code"])
+
+    def test_accounts(self) -> None:
+        """Users, roles, tokens and namespaces take effect as the commands show them, and are audited."""
+        (self.folder / "archive").mkdir()
+        node = self.make_node(tls=True, archiveDir="archive")
+        node.start()
+        self.wait_ready(node)
+        self.close(node, self.certs.authority_path)
+        self.assertIn("wrong user or password", self.call("login alice", data="incorrect", status=1))
+        self.assertEqual(self.documents("namespace add a --max-keys 1 --max-bytes 1KiB")[0]["max_bytes"], 1024)
+        self.call("role add app --namespace a --grant read,write,lock:app/ --grant-key read:x:y --cluster monitor")
+        self.call("user add ci --no-password --role app")
+        for kind, name in {"user": "ci", "role": "app", "namespace": "a"}.items():
+            self.assertIn(self.documents(f"{kind} show {name}")[0], self.documents(f"{kind} list"))
+            self.assertEqual([self.error(f"{kind} add {name}"), self.error(f"{kind} set b")], ["conflict", "not_found"])
+
+        (token,) = self.documents("token add ci --ttl 1d --note builds")
+        self.assertIn("builds", self.call(f"token show {token['id']}"))
+        (self.folder / "token").write_text(token["token"] + "\r\n")
+        as_ci = f"--token-file {self.folder}/token --namespace a"
+        done = self.raftkv("lock", "app/l", *shlex.split(as_ci), "--", *RAFTKV, "set", "app/k", "v")
+        self.assertEqual(done.returncode, 0, done)
+        self.assertEqual(self.call("get app/k", RAFTKV_TOKEN=token["token"], RAFTKV_NAMESPACE="a"), "v")
+        for line in ("history app/k", "watch app/k --from-revision 1 --limit 1", "txn --then 'get app/k'"):
+            self.assertIn("app/k\tv\n", self.call(f"{line} {as_ci}"))
+        self.assertEqual(self.error("get app/k"), "key_not_found")
+        self.assertEqual(self.error(f"set app/more v {as_ci}"), "quota_exceeded")
+        self.assertEqual(self.documents(f"set x:y v {as_ci}", status=1)[0]["needs"]["right"], "write")
+        self.assertIn("allowed: role app", self.call("auth check ci write app/k --namespace a"))
+        self.assertRegex(
+            self.call("role set app --grant none:app/ --namespace a"), r"on\napp +read +a +key 'x:y'\napp +monitor"
+        )
+        self.call("auth check ci write app/k --namespace a", status=3)
+        self.assertEqual(self.error("role set app --grant none:typo/"), "not_found")
+
+        self.assertRegex(self.call("audit app/k --namespace a"), r" ci .* put +a +app/k\n")
+        self.assertEqual(node.control("POST", "/v1/archive").status, 200)
+        self.assertEqual(self.documents(f"audit --archive {self.folder}/archive"), self.documents("audit"))
+
+        self.call(f"token remove {token['id']}")
+        self.assertEqual(self.error(f"auth status {as_ci}"), "unauthenticated")
+        self.certs.add_user("ci")
+        path = self.certs.user_path("ci")
+        by_certificate = f"auth status --cert {path} --key {path.with_suffix('.key')}"
+        self.assertIn("you are ci (by certificate", self.call(by_certificate))
+        self.assertEqual(self.documents("user set ci --disable --add-role all --remove-role app")[0]["roles"], ["all"])
+        self.assertTrue(self.documents("user set ci --password", data=PASSWORD)[0]["disabled"])
+        self.assertFalse(self.documents("user set ci --no-password")[0]["has_password"])
+        self.assertEqual(self.error(by_certificate), "unauthenticated")
+        for line in ("user remove ci", "role remove app", "namespace remove a --force"):
+            self.call(line)
+
+        bob = {"roles": ["admin"], "password_hash": self.call("user hash", data=PASSWORD).strip()}
+        (self.folder / "accounts").write_text(json.dumps({"users": {"bob": bob}}))
+        self.assertEqual(self.call(f"auth apply {self.folder}/accounts"), "user bob applied\n")
+        self.assertEqual(self.call("logout"), "logged out\n")
+        self.assertEqual(self.error("ls"), "unauthenticated")
+        self.call("login bob", data=PASSWORD)
+        self.assertEqual(self.documents("token list alice"), [])
+        self.assertEqual(self.documents("auth open"), [{"open": True}])
+
+    def test_operation(self) -> None:
+        """``status``, ``doctor``, ``snapshot`` and ``bench`` work with a login, and say what is missing without."""
+        nodes = self.make_cluster(tls=True)
+        self.close(nodes[0], self.certs.authority_path)
+        save = f"snapshot save {self.folder}/backup"
+        for where in ("", self.control):
+            self.assertRegex(self.call(f"status {where}"), r"(n\d +(leader|follower) .*\n){3}")
+            self.call(f"{save} {where}")
+        self.assertIn("all 3 nodes answer", self.raftkv("doctor").stdout)
+        self.assertEqual({each["node"] for each in self.documents("auth callers --user alice")}, {"n1", "n2", "n3"})
+        self.call("namespace add b")
+        for via in ("native", "http", "client"):
+            self.call(f"bench --via {via} --requests 40 --outstanding 4 --value-bytes 50000 --work mixed --namespace b")
+        self.assertEqual(self.call("ls"), "")
+        self.call("logout")
+        for line in ("status", "doctor", save, "bench"):
+            self.assertEqual(self.error(line), "unauthenticated")
+            self.assertIn("--ca", self.call(line, RAFTKV_CA=None, status=1))
+            self.assertIn("--ca", self.call(f"{line} -a {nodes[0].url}", RAFTKV_CA=None, status=1))
+
+    def test_local_cluster(self) -> None:
+        """``raftkv cluster --tls`` creates certificates, and starts a closed cluster also without a control socket."""
+        node = self.make_node()
+        for expected in ("n1 leads", "n1 leads", "the cluster is ready"):
+            if "ready" in expected:
+                node.path.write_text(node.path.read_text() + "controlSocket: none\n")
+            cluster = self.spawn("cluster", node.path.name, "--tls", "--json")
+            cluster.stdout.readline()
+            self.assertIn(expected, cluster.stdout.readline())
+            if not self.variables:
+                self.close(node, self.folder / "raftkv-data/certs/ca.crt")
+            self.call("incr starts")
+            cluster.terminate()
+            self.assertEqual(cluster.wait(60), 0)
