@@ -22,7 +22,7 @@ from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Accounts, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
-from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
+from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, MONITOR, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 
 AccountKind = Literal["user", "role", "namespace"]
@@ -49,7 +49,7 @@ class AccountManagement:
 
     def listed(self, access: Access, kind: AccountKind) -> Document:
         """Return all users, roles or namespaces."""
-        accounts = self._for_admin(access)
+        accounts = self.accounts_for(access)
         rows = accounts.users() if kind == "user" else accounts.roles() if kind == "role" else accounts.namespaces()
         return {f"{kind}s": [self._document(kind, name) for name in sorted(row.name for row in rows)]}
 
@@ -110,7 +110,7 @@ class AccountManagement:
 
     async def open(self, access: Access) -> Document:
         """Give ``anonymous`` the role ``all``."""
-        if not self._for_admin(access).is_open:
+        if not self.accounts_for(access).is_open:
             await self._change(access, account_commands.set_open(True), "opened the cluster")
         return {"open": True}
 
@@ -124,7 +124,7 @@ class AccountManagement:
         return {"open": False}
 
     def _check_closing(self, access: Access, *, plaintext: bool) -> None:
-        accounts = self._for_admin(access)
+        accounts = self.accounts_for(access)
         if access.rights.user is None and not any(map(self._can_log_in, accounts.administrators())):
             raise Conflict("no administrator can log in; first add a user with the role admin and a password or token")
         is_alone = len(self._local.node.local_cluster()["members"]) <= 1
@@ -238,7 +238,7 @@ class AccountManagement:
 
     def explain(self, access: Access, *, user: str, right: str, namespace: str, key: bytes) -> Document:
         """Return whether a user has a right, and why."""
-        permissions = self._for_admin(access).permissions(self._user(user).number)
+        permissions = self.accounts_for(access).permissions(self._user(user).number)
         if right not in (*RANGE_RIGHTS, *CLUSTER_RIGHTS):
             raise BadRequest(f"right: {right[:80]!r} is not one of {', '.join((*RANGE_RIGHTS, *CLUSTER_RIGHTS))}")
         if right in RANGE_RIGHTS and not key:
@@ -250,6 +250,12 @@ class AccountManagement:
         )
         because = permissions.because(right, namespace, key, key + b"\0")
         return {"allowed": is_allowed, "because": because}
+
+    def stored_bytes(self, access: Access) -> int:
+        """Return the size of the keys and values of all namespaces."""
+        access.require(MONITOR)
+        store = self._local.key_value.state()
+        return sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
 
     def callers(self, access: Access, user: str) -> Document:
         """List the recent callers of this node."""
@@ -265,7 +271,8 @@ class AccountManagement:
 
     # -- for all -----------------------------------------------------------------------------------------------------
 
-    def _for_admin(self, access: Access) -> Accounts:
+    def accounts_for(self, access: Access) -> Accounts:
+        """Return all accounts, if the client is an administrator."""
         access.require(ADMIN)
         return self._local.accounts
 

@@ -20,7 +20,7 @@ async def list_members(call: EtcdCall, request: Request) -> Response:
     """List the members that this node knows. Clients use it to find other nodes, so it needs no leader."""
     if request.linearizable:
         await call.read()
-    scheme = "http"
+    scheme = "https" if call.context.peer.is_tls else "http"
     members = [
         {
             "ID": call.member.id_of(each["id"]),
@@ -36,7 +36,7 @@ async def list_members(call: EtcdCall, request: Request) -> Response:
 
 async def status(call: EtcdCall, request: Request) -> Response:
     found = call.member.node.status()
-    leader, size_bytes = found["leader"], call.store.state().history_bytes
+    leader, size_bytes = found["leader"], call.member.authorizer.management.stored_bytes(call.store)
     return {
         "header": call.header(),
         "version": SERVER_VERSION,
@@ -55,6 +55,8 @@ async def alarm(call: EtcdCall, request: Request) -> Response:
     """List, activate or deactivate alarms. Those of clients are only stored; a full disk is listed as NOSPACE."""
     if request.action not in list(AlarmAction) or request.alarm not in list(AlarmType):
         raise BadRequest(f"alarm: unknown action {request.action} or type {request.alarm}")
+    if request.action != AlarmAction.GET:
+        call.store.require("operate")
     active, named = set((await call.read()).alarms), (request.memberID, request.alarm)
     alarms = []
     if request.action == AlarmAction.GET:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random
@@ -11,10 +12,9 @@ from typing import Final
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.authorizer import Authorizer, RouteRight
-from raftkv.access.credentials import Credentials
+from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import Limits
-from raftkv.errors import Conflict
-from raftkv.etcd import cluster_service, etcd_streams, kv_service, lock_service, watch_service
+from raftkv.etcd import auth_service, cluster_service, etcd_streams, kv_service, lock_service, watch_service
 from raftkv.etcd.etcd_calls import (
     CallContext,
     EtcdCall,
@@ -29,11 +29,7 @@ from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.interfaces import INode
 from raftkv.kvstore import commands
-
-
-async def _authenticate(call: EtcdCall, request: Request) -> Response:
-    raise Conflict("authentication is not enabled")
-
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 
 #: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
 _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitable[Response]]]]] = {
@@ -53,7 +49,12 @@ _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitabl
     "/etcdserverpb.Maintenance/Hash": ("monitor", cluster_service.hash_state),
     "/etcdserverpb.Maintenance/HashKV": ("monitor", cluster_service.hash_keys),
     "/etcdserverpb.Maintenance/MoveLeader": ("operate", cluster_service.move_leader),
-    "/etcdserverpb.Auth/Authenticate": ("public", _authenticate),
+    "/etcdserverpb.Auth/Authenticate": ("public", auth_service.authenticate),
+    "/etcdserverpb.Auth/AuthStatus": ("monitor", auth_service.auth_status),
+    "/etcdserverpb.Auth/UserList": ("admin", auth_service.list_users),
+    "/etcdserverpb.Auth/UserGet": ("admin", auth_service.get_user),
+    "/etcdserverpb.Auth/RoleList": ("admin", auth_service.list_roles),
+    "/etcdserverpb.Auth/RoleGet": ("admin", auth_service.get_role),
     "/v3lockpb.Lock/Lock": ("keys", lock_service.lock),
     "/v3lockpb.Lock/Unlock": ("keys", lock_service.unlock),
     "/v3electionpb.Election/Campaign": ("keys", lock_service.campaign),
@@ -74,6 +75,7 @@ _ALTERNATIVES: Final = {
     "/etcdserverpb.Auth/Role": "raftkv role",
     "/etcdserverpb.Auth/Auth": "raftkv auth",
 }
+_BEARER: Final = re.compile(rb"^bearer +(?=\S)", re.IGNORECASE)  # optional before a token
 _FIRST_REVISION: Final = b"raftkv: first revision for etcd"  # name of a lock and of its session
 
 
@@ -87,7 +89,7 @@ class EtcdApi:
         self, *, authorizer: Authorizer, node: INode, limits: Limits, clock: IReactorTime, random: Random
     ) -> None:
         self._authorizer = authorizer
-        self._member = EtcdMember(node=node, limits=limits, clock=clock, random=random)
+        self._member = EtcdMember(authorizer=authorizer, node=node, limits=limits, clock=clock, random=random)
 
     def at_turn_end(self, call: Callable[[], None]) -> bool:
         """Call a function after the responses of the current batch; return false if there is no batch."""
@@ -115,26 +117,28 @@ class EtcdApi:
         if method not in _CALLS:
             raise await self._refusal(call, method)
         right, handler = _CALLS[method]
-        await self._admit(call, right)
+        await self._admit(call, method, right)
         return await handler(call, request)
 
     async def _serve_stream(self, stream: EtcdStream, method: str) -> None:
         if method not in _STREAMS:
             raise await self._refusal(stream.call, method)
-        await self._admit(stream.call, "keys")
+        await self._admit(stream.call, method, "keys")
         if stream.call.context.requires_leader:
             stream.require_leader()
         await _STREAMS[method](stream)
 
     async def _refusal(self, call: EtcdCall, method: str) -> EtcdError:
-        await self._admit(call, "operate")
+        await self._admit(call, method, "operate")
         advice = "".join(f'; use "{command}"' for start, command in _ALTERNATIVES.items() if method.startswith(start))
         return server_error(UNIMPLEMENTED, f"raftkv does not support {method.rpartition('/')[2][:80]}{advice}")
 
-    async def _admit(self, call: EtcdCall, right: RouteRight) -> None:
-        context = call.context
-        call.store = await callback(partial(self._authorizer.admit, context.peer, Credentials(context.token), right))
-        if not call.store.revision():
+    async def _admit(self, call: EtcdCall, method: str, right: RouteRight) -> None:
+        authorizer, peer, token = self._authorizer, call.context.peer, call.context.token
+        credentials = Credentials(_BEARER.sub(b"", token)) if token else NO_CREDENTIALS
+        known = authorizer.readmit(peer, credentials, DEFAULT_NAMESPACE) if right == "keys" else None
+        call.store = known or await callback(partial(authorizer.admit, peer, credentials, right, action=method))
+        if not call.store.revision() and right != "public":
             await self._take_first_revision(call)
         elif call.context.requires_leader and self._member.node.leadership().leader is None:
             await call.read()

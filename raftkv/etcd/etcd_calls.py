@@ -12,23 +12,26 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from random import Random
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raftkv.access.authorizer import Authorizer
 from raftkv.access.caller_access import Access
 from raftkv.config import Limits
-from raftkv.errors import InvariantViolation, RaftKVError, StorageError
-from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, EtcdError, etcd_error, server_error
+from raftkv.errors import InvariantViolation, RaftKVError, StorageError, Unauthenticated
+from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
 from raftkv.interfaces import Command, Consistency, INode, Result
-from raftkv.kvstore import Store
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import ConnectionFacts
+
+if TYPE_CHECKING:
+    from raftkv.kvstore.store import Store
 
 Request = Any  #: a protobuf message; the classes are created at run time
 Response = dict[str, Any]  #: the fields of a message by name
@@ -82,14 +85,19 @@ class EtcdMember:
     """What all calls to one node share.
 
     :ivar random: draws lease ids.
+    :ivar queued_bytes: size of the requests that wait in all streams.
     :ivar turns: limits the work of long reads in one turn of the reactor.
     """
 
-    def __init__(self, *, node: INode, limits: Limits, clock: IReactorTime, random: Random) -> None:
+    def __init__(
+        self, *, authorizer: Authorizer, node: INode, limits: Limits, clock: IReactorTime, random: Random
+    ) -> None:
+        self.authorizer = authorizer
         self.node = node
         self.limits = limits
         self.clock = clock
         self.random = random
+        self.queued_bytes = 0
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)
 
@@ -185,6 +193,8 @@ class EtcdCall:
 
     def translated(self, error: RaftKVError) -> EtcdError:
         """Return an error as this caller receives it."""
+        if isinstance(error, Unauthenticated) and not self.context.token:
+            return server_error(INVALID_ARGUMENT, "user name is empty")
         return etcd_error(error)
 
     def header(self, revision: int = 0) -> Response:

@@ -15,6 +15,7 @@ from raftkv.etcd.etcd_errors import EtcdError
 
 _LEADER_CHECK_SECONDS: Final = 1.0
 _REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
+_GUARANTEED_BYTES: Final = 2048  # of a stream's queue, even if other streams have used up the node's limit
 _REQUESTS_IN_TURN: Final = 16  # also bounds the recursion of callbacks that are called at once
 
 
@@ -44,12 +45,17 @@ class EtcdStream:
     def receive(self, request: Request) -> None:
         if self._sink is None:
             return
-        if self._queued_bytes > self.call.member.limits.max_body_bytes:
-            self.fail(Overloaded())
-            return
-        self._queued_bytes += request.ByteSize() + _REQUEST_BYTES
+        self._count(request.ByteSize() + _REQUEST_BYTES)
         self._requests.append(request)
         self.wake()
+        member = self.call.member
+        is_node_full = member.queued_bytes > member.limits.max_buffered_body_bytes
+        if self._queued_bytes > (_GUARANTEED_BYTES if is_node_full else member.limits.max_body_bytes):
+            self.fail(Overloaded())
+
+    def _count(self, added_bytes: int) -> None:
+        self._queued_bytes += added_bytes
+        self.call.member.queued_bytes += added_bytes
 
     def half_close(self) -> None:
         self._is_half_closed = True
@@ -64,6 +70,7 @@ class EtcdStream:
     def close(self) -> None:
         self._sink = self._waiting = self.on_resume = None
         self._requests.clear()
+        self._count(-self._queued_bytes)
         if self._leader_check is not None and self._leader_check.active():
             self._leader_check.cancel()
         self.call.cancel()
@@ -80,7 +87,7 @@ class EtcdStream:
         if not self._requests:
             return None
         request = self._requests.popleft()
-        self._queued_bytes -= request.ByteSize() + _REQUEST_BYTES
+        self._count(-request.ByteSize() - _REQUEST_BYTES)
         return request
 
     async def until(self, condition: Callable[[], bool]) -> None:

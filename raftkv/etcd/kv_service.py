@@ -24,6 +24,7 @@ _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a 
 
 async def read_range(call: EtcdCall, request: Request) -> Response:
     operation = kv_translation.range_operation(request, call.member.checker)
+    call.store.limit_read()
     state = await call.read("stale" if request.serializable else "linearizable")
     header = call.header()
     if operation[0] == commands.GET:
@@ -54,6 +55,7 @@ async def transact(call: EtcdCall, request: Request) -> Response:
     if translated.writes:
         result = await _write_transaction(call, translated.command)
     else:
+        call.store.limit_read()
         await call.read("stale" if translated.is_serializable else "linearizable")
         result = await RevisionReader(call).transaction(translated.command)
     return kv_translation.transaction_response(request, result, call.header(result[1]))
@@ -119,6 +121,7 @@ async def keep_alive(call: EtcdCall, request: Request) -> Response:
 
 async def time_to_live(call: EtcdCall, request: Request) -> Response:
     """Describe a lease. A lost lease is no error: its TTL is -1."""
+    call.store.limit_read()
     state = await call.read()
     try:
         lease = living_lease(state, request.ID)
@@ -135,6 +138,7 @@ async def time_to_live(call: EtcdCall, request: Request) -> Response:
 
 
 async def list_leases(call: EtcdCall, request: Request) -> Response:
+    call.store.limit_read()
     page = listed_leases(await call.read(), 0, LISTED)
     leases = page.leases
     while page.last is not None:

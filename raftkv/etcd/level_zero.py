@@ -8,16 +8,19 @@ each range is checked before, and the transaction runs only if no key was writte
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.etcd.etcd_calls import EtcdCall
 from raftkv.etcd.sorted_ranges import SortedRange
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore import Store, commands
+from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS, Writes, size_of, writes_of
 from raftkv.kvstore.commands import DELETE_RANGE, OK, RANGE, TXN, Compare, Operation
 from raftkv.kvstore.feature_levels import level_of
+
+if TYPE_CHECKING:
+    from raftkv.kvstore.store import Store
 
 _ATTEMPTS: Final = 5  # while other clients write to the ranges
 

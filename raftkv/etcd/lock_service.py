@@ -56,6 +56,7 @@ async def resign(call: EtcdCall, request: Request) -> Response:
 
 
 async def leader(call: EtcdCall, request: Request) -> Response:
+    call.store.limit_read()
     await call.read()
     header = call.header()
     found = await _contender(call, request.name)
@@ -69,6 +70,7 @@ async def observe(stream: EtcdStream) -> None:
     call, request = stream.call, await stream.next_request()
     if request is None:
         raise BadRequest("the name of the election is not provided")
+    call.store.limit_read()
     revision, reported = (await call.read()).revision, None
     while True:
         state = await call.read("stale")

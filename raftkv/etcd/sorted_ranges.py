@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from raftkv.config import LIMIT_KEYS
-from raftkv.errors import BadRequest
 from raftkv.etcd.etcd_calls import EtcdCall, successful
+from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TXN, Operation
 from raftkv.kvstore.ranges import Selection
@@ -95,7 +95,8 @@ class RevisionReader:
         result = found.result(count)
         self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in result[1]])
         if self._bytes_left < 0:
-            raise BadRequest(f"the response exceeds {LIMIT_KEYS['max_unread_bytes']}; read the range with a limit")
+            setting = LIMIT_KEYS["max_unread_bytes"]
+            raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
         return result
 
     async def transaction(self, command: Command) -> Result:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftkv.errors import Compacted, RaftKVError
+from raftkv.errors import Compacted, RaftKVError, Unauthenticated
 from raftkv.etcd import etcd_errors
 from raftkv.etcd.etcd_calls import Request, Response
+from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import EventType, FilterType
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import key_range, key_value
@@ -15,8 +16,9 @@ from raftkv.watches import WatchEvent, WatchRequest
 
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
 _FRAGMENT_BYTES: Final = 1024 * 1024
+_MERGED_BYTES: Final = 64 * 1024  # of several revisions in one message
 _EVENT_BYTES: Final = 96  # besides keys and values
-#: Errors that refuse one watch, by the names that Go's client expects in the reason. Others end the stream.
+#: Errors that end only one watch, by the names that Go's client expects in the reason. Others end the stream.
 _CODE_NAMES: Final = {
     etcd_errors.INVALID_ARGUMENT: "InvalidArgument",
     etcd_errors.PERMISSION_DENIED: "PermissionDenied",
@@ -73,7 +75,7 @@ class _StreamWatches:
         else:
             watch_id = request.watch_id or self._new_id()
             watcher = self.by_id[watch_id] = _Watcher(self, watch_id, request)
-            watcher.watch.begin()
+            watcher.begin()
             await self.stream.until(lambda: watcher.is_created or watch_id not in self.by_id)
 
     def _new_id(self) -> int:
@@ -84,6 +86,7 @@ class _StreamWatches:
 
     def cancel(self, watch_id: int, **fields: object) -> None:
         if watch_id in self.by_id:
+            self.by_id[watch_id].flush()
             self.send(watch_id, canceled=True, **fields)
             self.remove(watch_id)
 
@@ -110,6 +113,8 @@ class _StreamWatches:
             return False
         self._unreported.remove(watch_id)
         if not self._unreported:
+            for each in self.by_id.values():
+                each.flush()
             sent = [each.watch.sent_revision for each in self.by_id.values() if each.is_created]
             self.send(_NO_WATCH, max(1, min([self.stream.call.store.revision(), *sent])))
         return True
@@ -127,6 +132,9 @@ class _Watcher:
         self._notifies = request.progress_notify
         self._may_fragment = request.fragment
         self._events: list[WatchEvent] = []  # of an incomplete revision
+        self._unsent: list[WatchEvent] = []  # of complete revisions
+        self._unsent_bytes = 0
+        self._created_revision = 0
         self.is_created = False
         start, end = key_range(request.key or b"\0", request.range_end)
         watched = WatchRequest(
@@ -138,8 +146,17 @@ class _Watcher:
         )
         self.watch = self._call.store.watch(watched, self)
 
+    def begin(self) -> None:
+        try:
+            self._call.store.limit_read()
+        except RaftKVError as error:
+            self.ended(error)
+        else:
+            self.watch.begin()
+
     def begun(self, revision: int) -> None:
         self.is_created = True
+        self._created_revision = self._call.store.revision()
         self._owner.send(self._id, revision if self._starts_now else 0, created=True)
         self._owner.stream.wake()
 
@@ -149,14 +166,30 @@ class _Watcher:
         if not is_whole:
             return True
         whole, self._events = self._events, []
-        for part in _fragments(whole) if self._may_fragment else (whole,):
-            messages = [self._message(event) for event in part]
-            self._owner.send(self._id, part[0].revision, fragment=part[-1] is not whole[-1], events=messages)
+        size_bytes = sum(map(_size_of, whole))
+        if self._unsent_bytes + size_bytes > _MERGED_BYTES:
+            self.flush()
+        self._unsent += whole
+        self._unsent_bytes += size_bytes
+        if whole[0].revision >= self._created_revision:
+            self.flush()
+        elif len(self._unsent) == len(whole):
+            self._call.member.turns.later(self.flush)  # as in etcd, past revisions share a message
         if not self._owner.stream.is_writable:
             self._owner.paused[self._id] = None
         return self._owner.stream.is_writable
 
+    def flush(self) -> None:
+        """Send the events of the complete revisions."""
+        events, self._unsent, self._unsent_bytes = self._unsent, [], 0
+        if not events:
+            return
+        for part in _fragments(events) if self._may_fragment else (events,):
+            messages = [self._message(event) for event in part]
+            self._owner.send(self._id, events[-1].revision, fragment=part[-1] is not events[-1], events=messages)
+
     def progress(self, revision: int) -> None:
+        self.flush()
         is_requested = self._owner.note_progress(self._id)
         # Clients resume after the reported revision, so a watch of future revisions reports none.
         if self._notifies and not is_requested and 0 < revision <= self._call.store.revision():
@@ -168,11 +201,16 @@ class _Watcher:
             if not self.is_created:
                 owner.send(self._id, created=True)
             owner.cancel(self._id, compact_revision=error.compact_revision)
-        elif self.is_created or translated.code not in _CODE_NAMES:
+        elif translated.code not in _CODE_NAMES:
             owner.stream.end(translated)
-        else:
-            owner.refuse(f"rpc error: code = {_CODE_NAMES[translated.code]} desc = {translated.message}")
+        elif not self.is_created:
+            owner.refuse(_reason(translated))
             owner.remove(self._id)
+        elif isinstance(error, Unauthenticated):
+            # etcd lets a watch outlive its token. Only after this code does Go's client log in again and resume.
+            owner.stream.end(EtcdError(etcd_errors.UNAVAILABLE, translated.message))
+        else:
+            owner.cancel(self._id, cancel_reason=_reason(translated))
 
     def _message(self, event: WatchEvent) -> Response:
         key, record, previous = event.change
@@ -186,10 +224,18 @@ class _Watcher:
         return message
 
 
+def _reason(error: EtcdError) -> str:
+    return f"rpc error: code = {_CODE_NAMES[error.code]} desc = {error.message}"
+
+
+def _size_of(event: WatchEvent) -> int:
+    return event.size_bytes + 2 * len(event.change.key) + _EVENT_BYTES
+
+
 def _fragments(events: list[WatchEvent]) -> Iterator[list[WatchEvent]]:
     first = size_bytes = 0
     for position, event in enumerate(events):
-        event_bytes = event.size_bytes + 2 * len(event.change.key) + _EVENT_BYTES
+        event_bytes = _size_of(event)
         if position > first and size_bytes + event_bytes > _FRAGMENT_BYTES:
             yield events[first:position]
             first, size_bytes = position, 0

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from http import HTTPStatus
+from itertools import chain
 from typing import Any, Final
 
 import orjson
@@ -48,6 +49,7 @@ HTTP_STATUSES: Final = {
 }
 _STREAM_HEADERS: Final[Headers] = (*JSON, (b"X-Accel-Buffering", b"no"))  # nginx would delay the messages
 _VALUES_PER_OPERATION: Final = 128  # more than the JSON of any transaction has, for each operation that is allowed
+_STEP_BYTES: Final = 512 * 1024
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _SPACE: Final = re.compile(r"\s*")
 # Stands for the records of a long range while the rest of a response is encoded. No record has this version.
@@ -146,16 +148,37 @@ def _documents(body: bytes) -> Iterator[Any]:
         yield document
 
 
-def _take_long_ranges(response: Response) -> list[list[Response]]:
-    """Replace the lists of records that are too long for one turn by placeholders, and return them in order."""
+def _ranges_in(response: Response) -> list[Response]:
+    """Return the responses of the ranges that have records, also those in transactions."""
     if "responses" in response:
-        parts = [part for each in response["responses"] for part in each.values()]
-        return [records for part in parts for records in _take_long_ranges(part)]
-    records = response.get("kvs", ())
-    if len(records) <= STEP_RECORDS:
+        return [found for each in response["responses"] for part in each.values() for found in _ranges_in(part)]
+    return [response] if response.get("kvs") else []
+
+
+def _steps(records: Iterable[Response]) -> Iterator[list[Response]]:
+    """Divide records into as many as one turn of the reactor can encode."""
+    step: list[Response] = []
+    size_bytes = 0
+    for record in records:
+        if len(step) >= STEP_RECORDS or size_bytes >= _STEP_BYTES:
+            yield step
+            step, size_bytes = [], 0
+        step.append(record)
+        size_bytes += len(record["key"]) + len(record["value"])
+    yield step
+
+
+def _take_long_ranges(response: Response) -> list[list[Response]]:
+    """If the records of a response take several steps, replace their lists by placeholders and return them."""
+    if "responses" not in response and len(response.get("kvs", ())) < 2:
         return []
-    response["kvs"] = [_PLACEHOLDER]
-    return [records]
+    ranges = _ranges_in(response)
+    lists = [each["kvs"] for each in ranges]
+    if len(next(_steps(chain(*lists)))) == sum(map(len, lists)):
+        return []
+    for each in ranges:
+        each["kvs"] = [_PLACEHOLDER]
+    return lists
 
 
 def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[bytes]:
@@ -163,9 +186,8 @@ def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[bytes]:
     to_json = MESSAGES["KeyValue"].to_json
     *befores, end = body.split(_ENCODED_PLACEHOLDER)
     for before, records in zip(befores, long_ranges, strict=True):
-        for first in range(0, len(records), STEP_RECORDS):
-            encoded = orjson.dumps([to_json(each) for each in records[first : first + STEP_RECORDS]])
-            yield (b"," if first else before) + encoded[1:-1]
+        for number, step in enumerate(_steps(records)):
+            yield (b"," if number else before) + orjson.dumps([*map(to_json, step)])[1:-1]
     yield end
 
 

@@ -78,7 +78,9 @@ class EtcdTestCase(TrioTestCase):
         assert life is not None
         if replica not in self._apis:
             self._apis[replica] = EtcdApi(
-                authorizer=Authorizer(replica, replica, clock=life.clock, wall_seconds=life.clock.seconds),
+                authorizer=Authorizer(
+                    replica, replica, clock=life.clock, wall_seconds=lambda: 1.7e9 + self.cluster.clock.seconds()
+                ),
                 node=replica,
                 limits=self.limits,
                 clock=life.clock,

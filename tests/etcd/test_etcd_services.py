@@ -60,7 +60,7 @@ class KeyTests(EtcdTestCase):
         self.assertEqual(([each.key for each in found.kvs], found.more, found.count), ([b"1299", b"1298"], True, 1300))
         responses = self.call("Txn", success=[{"request_range": ALL_KEYS}] * 2).responses
         self.assertEqual([len(each.response_range.kvs) for each in responses], [1300, 1300])
-        self.assert_fails(3, "read the range with a limit", "Txn", success=[{"request_range": ALL_KEYS}] * 3)
+        self.assert_fails(8, "read the range with a limit", "Txn", success=[{"request_range": ALL_KEYS}] * 3)
         self.assertEqual(self.replica(self.node).state().applied_index, index)
 
     def test_long_range_at_level_0(self) -> None:
@@ -120,12 +120,14 @@ class LeaseTests(EtcdTestCase):
         self.assert_fails(3, "got -1", "LeaseGrant", ID=-1)
 
     def test_client_that_does_not_read(self) -> None:
-        """Requests wait while the client does not read, up to a limit."""
-        stream = self.open("LeaseKeepAlive")
-        stream.has_room = False
-        for _ in range(17_000):
-            stream.request(ID=0)
-        self.assertEqual((len(stream.responses), str(stream.ends[0])), (1, "etcdserver: too many requests"))
+        """Requests wait while the client does not read, up to a limit for each stream and one for all."""
+        self.limits = Limits(max_body_bytes=10_000, max_buffered_body_bytes=15_000)
+        for count, ends in ((25, [8]), (18, []), (18, [8]), (8, [])):
+            stream = self.open("LeaseKeepAlive")
+            stream.has_room = False
+            for _ in range(count):
+                stream.request(ID=0)
+            self.assertEqual((len(stream.responses), [error and error.code for error in stream.ends]), (1, ends))
 
 
 class WatchTests(EtcdTestCase):
@@ -166,6 +168,14 @@ class WatchTests(EtcdTestCase):
         )
         self.assertEqual([(each.kv.value, each.HasField("prev_kv")) for each in future.events], [(b"2", False)])
 
+    def test_past_revisions(self) -> None:
+        """Past revisions share messages of a limited size."""
+        self.native(*[commands.put(b"k", bytes(14_000))] * 5, commands.put(b"other", b""))
+        stream = self.watch({"range_end": b"l", "start_revision": 1})
+        self.assertEqual(
+            [[event.kv.version for event in each.events] for each in stream.responses[1:]], [[1, 2], [3, 4], [5]]
+        )
+
     def test_compacted(self) -> None:
         """A watch of compacted revisions is created, and then cancelled with the oldest revision."""
         self.native(*[commands.put(b"k", b"")] * 3, commands.compact(3))
@@ -180,7 +190,7 @@ class WatchTests(EtcdTestCase):
         stream.request(progress_request={})
         self.run_for(11)
         found = [(each.watch_id, each.header.revision, len(each.events)) for each in stream.responses[3:]]
-        self.assertEqual(found, [(2, 2, 1), (2, 3, 1), (-1, 3, 0), (0, 3, 0)])
+        self.assertEqual(found, [(2, 3, 2), (-1, 3, 0), (0, 3, 0)])
 
     def test_large_revision(self) -> None:
         """A revision is one message, or fragments on request."""

@@ -7,6 +7,8 @@ import sys
 from random import Random
 
 from tests.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
+from tests.etcd.test_etcd_rights import ANY_REQUEST
+from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node, environment
 
 
@@ -59,3 +61,23 @@ class ClientTests(FunctionalTestCase):
         self.run_client("openstack", next(node for node in nodes if node is not leader))
         assert leader.process is not None
         self.run_client("patroni", leader, f"victim={leader.process.pid}")
+
+    def test_closed_cluster(self) -> None:
+        """B109: every route refuses a client without credentials. Patroni logs in, and needs only its prefix."""
+        (node,) = self.make_cluster(1)
+        for method, path, document in (
+            ("PUT", "roles/db", {"grants": [{"prefix": "/service/db/", "rights": ["read", "write"]}]}),
+            ("PUT", "users/db", {"roles": ["db"], "password": PASSWORD}),
+            ("PUT", "users/root", {"roles": ["admin"], "password": PASSWORD}),
+            ("POST", "close", {}),
+        ):
+            self.assertEqual(node.control(method, f"/v1/auth/{path}", document).status, 200)
+        for name, each in BY_NAME.items():
+            for path in each.gateway_paths:
+                response = node.request("POST", path, ANY_REQUEST)
+                self.assertEqual(response.status, 400, path)
+                self.assertIn(
+                    b"authentication failed" if name == "Authenticate" else b"user name is empty", response.body
+                )
+        self.assertEqual(node.control("GET", "/v1/status").json["revision"], 0)
+        self.run_client("patroni", node, "username=db", f"password={PASSWORD}")

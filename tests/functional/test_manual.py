@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -83,6 +84,12 @@ class TranscriptTests(FunctionalTestCase):
     def test_accounts(self) -> None:
         """The page about accounts."""
         self.check("accounts.md", at_least=5)
+
+    def test_etcd(self) -> None:
+        """The page about etcd's API."""
+        if shutil.which("etcdctl") is None:
+            self.skipTest("etcdctl is not installed; run make components")
+        self.check("etcd.md", at_least=3)
 
     def test_commands(self) -> None:
         """The page about the ``raftkv`` command."""

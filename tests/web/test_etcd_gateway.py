@@ -48,6 +48,7 @@ class GatewayTests(WatchApiTestCase):
             (b"\xff", "decode"),
             (b"[" * 5000, "invalid request"),
             (b"{}" * 20_000, "request is too large"),
+            (bytes(self.limits.max_body_bytes + 1), "request is too large"),
         ):
             response = self.post("kv/put", body)
             self.assertEqual((response.status, response.json()["code"]), (400, 3))
@@ -109,3 +110,9 @@ class GatewayTests(WatchApiTestCase):
         self.assertGreater(len(pieces), 5)
         ranges = [each["response_range"]["kvs"] for each in json.loads(b"".join(pieces))["responses"]]
         self.assertEqual([len({record["key"] for record in each}) for each in ranges], [901, 1, 500])
+
+    def test_large_values(self) -> None:
+        """A few large records are sent in pieces too."""
+        self.write(commands.put(b"a", bytes(600_000)))
+        pieces = chunks(self.send(request("POST", "/v3/kv/range", body=b'{"key":"AA==","range_end":"AA=="}')))
+        self.assertEqual((len(pieces), len(json.loads(b"".join(pieces))["kvs"])), (4, 2))

@@ -27,9 +27,11 @@ from raftkv import wrongport
 from raftkv.bufferlimit import BufferLimit
 from raftkv.config import LIMIT_KEYS
 from raftkv.errors import BadRequest, Overloaded, RaftKVError, TooLarge
+from raftkv.etcd.etcd_errors import etcd_error
 from raftkv.http2.http2_frames import PREFACE
 from raftkv.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
+from raftkv.web.etcd_gateway import GATEWAY_PREFIX, gateway_error
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
 from raftkv.web.http.error_responses import SlowRequest, error_response
 from raftkv.web.http.exchange import (
@@ -568,6 +570,8 @@ class HttpConnection(Protocol):
         self._announce_close()
         if error is self._refusal and gives_up_on_errors(self._head.headers, progress=b"progress=" in self._target):
             response = HttpResponse(200, EVENT_STREAM, b"")  # an empty stream, after which it reconnects
+        elif self._target.startswith(GATEWAY_PREFIX) and self._site.api.etcd is not None:
+            response = gateway_error(etcd_error(error))
         else:
             response = error_response(error, is_write=self._method not in READING_METHODS)
         self._site.api.metrics.count("other", self._method, response.status)
