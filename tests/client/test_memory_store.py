@@ -81,6 +81,7 @@ globals().update(
     for module, names in CONTRACT.items()
     for name in names
     for flavour in DRIVERS
+    if flavour == "Blocking" or name in ("KeyTests", "WatchTests")  # the flavours differ only in requests and streams
 )
 
 

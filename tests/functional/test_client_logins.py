@@ -93,6 +93,21 @@ class LoginTests(ClosedTestCase):
         self.assertEqual(error.needs, {"right": "write", "namespace": "default", "key": "other"})
         self.assertEqual(self.fails(errors.Forbidden, lambda: client.get_many(["other"])).needs["right"], "read")
 
+    def test_new_token(self) -> None:
+        """Concurrent calls share one new token after a refusal, and each is applied once."""
+        client = self.make(token=self.new_token)
+        for total in (20, 40):
+            calls = [self.driver.start(lambda: client.increment("app/n")) for _ in range(20)]
+            self.assertEqual(max(call.result(GUARD_SECONDS).value for call in calls), total)
+            self.assertEqual(self.revoke_tokens(), 1)
+        self.assertEqual(self.run_call(lambda: client.get("app/n")), "40")
+
+
+class RefusalTests(ClosedTestCase):
+    """Rules that the three flavours take from the same code."""
+
+    driver_class = DeferredDriver
+
     def test_namespace(self) -> None:
         """A namespace has its own keys and quota."""
         client = self.make(token=self.new_token(), namespace="team")
@@ -102,15 +117,6 @@ class LoginTests(ClosedTestCase):
         self.fails(errors.QuotaExceeded, lambda: client.set("c", ""))
         self.assertEqual(self.run_call(lambda: client.get_many(["a"]))[0].lease, lease.id)
         self.assertEqual((self.all_of(client.keys()), self.admin.count()), (["a", "b"], 0))
-
-    def test_new_token(self) -> None:
-        """Concurrent calls share one new token after a refusal, and each is applied once."""
-        client = self.make(token=self.new_token)
-        for total in (20, 40):
-            calls = [self.driver.start(lambda: client.increment("app/n")) for _ in range(20)]
-            self.assertEqual(max(call.result(GUARD_SECONDS).value for call in calls), total)
-            self.assertEqual(self.revoke_tokens(), 1)
-        self.assertEqual(self.run_call(lambda: client.get("app/n")), "40")
 
     def test_new_password(self) -> None:
         """After a change of the password, the client asks for it again."""
@@ -133,18 +139,19 @@ class LoginTests(ClosedTestCase):
         self.assertIsNone(self.run_call(lambda: client.get("app/n")))
 
 
-class NativeLoginTests(LoginTests):
+class NativeLoginTests(LoginTests, RefusalTests):
     """The same on the RPC port."""
 
-    driver_class = DeferredDriver
     is_native = True
 
     def test_rate(self) -> None:
         """Writes that exceed the user's rate are retried, and applied once."""
         self.admin.request("PUT", "/v1/auth/users/ann", {"requests_per_second": 20})
         client = self.make(token=self.new_token())
-        written = self.run_call(lambda: client.put_many({f"app/{number}": "" for number in range(30)}))
-        self.assertEqual([one.revision for one in written], list(range(1, 31)))
+        written = self.run_call(lambda: client.put_many({f"app/{number:02}": "" for number in range(30)}))
+        self.assertEqual(
+            [(one.revision, 1) for one in written], [(one.mod_revision, one.version) for one in self.admin.range()]
+        )
 
 
 class StreamTests(ClosedTestCase):
