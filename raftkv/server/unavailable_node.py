@@ -164,6 +164,7 @@ class UnavailableNode:
             "keys": 0,
             "digest": self._nothing.digest(),
             "feature_level": 0,
+            "open": False,  # not known to be open
             "uptime": round(self._seconds() - self._began, 3),
             "version": __version__,
             "alarms": [],
