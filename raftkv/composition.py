@@ -69,12 +69,19 @@ from raftkv.server.node_identity import has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
-from raftkv.server.startup_log import listeners, log_configuration, log_reloadable_settings, logged_reload
+from raftkv.server.startup_log import (
+    OpenClusterWarning,
+    listeners,
+    log_configuration,
+    log_reloadable_settings,
+    logged_reload,
+)
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.transport.control_socket import ControlSocket
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
 from raftkv.web import Api, ApiSite, HttpService
+from raftkv.web.host_check import HostCheck
 from raftkv.web.prometheus_metrics import DurationMetric
 
 Calls = Mapping[str, Callable[[Mapping[str, Any]], object]]
@@ -249,6 +256,9 @@ def _add_node(
         etcd = EtcdApi(
             authorizer=authorizer, node=node, limits=config.limits, clock=reactor, random=random.SystemRandom()
         )
+        hosts = HostCheck(
+            lambda: live.current, is_open=partial(getattr, authorizer, "is_open"), seconds=reactor.seconds
+        )
         api = Api(
             authorizer=authorizer,
             node=node,
@@ -259,6 +269,8 @@ def _add_node(
             collectors=(ProcessCollector(registry=None), log_writes),
             backups=node.backups,
             etcd=etcd if config.etcd_api else None,
+            hosts=hosts if config.http_addr.is_loopback else None,
+            reload=partial(logged_reload, live),
         )
         site, control = ApiSite(reactor=reactor, api=api, quota=quota), config.control_socket_path
         rpc = RpcService(
@@ -288,6 +300,7 @@ def _add_node(
             StopStep(network.stop_forwarding),
             node,
             *client_ports(node.identity, node, node.calls()),
+            OpenClusterWarning(config, node, reactor),
             StopStep(node.hand_over),
         ]
 

@@ -58,6 +58,7 @@ COMMANDS = {
         "status": ("member_commands", "Show the members, the leader, and the progress of each."),
         "doctor": ("doctor_command", "Look for problems of the cluster and of this machine."),
         "member": ("member_commands", "Show and change the members of a cluster."),
+        "reload": ("config_command", "Make a running node read its configuration file again."),
         "snapshot": ("snapshot_command", "Save, check and restore backups of a cluster."),
         "mirror": ("mirror_command", "Copy keys between etcd and raftkv, and follow their changes."),
         "compact": ("history_commands", "Discard the history before a revision."),

@@ -1,4 +1,4 @@
-"""``raftkv config check`` and ``show``: the errors in a configuration file, and the settings that a node would use."""
+"""``raftkv config`` and ``reload``: the errors and settings of a configuration file, and its reload by a node."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.client_calls import json_option
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
 from raftkv.config.file_warnings import file_warnings
 from raftkv.config.value_text import value_text
@@ -98,3 +98,21 @@ def _source(setting: Setting, line: int | None) -> str:
 
 def _count(number: int, noun: str) -> str:
     return f"{number or 'no'} {noun if number == 1 else f'{noun}s'}"
+
+
+@click.command()
+@cluster_command
+def reload(calls: ClusterCalls) -> None:
+    """Make one node read its configuration file and its certificates again: the first one that answers.
+
+    Changes of tls.*, limits.*, audit.*, httpHosts and raft.logLevel take effect at once; the others are listed. An
+    invalid file changes nothing.
+    """
+    node = calls.connect()
+    node.close()
+    with calls.client_of([node.url], follow_leader=False) as client:
+        changes = client.request("POST", "/v1/reload")
+    text = f"{node.url} has reloaded; applied: {', '.join(changes['applied']) or 'no change'}"
+    if changes["restart"]:
+        text += f"; only after a restart: {', '.join(changes['restart'])}"
+    calls.show({"address": node.url, **changes}, text)

@@ -156,6 +156,7 @@ class NodeConfig:
     lease_reads: bool = False
     clock_drift_bound: float = 0.05
     http_access_log: bool = False
+    http_hosts: tuple[str, ...] = ()
     control_socket: str = ""
     auth_initial: str = ""
     tls_dir: str = ""

@@ -334,9 +334,25 @@ class Addresses:
         addresses, mistakes = [], []
         for position, item in enumerate(items):
             try:
-                addresses.append(ReachableAddress().read(item))
+                addresses.append(self._read_item(item))
             except InvalidValue as wrong:
                 mistakes.append(InvalidValue(wrong.node, wrong.expected, str(position)))
         if mistakes:
             raise ExceptionGroup("invalid addresses", mistakes)
         return tuple(addresses)
+
+    def _read_item(self, node: yaml.Node) -> str:
+        return ReachableAddress().read(node)
+
+
+@dataclass(frozen=True, slots=True)
+class HostNames(Addresses):
+    """A list of host names. Their case, and a port after them, are ignored."""
+
+    expected: str = "a list of host names"
+
+    def _read_item(self, node: yaml.Node) -> str:
+        match = re.fullmatch(r"([a-z0-9_-]+(?:\.[a-z0-9_-]+)*)\.?(:[0-9]+)?", _written(node).lower())
+        if match is None:
+            raise InvalidValue(node, "a host name such as kv.example")
+        return match[1]

@@ -17,6 +17,7 @@ from raftkv.config.setting_kinds import (
     CertificateName,
     Choice,
     Fraction,
+    HostNames,
     Integer,
     Kind,
     ListenAddress,
@@ -106,6 +107,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="etcd_api",
         kind=Boolean(),
         doc="Serve etcd's v3 API on the HTTP port, as gRPC and as JSON.",
+    ),
+    Setting(
+        key="httpHosts",
+        field="http_hosts",
+        kind=HostNames(),
+        derived="none",
+        doc="Names by which [browsers](security.md#browsers) may reach an open cluster on a loopback address.",
     ),
     Setting(
         key="controlSocket",

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from twisted.application.service import Service
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.errors import ConfigurationError
+from raftkv.interfaces import INode
 from raftkv.persistence.disk import copying_file_system
 
 _log = Logger()
+_READY_CHECK_SECONDS = 0.2
 
 
 def listeners(config: NodeConfig) -> dict[str, Address]:
@@ -58,13 +63,39 @@ def log_configuration(config: NodeConfig, *, port_limit: int, open_files: int) -
         )
     for warning in config.warnings:
         _log.warn("{reason}", reason=warning)
-    exposed = exposed_listeners(config)
-    if exposed:
-        _log.warn(
-            "there is no authentication: anyone who can connect to {address} can read and write all data",
-            address=exposed,
-        )
     log_reloadable_settings(config, port_limit=port_limit, open_files=open_files)
+
+
+class OpenClusterWarning(Service):
+    """Warns once if other machines can reach an open cluster. A node knows the accounts only when it is ready."""
+
+    def __init__(self, config: NodeConfig, node: INode, clock: IReactorTime) -> None:
+        self._exposed = exposed_listeners(config)
+        self._node = node
+        self._checking = LoopingCall(self._check)
+        self._checking.clock = clock
+
+    def startService(self) -> None:
+        """Wait until the node is ready."""
+        super().startService()
+        if self._exposed:
+            self._checking.start(_READY_CHECK_SECONDS, now=False)
+
+    def stopService(self) -> None:
+        """Stop waiting."""
+        super().stopService()
+        if self._checking.running:
+            self._checking.stop()
+
+    def _check(self) -> None:
+        if self._node.is_ready()[0]:
+            self._checking.stop()
+            if self._node.status()["open"]:
+                _log.warn(
+                    "there is no authentication: anyone who can connect to {address} can read and write all data; "
+                    "see 'Security' in the manual",
+                    address=self._exposed,
+                )
 
 
 def logged_reload(live: LiveConfig) -> dict[str, list[str]]:

@@ -255,6 +255,7 @@ def _node_responses() -> dict[str, Schema]:
         "MemberStatuses": {"type": "object", "additionalProperties": _either(reference("Status"))},
         "Cluster": _response({"cluster_id": name, "leader": name, "term": count, "members": _list({"type": "object"})}),
         "Leadership": _response({"leader": _TEXT, "term": count}),
+        "Reloaded": _response({"applied": _list(_TEXT), "restart": _list(_TEXT)}),
         "FeatureLevel": _response({"feature_level": count}),
         "Snapshot": _response(snapshot),
         "Snapshots": _response({"snapshots": _list(reference("Snapshot"))}),

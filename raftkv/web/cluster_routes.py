@@ -5,7 +5,7 @@ The node checks the documents that describe a change of the members, since the R
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -13,7 +13,7 @@ from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from raftkv.errors import BadRequest, RaftKVError
+from raftkv.errors import BadRequest, ConfigurationError, RaftKVError
 from raftkv.interfaces import INode
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail_with
@@ -42,7 +42,8 @@ class NotReady(RaftKVError):
 class NodeRoutes:
     """Serves the state of the node, without waiting for a leader."""
 
-    def __init__(self, node: INode, registry: CollectorRegistry) -> None:
+    def __init__(self, node: INode, registry: CollectorRegistry, reload: Callable[[], dict[str, list[str]]]) -> None:
+        self._reload = reload
         self._node = node
         self._registry = registry
 
@@ -80,6 +81,18 @@ class NodeRoutes:
                     )
                 },
             ),
+            HttpRoute(
+                template="/v1/reload",
+                methods={
+                    b"POST": RouteMethod(
+                        serve=self.reload,
+                        right="operate",
+                        is_local=True,
+                        summary="Read this node's configuration file again",
+                        response="Reloaded",
+                    )
+                },
+            ),
             HttpRoute(template="/health/live", methods={b"GET": live, b"OPTIONS": live}),
             HttpRoute(template="/health/ready", methods={b"GET": ready, b"OPTIONS": ready}),
             HttpRoute(
@@ -103,6 +116,15 @@ class NodeRoutes:
 
     def member_statuses(self, exchange: Exchange, parameters: Parameters) -> None:
         _answer_when_done(exchange, self._node.member_statuses())
+
+    def reload(self, exchange: Exchange, parameters: Parameters) -> None:
+        refuse_lock(exchange.headers)
+        refuse_conditions(exchange.headers)
+        try:
+            changes = self._reload()
+        except ConfigurationError as error:
+            raise BadRequest(str(error)) from None
+        exchange.answer(json_response(changes))
 
     def live(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(_healthy(exchange, "live"))

@@ -35,6 +35,7 @@ from raftkv.web.account_routes import AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
 from raftkv.web.etcd_gateway import EtcdGateway
+from raftkv.web.host_check import HostCheck
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import BODILESS, REASONS, CommonHeaders, Exchange, Headers, HttpResponse
 from raftkv.web.http.request_parser import body_too_large, shown
@@ -78,13 +79,18 @@ class Api:
         collectors: tuple[Collector, ...] = (),
         backups: IBackups | None = None,
         etcd: EtcdApi | None = None,
+        hosts: HostCheck | None = None,
+        reload: Callable[[], dict[str, list[str]]] = lambda: {"applied": [], "restart": []},
     ) -> None:
         """
         :param clock: the reactor.
         :param wall_seconds: returns Unix time, for the header ``Date``.
         :param collectors: additional metrics, such as those of the process.
         :param backups: the node's snapshots.
+        :param hosts: ``None`` if any ``Host`` is accepted.
+        :param reload: reads the configuration again.
         """
+        self._hosts = hosts
         self.etcd = etcd
         self.authorizer = authorizer
         self.limits = limits
@@ -96,7 +102,7 @@ class Api:
         store = StoreAccess(limits)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
-        node_routes = NodeRoutes(node, make_registry(node, self.metrics, *collectors))
+        node_routes = NodeRoutes(node, make_registry(node, self.metrics, *collectors), reload)
         routes = (
             *KeyRoutes(store).routes(),
             *RangeRoutes(store, tokens, TurnBudget(clock)).routes(),
@@ -149,6 +155,8 @@ class Api:
             headers = exchange.headers
             if b"origin" in headers:
                 check_origin(headers)
+            if self._hosts is not None and headers.get(b"host") != self._hosts.local_host:
+                self._hosts.check(route.template, headers)
             method = route.methods.get(exchange.method)
             if method is None:
                 method = self._implied_method(route, exchange)

@@ -10,18 +10,13 @@ import yaml
 from tests.functional.processes import FunctionalTestCase, Node, free_port
 
 
-def move(nodes: Sequence[Node]) -> None:
-    """Change every port of these nodes in all configuration files."""
-    peers = {node.name: f"127.0.0.1:{free_port()}" for node in nodes}
+def move(nodes: Sequence[Node], host: str = "127.0.0.1") -> None:
+    """Change every port of these nodes in all configuration files, and the host at which they reach each other."""
+    peers = {node.name: f"{host}:{free_port()}" for node in nodes}
     for node in nodes:
         node.http_port = free_port()
         raft = {**node.settings["raft"], "bindAddr": peers[node.name], "peers": peers}
-        node.settings = {
-            "rpcAddr": f"127.0.0.1:{free_port()}",
-            "httpAddr": f"127.0.0.1:{node.http_port}",
-            "raft": raft,
-        }
-        node.path.write_text(yaml.safe_dump(node.settings))
+        node.configure(rpcAddr=f"{host}:{free_port()}", httpAddr=f"127.0.0.1:{node.http_port}", raft=raft)
 
 
 class AddressTests(FunctionalTestCase):

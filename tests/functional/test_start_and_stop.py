@@ -209,7 +209,7 @@ class ForegroundTests(FunctionalTestCase):
         self.assertEqual(node.log(), "")
 
     def test_warning_about_authentication(self) -> None:
-        """Listeners on public interfaces cause one warning; those on the loopback interface none."""
+        """Listeners on public interfaces cause warnings about accounts and TLS; those on the loopback none."""
         closed = self.make_node()
         port = free_port()
         opened = self.make_node("n2", rpcAddr=f":{free_port()}", httpAddr=f":{port}")
@@ -217,7 +217,12 @@ class ForegroundTests(FunctionalTestCase):
         for node, count in ((closed, 0), (opened, 1)):
             node.start()
             self.wait_ready(node)
-            self.assertEqual(node.log().count("no authentication"), count)
+            self.assertEqual(node.log().count("not encrypted"), count)
+        self.wait_until(lambda: "no authentication" in opened.log(), "the warning")
+        self.assertEqual([node.log().count("no authentication") for node in self.nodes], [0, 1])
+        opened.configure(tls={"mode": "plaintext"})
+        self.assertEqual(opened.request("POST", "/v1/reload").json["applied"], ["tls.mode"])
+        self.assertEqual(opened.log().count("not encrypted"), 1)
 
     def test_every_interface(self) -> None:
         """A node that listens on all interfaces responds over IPv4 and, if available, over IPv6."""
