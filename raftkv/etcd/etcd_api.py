@@ -67,6 +67,8 @@ _STREAMS: Final[dict[str, Callable[[EtcdStream], Awaitable[None]]]] = {
     "/etcdserverpb.Lease/LeaseKeepAlive": etcd_streams.keep_alive,
     "/v3electionpb.Election/Observe": lock_service.observe,
 }
+#: Unary calls that wait for other clients. A stopping server has to cancel them.
+WAITING_METHODS: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
 #: What to use instead of the methods that raftkv refuses, by the beginning of their path.
 _ALTERNATIVES: Final = {
     "/etcdserverpb.Cluster/": "raftkv member",

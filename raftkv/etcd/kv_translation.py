@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import Operation
 from raftkv.kvstore.ranges import Selection
 
 END_OF_KEYS: Final = b"\xff"  #: after all keys in UTF-8, and before those of other namespaces
+CONVERTED_RANGE: Final = -1  #: instead of ``RANGE`` in a result whose records are ``KeyValue`` messages already
 
 # By the numbers of etcd's enums.
 _SORT_TARGETS: Final = (
@@ -187,9 +188,10 @@ def key_value(key: bytes, record: Record) -> Response:
 
 def range_response(request: Request, result: Result, header: Response) -> Response:
     """Return the ``RangeResponse`` for the result of :func:`range_operation`."""
-    if result[0] == commands.RANGE:
-        _, items, count, has_more = result
-        return {"header": header, "kvs": [key_value(*item) for item in items], "more": bool(has_more), "count": count}
+    if result[0] != commands.GET:
+        code, items, count, has_more = result
+        kvs = items if code == CONVERTED_RANGE else [key_value(*item) for item in items]
+        return {"header": header, "kvs": kvs, "more": bool(has_more), "count": count}
     record = result[1]
     if record is None or request.count_only or not _bounds(request).has(record):
         return {"header": header, "count": int(record is not None)}

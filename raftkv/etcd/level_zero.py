@@ -136,7 +136,8 @@ def _original_results(command: Command, succeeded: bool, results: Sequence[Resul
         elif operation[0] == RANGE:
             found = SortedRange(operation)
             found.add(result[1])
-            result = found.result(result[2])
+            items, has_more = found.selected()
+            result = (RANGE, found.shown(items), result[2], has_more)
         elif _returns_deleted(operation):
             result = (*next(remaining), result[1])
         original.append(result)

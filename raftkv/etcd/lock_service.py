@@ -16,8 +16,8 @@ from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, Resume
 from raftkv.etcd.etcd_errors import UNKNOWN, EtcdError
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_service import grant_lease, possible_lease
-from raftkv.etcd.kv_translation import key_range, key_value
-from raftkv.etcd.sorted_ranges import Item, RevisionReader
+from raftkv.etcd.kv_translation import key_range
+from raftkv.etcd.sorted_ranges import RevisionReader
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import TARGET_CREATE_REVISION
 from raftkv.watches import WatchEvent, WatchRequest
@@ -62,7 +62,7 @@ async def leader(call: EtcdCall, request: Request) -> Response:
     found = await _contender(call, request.name)
     if found is None:
         raise EtcdError(UNKNOWN, "election: no leader")
-    return {"header": header, "kv": key_value(*found)}
+    return {"header": header, "kv": found}
 
 
 async def observe(stream: EtcdStream) -> None:
@@ -78,9 +78,9 @@ async def observe(stream: EtcdStream) -> None:
         found = await _contender(call, request.name, revision=revision)
         if found is not None and found != reported:
             reported = found
-            stream.send({"header": call.header(revision), "kv": key_value(*found)})
+            stream.send({"header": call.header(revision), "kv": found})
             await stream.until(lambda: stream.is_writable)
-        watched = _keys_of(request.name) if found is None else key_range(found[0], b"")
+        watched = _keys_of(request.name) if found is None else key_range(found["key"], b"")
         revision = await _NextChange(call, watched, after=revision).wait()
 
 
@@ -104,7 +104,7 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
             earlier = await _contender(call, name, before=created) if created > 1 else None
             if earlier is None:
                 return {"name": name, "key": key, "rev": created, "lease": lease}
-            await _NextChange(call, key_range(earlier[0], b""), after=revision).wait()
+            await _NextChange(call, key_range(earlier["key"], b""), after=revision).wait()
     except (EtcdError, RaftKVError):
         await _withdraw(call, name, key, created)
         raise
@@ -138,7 +138,7 @@ def _is_leader(request: Request) -> list[commands.Compare]:
     ]
 
 
-async def _contender(call: EtcdCall, name: bytes, *, revision: int = 0, before: int = 0) -> Item | None:
+async def _contender(call: EtcdCall, name: bytes, *, revision: int = 0, before: int = 0) -> Response | None:
     """Return the oldest contender; with ``before``, the newest one that was created before that revision."""
     operation = commands.sorted_range(
         *_keys_of(name),
@@ -148,7 +148,7 @@ async def _contender(call: EtcdCall, name: bytes, *, revision: int = 0, before: 
         sort_by=TARGET_CREATE_REVISION,
         max_create_revision=max(before - 1, 0),
     )
-    items: list[Item] = (await RevisionReader(call).range(operation))[1]
+    items: list[Response] = (await RevisionReader(call).range(operation))[1]
     return items[0] if items else None
 
 

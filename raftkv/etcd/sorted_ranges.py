@@ -6,8 +6,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from raftkv.config import LIMIT_KEYS
-from raftkv.etcd.etcd_calls import EtcdCall, successful
+from raftkv.etcd.etcd_calls import EtcdCall, Response, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
+from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TXN, Operation
 from raftkv.kvstore.ranges import Selection
@@ -15,6 +16,7 @@ from raftkv.reading.range_reads import STEP_RECORDS, RangeRequest, RangeSteps
 
 Item = tuple[bytes, Record]
 
+_CONVERTED_IN_STEP: Final = 1000
 _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value
 
 
@@ -49,13 +51,14 @@ class SortedRange:
             del self._items[self._limit + 1 :]
         return True
 
-    def result(self, count: int) -> Result:
-        """Return the result, given the number of keys in the range."""
+    def selected(self) -> tuple[list[Item], bool]:
+        """Return the sorted records up to the limit, and whether there are more."""
         self._sort()
-        items = self._items[: self._limit or None]
-        if self._flags & KEYS_ONLY:
-            items = [(key, (b"", *record[1:])) for key, record in items]
-        return (RANGE, items, count, len(items) < len(self._items))
+        return self._items[: self._limit or None], 0 < self._limit < len(self._items)
+
+    def shown(self, items: list[Item]) -> list[Item]:
+        """Return records as the client has requested them, with or without values."""
+        return [(key, (b"", *record[1:])) for key, record in items] if self._flags & KEYS_ONLY else items
 
     def _sort(self) -> None:
         field = self._selection.sort_by
@@ -76,7 +79,7 @@ class RevisionReader:
         self.revision = call.store.revision()
 
     async def range(self, operation: Operation) -> Result:
-        """Return the result of a sorted range.
+        """Return the result of a sorted range, as a ``CONVERTED_RANGE``.
 
         :raises Compacted: the revision was compacted, possibly between two steps.
         """
@@ -92,12 +95,18 @@ class RevisionReader:
                 break
             place = page.next
             await self._pause()
-        result = found.result(count)
-        self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in result[1]])
-        if self._bytes_left < 0:
-            setting = LIMIT_KEYS["max_unread_bytes"]
-            raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
-        return result
+        items, has_more = found.selected()
+        kvs: list[Response] = []
+        for first in range(0, len(items), _CONVERTED_IN_STEP):
+            if first:
+                await self._pause()
+            step = found.shown(items[first : first + _CONVERTED_IN_STEP])
+            self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in step])
+            if self._bytes_left < 0:
+                setting = LIMIT_KEYS["max_unread_bytes"]
+                raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
+            kvs += [key_value(*item) for item in step]
+        return (CONVERTED_RANGE, kvs, count, has_more)
 
     async def transaction(self, command: Command) -> Result:
         """Return the result of a transaction that only reads."""

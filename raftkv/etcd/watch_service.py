@@ -87,7 +87,7 @@ class _StreamWatches:
     def cancel(self, watch_id: int, **fields: object) -> None:
         if watch_id in self.by_id:
             self.by_id[watch_id].flush()
-            self.send(watch_id, canceled=True, **fields)
+            self.send(watch_id, 0, canceled=True, **fields)
             self.remove(watch_id)
 
     def remove(self, watch_id: int) -> None:

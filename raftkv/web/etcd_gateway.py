@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from http import HTTPStatus
 from itertools import chain
@@ -21,7 +21,7 @@ from raftkv.config import Limits
 from raftkv.errors import ShuttingDown, TooLarge
 from raftkv.etcd import etcd_errors
 from raftkv.etcd.cluster_service import CLUSTER_VERSION, SERVER_VERSION
-from raftkv.etcd.etcd_api import EtcdApi
+from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import MESSAGES, METHODS, EtcdMethod
@@ -29,9 +29,11 @@ from raftkv.reading.range_reads import STEP_RECORDS
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
-from raftkv.web.http.response_body import BodySource, ChunkedSource, ResponseBody, StreamedResponse
+from raftkv.web.http.response_body import BodySource, ChunkedSource, OpenBodies, ResponseBody, StreamedResponse
 from raftkv.web.request_parameters import Parameters
 from raftkv.web.routes import HttpRoute, RouteMethod
+
+_Respond = Callable[[Response | EtcdError], None]
 
 GATEWAY_PREFIX: Final = b"/v3/"
 
@@ -60,7 +62,8 @@ _ENCODED_PLACEHOLDER: Final = b'{"version":"-1"}'
 class EtcdGateway:
     """Serves etcd's API as JSON."""
 
-    def __init__(self, api: EtcdApi, limits: Limits, clock: IReactorTime) -> None:
+    def __init__(self, api: EtcdApi, limits: Limits, clock: IReactorTime, open_bodies: OpenBodies) -> None:
+        self._open_bodies = open_bodies
         self._api = api
         self._limits = limits
         self._turns = TurnBudget(clock)
@@ -92,6 +95,10 @@ class EtcdGateway:
         if method.streams_responses:
             lines = _JsonLines(exchange, method, self._limits.watch_buffer_bytes)
             lines.serve(self._api.open(method.path, context, lines), requests)
+        elif method.path in WAITING_METHODS:
+            waiting = _WaitingCall(self._open_bodies, partial(self._respond, exchange, method))
+            waiting.begin(partial(self._api.call, method.path, requests[0], context))
+            exchange.when_abandoned(waiting.abandon)
         else:
             respond = partial(self._respond, exchange, method)
             exchange.when_abandoned(self._api.call(method.path, requests[0], context, respond))
@@ -189,6 +196,34 @@ def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[bytes]:
         for number, step in enumerate(_steps(records)):
             yield (b"," if number else before) + orjson.dumps([*map(to_json, step)])[1:-1]
     yield end
+
+
+class _WaitingCall:
+    """A call that waits for a lock. If the server stops, it is answered at once instead of delaying the stop."""
+
+    def __init__(self, open_bodies: OpenBodies, respond: _Respond) -> None:
+        self._open_bodies = open_bodies
+        self._respond = respond
+        self._cancel: Callable[[], None] = lambda: None
+
+    def begin(self, call: Callable[[_Respond], Callable[[], None]]) -> None:
+        if self._open_bodies.are_stopping:
+            self.stop()
+        else:
+            self._open_bodies.add(self)
+            self._cancel = call(self._done)
+
+    def abandon(self) -> None:
+        self._open_bodies.discard(self)
+        self._cancel()
+
+    def stop(self) -> None:
+        self._cancel()
+        self._done(etcd_error(ShuttingDown()))
+
+    def _done(self, outcome: Response | EtcdError) -> None:
+        self._open_bodies.discard(self)
+        self._respond(outcome)
 
 
 class _JsonLines(BodySource):

@@ -120,7 +120,7 @@ class Api:
         )
         description.described = routes
         if etcd is not None:
-            routes += tuple(EtcdGateway(etcd, limits, clock).routes())
+            routes += tuple(EtcdGateway(etcd, limits, clock, self.open_bodies).routes())
         by_template = {route.template: route for route in routes}
         self._key_route = by_template["/v1/kv/{key}"]
         self.routes = (*routes, with_slash(by_template["/v1/kv"], self._key_route))

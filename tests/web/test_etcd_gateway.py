@@ -95,6 +95,16 @@ class GatewayTests(WatchApiTestCase):
         )
         self.assertEqual(messages[4]["error"]["grpc_code"], 14)
 
+    def test_waiting_lock(self) -> None:
+        """A request for a lock leaves the queue if its client disconnects, or with 14 if the server stops."""
+        self.write(commands.put(b"k/holder", b""))
+        for end in (ApiServer.hang_up, lambda server: server.api.open_bodies.stop()):
+            self.each(ApiServer.connect)
+            self.assertEqual(self.send(request("POST", "/v3/lock/lock", body=b'{"name":"aw=="}')), b"")
+            self.each(end)
+            self.assertEqual((len(self.direct.key_value.store), len(self.direct.api.open_bodies)), (2, 0))
+        self.assertIn(b'"code":14', self.received())
+
     def test_disconnected_watcher(self) -> None:
         """A watch ends with its connection."""
         self.send(request("POST", "/v3/watch", body=b'{"create_request":{"key":"aw=="}}'))

@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from raftkv.config import LIMIT_KEYS
 from raftkv.etcd import etcd_errors as codes
-from raftkv.etcd.etcd_api import EtcdApi
+from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, server_error
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
@@ -43,7 +43,6 @@ _STEP_RECORDS: Final = 400
 _STEP_BYTES: Final = 1024 * 1024
 _PREFIX_BYTES: Final = 5  # of a message: whether it is compressed, and its length
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
-_WAITING_PATHS: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")  # may never be answered
 _CONTENT_TYPE: Final = b"application/grpc"
 _OTHER_CONTENT_TYPE: Final = re.compile(rb"application/grpc(\+proto)?\s*(;|$)", re.IGNORECASE)
 _UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -97,7 +96,7 @@ class GrpcCall(Http2Stream):
     @property
     def may_never_end(self) -> bool:
         """Whether it waits for something else than the store."""
-        return self._requests is not None or self.route in _WAITING_PATHS
+        return self._requests is not None or self.route in WAITING_METHODS
 
     # -- requests -----------------------------------------------------------------------------------------------------
 

@@ -183,6 +183,13 @@ class ResponseBody:
                 raise  # to the caller: they stop the node
 
 
+class OpenResponse(Protocol):
+    """A body, or a response that may wait indefinitely before it begins."""
+
+    def stop(self) -> None:
+        """Finish soon, since the server is stopping."""
+
+
 class OpenBodies:
     """The bodies that a server is sending.
 
@@ -190,16 +197,16 @@ class OpenBodies:
     """
 
     def __init__(self) -> None:
-        self._bodies: dict[ResponseBody, None] = {}  # not a set: simulations need a fixed order
+        self._bodies: dict[OpenResponse, None] = {}  # not a set: simulations need a fixed order
         self.are_stopping = False
 
     def __len__(self) -> int:
         return len(self._bodies)
 
-    def add(self, body: ResponseBody) -> None:
+    def add(self, body: OpenResponse) -> None:
         self._bodies[body] = None
 
-    def discard(self, body: ResponseBody) -> None:
+    def discard(self, body: OpenResponse) -> None:
         self._bodies.pop(body, None)
 
     def stop(self) -> None:
