@@ -204,8 +204,8 @@ class Authorizer(Service):
         """Finish an admission, or start the barrier or password check after which this method is called again."""
         try:
             attempt = self._unchecked_password(request)
-        except Overloaded as error:
-            self._finish(request, self._rights_of(request), error)
+        except Overloaded as penalty:
+            self._finish(request, self._rights_of(request), penalty)
             return
         rights = self._rights_of(request)
         refusal = rights.refusal(request.right)

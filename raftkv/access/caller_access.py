@@ -11,7 +11,7 @@ from raftkv.access.guarded_requests import GuardedWait, GuardedWatch
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import RaftKVError, Unauthenticated
-from raftkv.interfaces import Command, Consistency, Record, Result
+from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
@@ -23,7 +23,7 @@ _Written = Callable[[Sequence[Result] | RaftKVError], None]
 
 
 class Access:
-    """Has the methods of :class:`~raftkv.interfaces.IKeyValue` for one client in one namespace.
+    """Reads and writes like :class:`~raftkv.interfaces.IKeyValue`, for one client in one namespace.
 
     Reads are authorized against the state that they read, writes by the leader. So an instance grants nothing by
     itself, and can be kept for as long as a connection or stream lasts.
@@ -56,7 +56,7 @@ class Access:
     # -- writes ------------------------------------------------------------------------------------------------------
 
     def write(self, commands: Sequence[Command], done: _Written) -> None:
-        if self.rights.permissions() is None:
+        if self.rights.has_credentials and self.rights.permissions() is None:
             self._identify(lambda error: self.write(commands, done) if error is None else done(error))
         else:
             self._key_value.write(commands, partial(self._written, commands, done), caller=self.rights.caller)
@@ -105,18 +105,13 @@ class Access:
 
     # -- reads -------------------------------------------------------------------------------------------------------
 
-    @property
-    def has_read_limit(self) -> bool:
-        """Whether :meth:`limit_read` has anything to do."""
-        return self.rights.permissions() is not None and self.rights.has_rate
-
     def limit_read(self) -> None:
         """Count a read against ``requests_per_second`` of the user and the namespace; call it once for each request.
 
         :raises Overloaded: a rate is exceeded.
         """
         rights = self.rights
-        if rights.permissions() is not None and rights.has_rate:
+        if rights.has_rate and rights.permissions() is not None:
             result = self._local.read_rates.take(self._local.clock.seconds(), rights.user, rights.namespace)
             if result is not None:
                 raise rights.refused(error_of_refusal(result), READ)
@@ -137,9 +132,6 @@ class Access:
         if store.feature_level < ACCOUNTS_LEVEL and self._is_default and not self._journal.records_reads:
             return store  # it has neither accounts nor namespaces
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
-
-    def get(self, key: bytes) -> Record | None:
-        return self.state().get(key)
 
     def watch(self, request: WatchRequest, receiver: WatchReceiver) -> IWatch:
         return GuardedWatch(self._local, self.rights, request, receiver)

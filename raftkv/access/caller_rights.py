@@ -63,6 +63,7 @@ class CallerRights:
 
     def __init__(self, local: LocalAccounts, peer: ConnectionFacts, proof: Proof, namespace_name: str) -> None:
         self.namespace_name = namespace_name
+        self.has_credentials = proof.how != "anonymous"
         self._local = local
         self._state = local.key_value.state
         self._peer = peer

@@ -354,6 +354,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="audit.file",
         field="audit_file",
         kind=Text("the path of a file"),
+        derived="none",
         doc="File for the decisions of this node about requests, as JSON lines.",
     ),
     Setting(

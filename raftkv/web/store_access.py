@@ -49,7 +49,7 @@ class StoreAccess:
         :param serve: returns the response, given the state. The client gets the error that it raises.
         """
         consistency = consistency_of(parameters)
-        max_stale = max_stale_of(parameters, consistency)
+        max_stale = max_stale_of(parameters, consistency) if "max_stale" in parameters else None
 
         def readable(error: RaftKVError | None) -> None:
             staleness: Headers = ()

@@ -126,6 +126,25 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.wait_ready()
         self.expect(200, STALE, ann)
 
+    def test_replaying_the_open_past(self) -> None:
+        """A node without data serves no stranger while it catches up with the time before the closing."""
+        self.control("PUT /v1/kv/app/a", b"v")
+        self.close()
+        name, sent = self.node.config.node_id, []
+        self.cluster.lose_disk(name)
+        self.cluster.start(name)
+        self.wait(lambda: self.nodes[name] is not self.node)
+        self.node = self.nodes[name]
+
+        def applied(entry: object, results: object) -> None:
+            if self.node.replica.revision() and not sent:
+                self.assertTrue(self.node.authorizer.is_open)
+                sent.extend(map(self.begin, (STALE, "GET /v1/watch?from_revision=1", "GET /v1/snapshots/latest")))
+
+        self.node.replica.state_machine.on_applied(applied)
+        self.wait(lambda: sent)
+        self.assertEqual([self.finish(each).status for each in sent], [401] * 3)
+
     def restart_alone(self) -> None:
         """Restart the node where it cannot reach a leader."""
         name = self.node.config.node_id

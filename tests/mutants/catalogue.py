@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.mutants import (
+    admitted_requests,
     authorized_writes,
     backups,
     damaged_logs,
@@ -40,6 +41,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "protocols": ("tests.protocols",),
     "server": ("tests.server",),
     "offline": ("tests.server",),
+    "access": ("tests.access",),
     "web": ("tests.web",),
     "daemon": ("tests.daemon",),
     "client": ("tests.client",),
@@ -67,6 +69,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Feature levels": feature_levels.MUTANTS,
     "Leases, locks, elections": locks.MUTANTS,
     "Accounts and namespaces": authorized_writes.MUTANTS,
+    "Admission of clients": admitted_requests.MUTANTS,
     "Watches": watch.MUTANTS,
     "State digests": state_digests.MUTANTS,
     "Services": services.MUTANTS,

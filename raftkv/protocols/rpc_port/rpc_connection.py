@@ -356,7 +356,7 @@ class RpcServerProtocol(HandshakeProtocol):
         """Request one barrier for all GETs of the same mode."""
         if self._gets:
             found, self._gets = self._gets, {}
-            is_limited = self._login.access.has_read_limit
+            is_limited = self._login.access.rights.has_rate
             for mode, gets in found.items():
                 self._login.access.count_requests(len(gets))
                 self._wait_for_barrier(mode, [*filter(self._is_within_rate, gets)] if is_limited else gets)
