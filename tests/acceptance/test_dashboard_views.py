@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 from unittest import SkipTest
 
+from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
 
 SCREENS = {"light": (1100, 640, "light"), "dark": (1100, 640, "dark"), "phone": (360, 640, "light")}
@@ -52,12 +53,12 @@ class ViewTests(DashboardTestCase):
             node.set("config/database", f'{{"host":"db.example","pool":{size}}}')
         node.request("POST", "/v1/locks/migration", {"ttl": 900})
         node.request("POST", "/v1/elections/scheduler", {"ttl": 900, "value": "worker-7"})
-        self.open(node.url)
+        self.open(node)
         self.see("All 3 members are healthy", "leads in term")
         for number in range(2):
             node.request("PUT", f"/v1/kv/services/web/{number}?ttl=900", b"10.0.0.5:80")
         last.kill()
-        self.see("No answer", "leases_nearly_full")
+        self.see("2 of 3 members running", "No answer", "n1, n2: 80 %")
         self.inspect("cluster")
         self.click("Keys", "config/", "database")
         self.see('"pool": 20', '"pool":10')
@@ -72,11 +73,129 @@ class ViewTests(DashboardTestCase):
         self.click("Leases")
         self.see("5 leases")
         self.inspect("leases")
+        self.click("Locks", "Release")
+        self.confirm("Release")
+        self.see_no("worker-7")
+        self.click("Leases", "Revoke")
+        self.confirm("Revoke")
+        self.see("was revoked")
         self.click("Watches")
         self.see("all keys")
         node.set("news", "<i>fresh</i>")
         self.see("<i>fresh</i>")
         self.inspect("watches")
+        self.nodes[1].kill()
+        self.click("Cluster")
+        self.see("1 of 3 members running", "No leader is known.")
+
+    def test_accounts(self) -> None:
+        """Tokens are created and revoked, accounts changed and removed, and the audit trail is searched."""
+        node = self.closed_node()
+        grants = [{"prefix": "<b>app/", "rights": ["read", "write"]}, {"start": "a", "end": "m", "rights": ["read"]}]
+        role = self.administer("PUT", "/v1/auth/roles/app", {"grants": grants})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["app"]})
+        self.administer("PUT", "/v1/namespaces/team-a", {"max_bytes": 1 << 30})
+        for number in range(60):
+            self.administer("PUT", f"/ns/team-a/v1/kv/job/{number}", b"v")
+        self.open(node)
+        self.see("Password")
+        self.inspect("login")
+        self.log_in("alice")
+        self.click("Accounts", "Roles")
+        self.see("<b>app/")
+        self.inspect("roles")
+        self.click("Edit app", "monitor")
+        self.inspect("role")
+        self.click("Save", "Tokens", "New token")
+        self.assertEqual(self.administer("GET", "/v1/auth/roles/app"), {**role, "cluster": ["monitor"]})
+        self.fill("Note", "<i>deploy</i>")
+        self.fill("User", "bob")
+        self.fill("Expires", "3600")
+        self.click("app", "Save")
+        self.see("shown only once", "<i>deploy</i>")
+        self.inspect("tokens")
+        bearer = {"Authorization": "Bearer " + self.browser.run("document.querySelector('.secret').textContent")}
+        self.assertEqual(node.request("GET", "/v1/auth/self", headers=bearer).json["user"], "bob")
+        self.click("Revoke <i>deploy</i>", "Revoke")
+        self.see("The token was revoked.")
+        self.assertEqual(node.request("GET", "/v1/auth/self", headers=bearer).status, 401)
+
+        self.click("Users", "New user")
+        self.fill("Name", "alice")
+        self.click("Save")
+        self.see("This user exists already.")
+        self.click("Cancel", "Edit bob", "Disabled")
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": []})
+        self.click("Save")
+        self.see("another client has changed this user")
+        self.inspect("user")
+        self.click("Cancel", "Remove bob", "Remove")
+        self.see("The user bob was removed.")
+        self.click("Remove alice", "Remove")
+        self.see("administrator")
+        self.inspect("users")
+
+        self.click("Audit trail")
+        self.see("job/59")
+        self.inspect("audit")
+        self.fill("Keys that", "job/")
+        self.fill("From revision", "")
+        self.click("Show")
+        self.see("job/0")
+        self.click("Next")
+        self.see("job/59", "Page 2")
+        self.click("Namespaces")
+        self.see("of 1 GiB")
+        self.inspect("namespaces")
+        self.fill("Namespace", "team-a")
+        self.click("Keys", "job/", "Accounts", "Namespaces", "Remove team-a")
+        self.see("60 keys will be deleted")
+        self.click("Remove")
+        self.see("The namespace team-a was removed.")
+
+        self.administer("POST", "/v1/auth/open")
+        self.see("The cluster is open")
+        self.click("Log out", "Log in")
+        self.log_in("alice")
+        self.see("Accounts")
+        self.administer("PUT", "/v1/auth/users/alice", {"password": PASSWORD + "!"})
+        self.see_no("Accounts")
+        self.browser.visit(node.url + "/")
+        self.see("healthy", "Log in")
+
+    def test_ranges(self) -> None:
+        """A search is limited to the permitted ranges, and the page follows changes of the rights."""
+        node = self.closed_node()
+        grants = [{"start": "k15", "end": "k35", "rights": ["read"]}, {"key": "k20", "rights": ["read"]}]
+        self.administer("PUT", "/v1/auth/roles/app", {"grants": grants})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["app"], "password": PASSWORD})
+        for key in ("k10", "k16", "k20", "k30", "k35"):
+            self.administer("PUT", f"/v1/kv/{key}", b"v")
+        self.open(node)
+        self.log_in("bob")
+        for prefix, keys in (("", "k16,k20,k30"), ("k1", "k16"), ("k2", "k20"), ("k3", "k30"), ("k35", "")):
+            self.fill("Show keys", prefix)
+            self.wait_for(f"[...document.querySelectorAll('.tree li')].map((one) => one.innerText).join() === {keys!r}")
+        self.see("You may not read")
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": []})
+        self.see("Your account")
+
+    def test_closed_cluster_without_leader(self) -> None:
+        """Status and metrics stay available to a user who has logged in, however old the node's accounts are."""
+        node, *others = self.make_cluster(tls=True, electionTimeout=2, auth={"maxStaleness": 5})
+        self.close_cluster()
+        self.open(node)
+        self.log_in("alice")
+        self.see("All 3 members are healthy")
+        for other in others:
+            other.kill()
+        self.wait_for("fetch('get?key=k&consistency=stale').then(({status}) => status === 503)")
+        self.see("1 of 3 members running", "No leader is known.")
+
+    def confirm(self, action: str) -> None:
+        """Answer the question before a change."""
+        self.see("Cancel")
+        self.click(action)
 
     def test_keyboard(self) -> None:
         """A key is found, edited and saved without a pointer."""
@@ -85,7 +204,7 @@ class ViewTests(DashboardTestCase):
         self.wait_ready(node)
         node.set("app/colour", "")
         node.set("other", "")
-        browser = self.open(node.url)
+        browser = self.open(node)
         self.see("healthy")
         browser.press("2")
         self.see("other")
@@ -123,7 +242,7 @@ class ViewTests(DashboardTestCase):
             for first in range(0, 500_000, 5000):
                 puts = [{"op": "put", "key": form.format(first + place), "value": "v"} for place in range(5000)]
                 self.assertEqual(node.request("POST", "/v1/txn", {"success": puts}, limit=60).status, 200)
-        browser = self.open(node.url)
+        browser = self.open(node)
         self.see("1,000,000")
         for target, result in (("Keys", "users/"), ("flat/", "000049"), ("Next", "000099"), ("users/", "000049/")):
             began = time.monotonic()

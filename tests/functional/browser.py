@@ -34,7 +34,7 @@ class Browser:
     :ivar problems: exceptions of scripts, and what the browser has logged, such as failed requests.
     """
 
-    def __init__(self, folder: Path, url: str) -> None:
+    def __init__(self, folder: Path, url: str, *more_flags: str) -> None:
         folder.mkdir()
         commands, self._commands = os.pipe()
         self._messages, messages = os.pipe()
@@ -43,7 +43,7 @@ class Browser:
         plumbing = f'exec "$@" 3</dev/fd/{commands} 4>/dev/fd/{messages}'
         with (folder / "output").open("wb") as output:
             self.process = subprocess.Popen(
-                ["sh", "-c", plumbing, "sh", str(CHROMIUM), *flags],
+                ["sh", "-c", plumbing, "sh", str(CHROMIUM), *flags, *more_flags],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
+from hashlib import sha256
 from unittest import SkipTest
 
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from cryptography.x509 import load_pem_x509_certificate
+
 from tests.functional.browser import CHROMIUM, Browser
-from tests.functional.processes import FunctionalTestCase
+from tests.functional.canaries import PASSWORD
+from tests.functional.closed_node import ClosedNodeTestCase
+from tests.functional.processes import Node
 
 #: The part of the page that accepts input.
 _ACTIVE = "(document.querySelector('dialog[open]') ?? document)"
@@ -19,7 +26,7 @@ _CLICK = f"""(text) => {{
 
 _FILL = f"""(label, value) => {{
     const field = [...{_ACTIVE}.querySelectorAll("input, textarea, select")]
-        .findLast((one) => (one.ariaLabel ?? one.labels[0]?.textContent.trim())?.startsWith(label));
+        .findLast((one) => RegExp(`^${{label}}\\\\b`).test(one.ariaLabel ?? one.labels[0]?.firstChild.textContent));
     if (!field) return false;
     field.value = value;
     for (const type of ["input", "change"]) field.dispatchEvent(new Event(type, {{bubbles: true}}));
@@ -27,7 +34,7 @@ _FILL = f"""(label, value) => {{
 }}"""
 
 
-class DashboardTestCase(FunctionalTestCase):
+class DashboardTestCase(ClosedNodeTestCase):
     """A test with one page. Each action waits until it is possible."""
 
     browser: Browser
@@ -37,15 +44,28 @@ class DashboardTestCase(FunctionalTestCase):
             raise SkipTest("chromium is not installed")
         super().setUp()
 
-    def open(self, url: str) -> Browser:
-        """Open the dashboard of the node with a URL."""
-        self.browser = Browser(self.folder / "browser", url + "/")
+    def log_in(self, user: str, password: str = PASSWORD) -> None:
+        """Log in with the keyboard."""
+        self.wait_for("document.activeElement?.name === 'user'")
+        self.browser.type(user)
+        self.browser.press("Tab")
+        self.browser.type(password)
+        self.browser.press("Enter")
+
+    def open(self, node: Node) -> Browser:
+        """Open the dashboard of a node, in a browser that trusts the node's key."""
+        flags = []
+        if node.tls is not None:
+            key = load_pem_x509_certificate(self.certs.node_path(node.name).read_bytes()).public_key()
+            digest = sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+            flags.append(f"--ignore-certificate-errors-spki-list={b64encode(digest).decode()}")
+        self.browser = Browser(self.folder / "browser", node.url + "/", *flags)
         self.addCleanup(self.browser.close)
         return self.browser
 
     def text(self) -> str:
         """Return the visible text."""
-        return str(self.browser.run("document.body.innerText"))
+        return str(self.browser.run("document.body?.innerText ?? ''"))
 
     def see(self, *texts: str) -> None:
         """Wait until some texts are visible."""
@@ -61,7 +81,7 @@ class DashboardTestCase(FunctionalTestCase):
             self.wait_for(f"({_CLICK})({text!r})")
 
     def fill(self, label: str, value: str) -> None:
-        """Set the last field whose label starts with a text."""
+        """Set the last field whose label starts with some words."""
         self.wait_for(f"({_FILL})({label!r}, {value!r})")
 
     def wait_for(self, script: str) -> None:

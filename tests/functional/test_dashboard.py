@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
 
 
@@ -16,7 +17,7 @@ class DashboardTests(DashboardTestCase):
         odd = "odd/<img src=x onerror=alert(1)>\u202e"
         node.request("POST", "/v1/txn", {"success": [{"op": "put", "key": odd, "value": "<b>bold</b>"}]})
         node.set("motd", "one\r\ntwo\r\n")
-        browser = self.open(node.url)
+        browser = self.open(node)
 
         self.see("The only member is healthy")
         self.click("Keys")
@@ -37,7 +38,7 @@ class DashboardTests(DashboardTestCase):
         self.assertEqual(node.get("motd"), "other")
         self.click("Replace this value with mine")
         self.click("Save")
-        self.see("The value was saved.")
+        self.see("The value was saved.", "Revision 3")
         self.assertEqual(node.get("motd"), "one\r\ntwo\r\nthree")
 
         self.click("Delete")
@@ -45,10 +46,78 @@ class DashboardTests(DashboardTestCase):
         self.click("Delete")
         self.see("The key was deleted.")
         self.assertIsNone(node.get("motd"))
-        self.assertEqual(browser.problems, [])
+        self.assertEqual([problem for problem in browser.problems if "404" not in str(problem)], [])
+        node.set("motd", "back")
+        self.click("Refresh", "motd")
+        self.see("back")
+
+        # An address that was typed by hand may be malformed.
+        browser.run("location.hash = 'keys/100%'")
+        self.see("100%", "This key does not exist")
 
         node.kill()
         self.see("n1 does not answer.")
         self.assertIn("odd/", self.text())
         node.start()
         self.see_no("does not answer")
+
+
+class LoginTests(DashboardTestCase):
+    """The dashboard of a closed cluster with TLS."""
+
+    def test_accounts(self) -> None:
+        """An administrator sets up a user, who sees only what the role allows, and nothing once disabled."""
+        browser = self.open(self.closed_node())
+        self.log_in("alice", "a wrong password")
+        self.see("The user or the password is wrong.")
+        self.fill("Password", PASSWORD)
+        self.click("Log in", "Accounts", "Namespaces", "New namespace")
+        self.assertEqual(browser.run("[document.cookie, localStorage.length, sessionStorage.length]"), ["", 0, 0])
+        self.fill("Name", "shop")
+        self.fill("Maximum number", "100")
+        self.click("Save")
+        self.see("0 of 100")
+        self.click("Roles", "New role", "Grant rights to keys", "write", "lock")
+        self.fill("Namespace", "shop")
+        self.fill("Prefix", "cart/")
+        self.fill("Name", "clerk")
+        self.click("Grant rights to keys")
+        self.fill("Namespace", "shop")
+        self.fill("Range", "key")
+        self.fill("Key", "motd")
+        self.click("Save", "Users", "New user", "clerk")
+        self.fill("Name", "bob")
+        self.fill("Password", PASSWORD)
+        self.click("Save")
+        self.see("The user bob was saved.")
+        for key in ("cart/1", "motd", "salaries"):
+            self.administer("PUT", f"/ns/shop/v1/kv/{key}", b"first value")
+        for name in ("cart/checkout", "salaries"):
+            self.administer("POST", f"/ns/shop/v1/locks/{name}", {"ttl": 600})
+        self.click("Audit trail")
+        self.see("salaries", "clerk", "bob")
+        self.click("Log out")
+
+        self.log_in("bob")
+        self.see("cart/1", "motd")
+        browser.problems.clear()
+        self.assertNotRegex(self.text(), "salaries|Cluster")
+        self.click("motd")
+        self.see("first value")
+        self.assertNotIn("Edit", self.text())
+        self.click("cart/1", "Edit")
+        self.fill("Value", "second value")
+        self.click("Save")
+        self.see("The value was saved.")
+        self.assertEqual(self.administer("GET", "/ns/shop/get?key=cart/1")["value"], "second value")
+        for view, text in (("Locks", "cart/checkout"), ("Leases", "no leases"), ("Accounts", "read on motd in shop")):
+            self.click(view)
+            self.see(text)
+            self.assertNotRegex(self.text(), "salaries|alice|Audit")
+        self.click("Watches")
+        self.wait_until(lambda: self.administer("PUT", "/ns/shop/v1/kv/cart/2", b"") and "cart/2" in self.text(), "it")
+        self.assertEqual(browser.problems, [])  # no request was refused
+
+        self.administer("PUT", "/v1/auth/users/bob", {"disabled": True})
+        self.see("Your login has ended.")
+        self.assertNotIn("cart/", self.text())

@@ -1,6 +1,9 @@
-// All requests to the node. A login would add its token in `request`, and in `watch`.
+// All requests to the node. The browser adds the cookie of a login.
+
+import { DEFAULT_NAMESPACE, place } from "./address.js";
 
 const TIMEOUT_MS = 15_000;
+const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
 
 /**
  * An error of the API, or a node that did not answer. `isUnknown` says that a write may have been applied, `isTemporary`
@@ -42,8 +45,14 @@ async function request(method, path, query = {}, body) {
 
 const get = (path, query) => request("GET", path, query);
 
+/** Return a path in the namespace that the page shows. */
+function scoped(path) {
+  const { namespace } = place();
+  return namespace === DEFAULT_NAMESPACE ? path : `ns/${namespace}/${path}`;
+}
+
 /** Return the members as the leader knows them, the status that each one reports, and the metrics of this node. */
-export async function readCluster() {
+async function readCluster() {
   const [status, cluster, statuses, metrics] = await Promise.all([
     get("v1/status"),
     get("v1/cluster"),
@@ -53,12 +62,61 @@ export async function readCluster() {
   return { status, cluster, statuses, metrics };
 }
 
-export const readPage = (path, query) => get(path, query);
+/** Return the user, its namespaces, and the state of the cluster if the user may see it. */
+export async function readSession() {
+  const self = await get("v1/auth/self");
+  const granted = self.grants.map(({ namespace }) => (namespace === "*" ? DEFAULT_NAMESPACE : namespace));
+  try {
+    return { self, granted, state: self.cluster.includes("monitor") ? await readCluster() : null };
+  } catch (error) {
+    if (error.document.needs) return { self: { ...self, cluster: [] }, granted, state: null }; // revoked just now
+    throw error;
+  }
+}
+
+export async function logIn(user, password) {
+  const session = await request("POST", "v1/auth/login", {}, { user, password, cookie: true });
+  if (session.user === "anonymous") throw new Error("The cluster has no users yet.");
+}
+
+export const logOut = () => request("POST", "v1/auth/logout");
+
+const accountPath = (kind, name) => `${ACCOUNT_PATHS[kind]}/${encodeURIComponent(name)}`;
+
+export const readAccounts = async (kind) => (await get(ACCOUNT_PATHS[kind]))[`${kind}s`];
+export const removeAccount = (kind, name, query) => request("DELETE", accountPath(kind, name), query);
+export const createToken = (document) => request("POST", ACCOUNT_PATHS.token, {}, document);
+
+/**
+ * Save a user, role or namespace, unless it has changed while it was edited: that could bring back a revoked right.
+ *
+ * @param before the document at the start of the edit; `{}` for a new one.
+ */
+export async function putAccount(kind, before, document) {
+  const settings = ({ keys, bytes, has_password, ...rest }) => rest;
+  const current = (await readAccounts(kind)).find(({ name }) => name === document.name) ?? {};
+  if (JSON.stringify(settings(current)) !== JSON.stringify(settings(before)))
+    throw new Error(before.name ? `Nothing was saved: another client has changed this ${kind}. Cancel, and edit it again.` : `This ${kind} exists already.`);
+  await request("PUT", accountPath(kind, document.name), {}, settings(document));
+}
+
+/** Return a full page of the audit trail. The node's own pages are short or empty if few entries match. */
+export async function readAudit(query) {
+  const page = await get("v1/audit", query);
+  if (!page.continue || page.entries.length >= query.limit) return page;
+  const rest = await readAudit({ ...query, limit: query.limit - page.entries.length, continue: page.continue });
+  return { ...rest, entries: [...page.entries, ...rest.entries] };
+}
+
+export const readKeys = (query) => get(scoped("v1/kv"), query);
+export const readLeases = (query) => get(scoped("v1/leases"), query);
+export const readLocks = (query) => get(scoped("v1/locks"), query);
+export const readWatches = (query) => get(scoped("v1/watches"), query);
 
 /** Return a record, or null if there is none. */
 export async function readKey(key, revision) {
   try {
-    return await get("get", { key, revision });
+    return await get(scoped("get"), { key, revision });
   } catch (error) {
     if (error.code === "key_not_found") return null;
     throw error;
@@ -72,7 +130,7 @@ export async function readKey(key, revision) {
  * @returns null if the key was changed, or else the record that prevented it: `{ found }`, null for none.
  */
 async function changeKey(key, revision, operation) {
-  const answer = await request("POST", "v1/txn", {}, {
+  const answer = await request("POST", scoped("v1/txn"), {}, {
     compare: [{ key, target: "mod_revision", op: "=", value: revision }],
     success: [{ key, ...operation }],
     failure: [{ op: "get", key }],
@@ -82,7 +140,7 @@ async function changeKey(key, revision, operation) {
 
 /** Set a key; see `changeKey`. `lease` is 0 for none; `ttl` creates a lease of so many seconds. */
 export async function putKey(key, revision, value, { lease = 0, ttl = 0 } = {}) {
-  const granted = ttl ? (await request("POST", "v1/leases", {}, { ttl })).lease : 0;
+  const granted = ttl ? (await request("POST", scoped("v1/leases"), {}, { ttl })).lease : 0;
   const conflict = await changeKey(key, revision, { op: "put", ...value, lease: granted || lease });
   if (conflict && granted) await revokeLease(granted);
   return conflict;
@@ -90,9 +148,9 @@ export async function putKey(key, revision, value, { lease = 0, ttl = 0 } = {}) 
 
 export const deleteKey = (key, revision) => changeKey(key, revision, { op: "delete" });
 
-export const readLease = (lease, limit) => get(`v1/leases/${lease}`, { limit });
-export const revokeLease = (lease) => request("DELETE", `v1/leases/${lease}`);
-export const releaseLock = (name, token) => request("DELETE", `v1/locks/${encodeURIComponent(name)}`, { token });
+export const readLease = (lease, limit) => get(scoped(`v1/leases/${lease}`), { limit });
+export const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${lease}`));
+export const releaseLock = (name, token) => request("DELETE", scoped(`v1/locks/${encodeURIComponent(name)}`), { token });
 
 /**
  * Watch keys until the returned function is called. The browser reconnects and resumes by itself.
@@ -102,7 +160,7 @@ export const releaseLock = (name, token) => request("DELETE", `v1/locks/${encode
 export function watch(query, onEvent) {
   let source;
   const open = () => {
-    source = new EventSource(`v1/watch?${new URLSearchParams(query)}`);
+    source = new EventSource(scoped(`v1/watch?${new URLSearchParams(query)}`));
     for (const type of ["put", "delete", "progress", "compacted", "overflow"])
       source.addEventListener(type, (event) => onEvent(type, JSON.parse(event.data)));
     // The next events are gone, and the browser would not connect again.

@@ -1,20 +1,18 @@
 // The cluster at a glance: alarms, rates, and the members with their progress.
 
 import ALARMS from "./alarms.js";
-import { duration, measure, number, plural } from "./format.js";
-import { Empty, Message } from "./widgets.js";
+import { bytes, duration, measure, number, plural } from "./format.js";
+import { Empty, Message, Table } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
 const MAX_SAMPLES = 90;
-
-const DISK = { ample: "ample", scarce: "scarce", none: "full" };
 
 /** Sum up the requests of clients, without those of monitoring and those that wait for an event. */
 function requestsIn(metrics) {
   const total = { count: 0, sum: 0 };
   const lines = /^raftkv_http_request_duration_seconds_(count|sum)\{.*?route="([^"]*)"\} (\S+)$/gm;
   for (const [, kind, route, value] of metrics.matchAll(lines))
-    if (/^\/(get|set|delete|v1\/(?!cluster|status|watch|locks|elections))/.test(route)) total[kind] += Number(value);
+    if (/^\/(get|set|delete|v3\/kv|v1\/(?!auth|namespaces|cluster|status|watch|locks|elections))/.test(route)) total[kind] += Number(value);
   return total;
 }
 
@@ -64,51 +62,52 @@ function healthOf(member, status) {
   return ["good", "Healthy"];
 }
 
-function Member({ member, status, commitIndex, isHere }) {
-  const [level, health] = healthOf(member, status);
-  const applied = status?.applied_index ?? member.match_index;
-  const lag = applied === null ? NaN : Math.max(0, commitIndex - applied);
-  return html`
-    <tr>
-      <th scope="row">
-        ${isHere ? member.id : html`<a href=${dashboardOf(member)}>${member.id}</a>`}
-        ${member.leader && html` <span class="badge leader">leader</span>`} ${isHere && html` <span class="badge">this node</span>`}
-      </th>
-      <td data-label="State"><span class="state ${level}">${health}</span></td>
-      <td data-label="Role">${member.role}</td>
-      <td data-label="Entries behind" class="numeric">${number(lag)}</td>
-      <td data-label="Disk space">${DISK[member.disk] ?? "–"}</td>
-      <td data-label="Running for" class="numeric">${status ? duration(status.uptime) : "–"}</td>
-      <td data-label="Version">${status?.version ?? "–"}</td>
-      <td data-label="Address" class="address">${member.http_addr || "–"}</td>
-    </tr>
+function Members({ status: own, cluster, statuses }) {
+  const commitIndex = Math.max(own.commit_index, ...Object.values(statuses).map((one) => one?.commit_index ?? 0));
+  const rows = cluster.members.map((member) => ({ ...member, status: statuses[member.id], health: healthOf(member, statuses[member.id]) }));
+  const name = (member) => html`
+    ${member.id === own.node_id ? html`${member.id} <span class="badge">this node</span>` : html`<a href=${dashboardOf(member)}>${member.id}</a>`}
+    ${member.leader && html` <span class="badge leader">leader</span>`}
   `;
+  const columns = [
+    ["Node", name],
+    ["State", ({ health: [level, text] }) => html`<span class="state ${level}">${text}</span>`],
+    ["Role", ({ role }) => role],
+    ["Entries behind", (member) => number(Math.max(0, commitIndex - (member.status?.applied_index ?? member.match_index ?? NaN))), "numeric"],
+    ["Free disk space", ({ status }) => (status?.machine?.disk_bytes ? bytes(status.machine.free_bytes) : "–"), "numeric"],
+    ["Running for", ({ status }) => duration(status?.uptime), "numeric"],
+    ["Version", ({ status }) => status?.version ?? "–"],
+    ["Address", (member) => member.http_addr || "–", "address"],
+  ];
+  return html`<${Table} columns=${columns} rows=${rows} keyOf=${({ id }) => id} />`;
 }
 
 /** Return the address of another member's dashboard, with the same view. */
 export const dashboardOf = (member) => (member.http_addr ? `${location.protocol}//${member.http_addr}/${location.hash}` : undefined);
 
-const Alarms = ({ statuses }) =>
-  Object.entries(statuses).flatMap(([name, status]) =>
-    (status?.alarms ?? []).map(
-      (alarm) => html`
-        <${Message} kind="warning">
-          <p><strong>${name}: ${ALARMS[alarm]?.meaning ?? alarm}</strong></p>
-          <p>What to do: ${ALARMS[alarm]?.advice ?? "see the manual"} <span class="note">(${alarm})</span></p>
-        </${Message}>
-      `,
-    ),
+/** Each alarm once, with the nodes that raise it. */
+function Alarms({ statuses }) {
+  const known = Object.values(statuses).filter(Boolean);
+  const nodesWith = (alarm) => known.filter(({ alarms }) => alarms.includes(alarm)).map((status) => status.node_id);
+  return [...new Set(known.flatMap(({ alarms }) => alarms))].map(
+    (alarm) => html`
+      <${Message} kind="warning">
+        <p><strong>${nodesWith(alarm).join(", ")}: ${ALARMS[alarm]?.meaning ?? alarm}</strong></p>
+        <p>What to do: ${ALARMS[alarm]?.advice ?? "see the manual"} <span class="note">(${alarm})</span></p>
+      </${Message}>
+    `,
   );
+}
 
 /** The most important things in one line. */
 function Summary({ cluster, statuses }) {
   const levels = cluster.members.map((member) => healthOf(member, statuses[member.id])[0]);
-  const healthy = levels.filter((level) => level === "good").length;
+  const running = levels.filter((level) => level !== "bad").length;
   const level = ["bad", "warning"].find((one) => levels.includes(one)) ?? "good";
   const all = levels.length === 1 ? "The only member is" : `All ${levels.length} members are`;
   return html`
     <p class="summary">
-      <strong class="state ${level}">${healthy === levels.length ? `${all} healthy` : `${healthy} of ${plural(levels.length, "member")} healthy`}</strong>
+      <strong class="state ${level}">${level === "good" ? `${all} healthy` : `${running} of ${plural(levels.length, "member")} running`}</strong>
       <span>${cluster.leader ? `${cluster.leader} leads in term ${number(cluster.term)}` : "no leader"}</span>
       <span>cluster ${cluster.cluster_id.slice(0, 8)}</span>
     </p>
@@ -119,8 +118,6 @@ export function Cluster({ state, samples }) {
   const { status, cluster, statuses } = state;
   if (!cluster.members.length)
     return html`<${Empty} title="This node is ${status.role}">It has no cluster yet. /health/ready says what it waits for.</${Empty}>`;
-  const known = Object.values(statuses).filter(Boolean);
-  const commitIndex = Math.max(status.commit_index, ...known.map((one) => one.commit_index));
   const last = samples.at(-1) ?? {};
   const readings = (name) => samples.map((sample) => sample[name]);
   return html`
@@ -136,33 +133,7 @@ export function Cluster({ state, samples }) {
     </dl>
     <section aria-labelledby="members">
       <h2 id="members">Members</h2>
-      <table class="cards">
-        <thead>
-          <tr>
-            <th scope="col">Node</th>
-            <th scope="col">State</th>
-            <th scope="col">Role</th>
-            <th scope="col" class="numeric">Entries behind</th>
-            <th scope="col">Disk space</th>
-            <th scope="col" class="numeric">Running for</th>
-            <th scope="col">Version</th>
-            <th scope="col">Address</th>
-          </tr>
-        </thead>
-        <tbody>
-          ${cluster.members.map(
-            (member) => html`
-              <${Member}
-                key=${member.id}
-                member=${member}
-                status=${statuses[member.id]}
-                commitIndex=${commitIndex}
-                isHere=${member.id === status.node_id}
-              />
-            `,
-          )}
-        </tbody>
-      </table>
+      <${Members} ...${state} />
     </section>
   `;
 }

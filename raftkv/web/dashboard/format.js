@@ -12,7 +12,8 @@ export const plural = (count, one, many = `${one}s`) => `${number(count)} ${coun
 
 export function bytes(size) {
   if (size < 1024) return plural(size, "byte");
-  return size < 1024 ** 2 ? `${measure(size / 1024)} KiB` : `${measure(size / 1024 ** 2)} MiB`;
+  const power = Math.min(4, Math.floor(Math.log2(size) / 10));
+  return `${measure(size / 1024 ** power)} ${" KMGT"[power]}iB`;
 }
 
 /** Return a time in its largest unit, and the next one below ten of it: `4 min`, `1 h 5 min`. */
@@ -27,3 +28,6 @@ export function duration(seconds) {
   const rest = next && count < 10 ? Math.floor((seconds % size) / next[0]) : 0;
   return `${count} ${unit}` + (rest ? ` ${rest} ${next[1]}` : "");
 }
+
+/** Return a time of the API in the local time zone, as `2030-01-31 14:05:09`, which is the Swedish format. */
+export const moment = (text) => new Date(text).toLocaleString("sv");

@@ -1,5 +1,6 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
+import { linkTo } from "./address.js";
 import { deleteKey, putKey, readKey, readLease, watch } from "./api.js";
 import { bytes, duration, number } from "./format.js";
 import { useRepeated } from "./live.js";
@@ -49,8 +50,8 @@ function Value({ record }) {
 /** When a key expires, with the remaining time of its lease. */
 function Expiry({ lease }) {
   const { data, at } = useRepeated(() => readLease(lease, 1), 5, [lease]);
-  if (!data) return html`with <a href="#leases">lease ${lease}</a>`;
-  return html`in ${duration(data.remaining - (Date.now() - at) / 1000)}, with <a href="#leases">lease ${lease}</a>`;
+  if (!data) return html`with <a href=${linkTo("leases")}>lease ${lease}</a>`;
+  return html`in ${duration(data.remaining - (Date.now() - at) / 1000)}, with <a href=${linkTo("leases")}>lease ${lease}</a>`;
 }
 
 /**
@@ -84,7 +85,7 @@ function KeyForm({ name, record, base, onDone, children }) {
   };
   const { conflict, error, isBusy } = state;
   return html`
-    <form ref=${form} class="key-form" onSubmit=${submit}>
+    <form ref=${form} class="fields" onSubmit=${submit}>
       ${children}
       <label>
         ${editor.isBase64 ? "Value in Base64, since it is not plain text" : "Value"}
@@ -132,10 +133,10 @@ export function NewKey({ onChanged }) {
   const [name, setName] = useState("");
   const done = (saved) => {
     if (saved !== undefined) {
-      onChanged(saved, false);
+      onChanged();
       say("The key was created.");
     }
-    location.hash = saved === undefined ? "#keys" : `#keys/${encodeURIComponent(saved)}`;
+    location.hash = linkTo("keys", saved);
   };
   return html`
     <h2>New key</h2>
@@ -177,7 +178,7 @@ function History({ record, onRestore }) {
             <details>
               <summary>Revision ${number(version.mod_revision)} <span class="preview"><${Text} value=${(version.value ?? "binary").slice(0, 80)} /></span></summary>
               <${Value} record=${version} />
-              <button type="button" onClick=${() => onRestore(version)}>Edit from this value</button>
+              ${onRestore && html`<button type="button" onClick=${() => onRestore(version)}>Edit from this value</button>`}
             </details>
           </li>
         `,
@@ -188,11 +189,11 @@ function History({ record, onRestore }) {
   `;
 }
 
-export function KeyView({ name, onChanged }) {
+export function KeyView({ name, mayWrite, onChanged }) {
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
   useEffect(() => watch({ key: name, prev_kv: false }, (type) => (type === "put" || type === "delete") && reload()), [name]);
-  if (error) return html`<${Failure} error=${error} />`;
+  if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
   const title = html`<h2 class="key-name"><${Text} value=${name} /></h2>`;
   if (draft) {
@@ -200,7 +201,7 @@ export function KeyView({ name, onChanged }) {
       setDraft(null);
       if (saved === undefined) return;
       say("The value was saved.");
-      if (!record) onChanged(name, false);
+      if (!record) onChanged();
       reload();
     };
     const isChanged = (record?.mod_revision ?? 0) !== draft.base;
@@ -213,7 +214,7 @@ export function KeyView({ name, onChanged }) {
     return html`
       ${title}
       <p>This key does not exist, or was deleted.</p>
-      <button type="button" onClick=${() => setDraft({ record: { value: "" }, base: 0 })}>Create it</button>
+      ${mayWrite && html`<button type="button" onClick=${() => setDraft({ record: { value: "" }, base: 0 })}>Create it</button>`}
     `;
   const edit = (from) => setDraft({ record: { ...from, lease: record.lease }, base: record.mod_revision });
   const remove = async () => {
@@ -221,16 +222,17 @@ export function KeyView({ name, onChanged }) {
     const conflict = await deleteKey(name, record.mod_revision).catch((problem) => ({ problem }));
     if (conflict) return say(conflict.problem?.message ?? "Not deleted: another client has changed the key.");
     say("The key was deleted.");
-    onChanged(name, true);
-    location.hash = "#keys";
+    onChanged();
+    location.hash = linkTo("keys");
   };
   return html`
     <div class="detail-head">
       ${title}
-      <div class="actions">
+      ${mayWrite &&
+      html`<div class="actions">
         <button type="button" id="edit" class="primary" onClick=${() => edit(record)}>Edit</button>
         <button type="button" class="danger" onClick=${remove}>Delete</button>
-      </div>
+      </div>`}
     </div>
     <dl class="facts">
       <div><dt>Changed at revision</dt><dd>${number(record.mod_revision)}</dd></div>
@@ -240,6 +242,6 @@ export function KeyView({ name, onChanged }) {
     </dl>
     <${Value} record=${record} />
     <h3>Earlier values</h3>
-    <${History} key=${record.mod_revision} record=${record} onRestore=${edit} />
+    <${History} key=${record.mod_revision} record=${record} onRestore=${mayWrite && edit} />
   `;
 }

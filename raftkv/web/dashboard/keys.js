@@ -1,40 +1,41 @@
 // The keys as a tree. Each open folder shows one page, so neither a request nor the page grows with the number of keys.
 
+import { linkTo } from "./address.js";
+import { readKeys } from "./api.js";
 import { plural } from "./format.js";
 import { KeyView, NewKey } from "./key.js";
 import { usePages } from "./live.js";
+import { narrowed, queryOf } from "./rights.js";
 import { Empty, Failure, Pager, Text } from "./widgets.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
-
-export const linkTo = (key) => `#keys/${encodeURIComponent(key)}`;
 
 /**
  * One level of the tree.
  *
- * @param prefix of all its keys; `parent` is the part that is not repeated in their names.
- * @param tree what all levels share: the selected key, the open folders, and the keys that were deleted here.
+ * @param range of its keys; `parent` is the prefix that is not repeated in their names.
+ * @param tree what all levels share: the selected key and the open folders.
  */
-function Level({ prefix, parent, tree }) {
-  const pages = usePages("v1/kv", { prefix, delimiter: "/", keys_only: true }, 0);
+function Level({ range, parent, tree }) {
+  const { prefix } = range; // without one, a folder could extend beyond the range
+  const pages = usePages(readKeys, { ...queryOf(range), delimiter: prefix === undefined ? null : "/", keys_only: true }, 0);
   const isOld = pages.error?.code === "compacted"; // the revision of the first page
   useEffect(() => isOld && pages.restart(), [isOld]);
   if (pages.error && !isOld) return html`<${Failure} error=${pages.error} />`;
   if (!pages.data) return html`<p class="note">Reading…</p>`;
-  const { folders, kvs, count } = pages.data;
+  const { folders = [], kvs, count } = pages.data;
+  if (!count && prefix === undefined) return null;
   if (!count) return html`<p class="note">${prefix ? html`No key starts with <${Text} value=${prefix} />` : "There are no keys yet."}</p>`;
   const label = (name) => html`<${Text} value=${name.slice(parent.length) || "(the folder's own key)"} />`;
   return html`
     <ul>
       ${folders.map((name) => html`<li key=${name}><${Folder} name=${name} label=${label(name)} tree=${tree} /></li>`)}
-      ${kvs
-        .filter(({ key }) => !tree.deleted.has(key))
-        .map(
-          ({ key }) => html`
-            <li key=${`key ${key}`}>
-              <a href=${linkTo(key)} aria-current=${key === tree.selected ? "true" : undefined}>${label(key)}</a>
-            </li>
-          `,
-        )}
+      ${kvs.map(
+        ({ key }) => html`
+          <li key=${`key ${key}`}>
+            <a href=${linkTo("keys", key)} aria-current=${key === tree.selected ? "true" : undefined}>${label(key)}</a>
+          </li>
+        `,
+      )}
     </ul>
     <${Pager} pages=${pages} />
     ${(pages.next || pages.previous) && html`<p class="note">${plural(count, "key")} in all</p>`}
@@ -51,7 +52,7 @@ function Folder({ name, label, tree }) {
   return html`
     <details open=${isOpen} onToggle=${toggled}>
       <summary>${label}</summary>
-      ${isOpen && html`<${Level} prefix=${name} parent=${name} tree=${tree} />`}
+      ${isOpen && html`<${Level} range=${{ prefix: name }} parent=${name} tree=${tree} />`}
     </details>
   `;
 }
@@ -70,21 +71,18 @@ function moveInTree(event) {
   event.preventDefault();
 }
 
-/** @param selected the key in the address, "" for a new one, undefined for none. */
-export function Keys({ selected }) {
+/** @param item the key in the address, "" for a new one, undefined for none. */
+export function Keys({ item: selected, rights }) {
   const [prefix, setPrefix] = useState("");
   const [typed, setTyped] = useState("");
   const [refreshes, setRefreshes] = useState(0);
-  const kept = useRef({ open: new Set(), deleted: new Set() }).current;
-  const tree = { ...kept, selected };
+  const tree = { open: useRef(new Set()).current, selected };
+  const roots = rights.ranges("read").flatMap((range) => narrowed(range, prefix) ?? []);
   useEffect(() => {
     const timer = setTimeout(() => setPrefix(typed), 250);
     return () => clearTimeout(timer);
   }, [typed]);
-  const changed = (key, isDeleted) => {
-    tree.deleted[isDeleted ? "add" : "delete"](key);
-    setRefreshes(refreshes + 1);
-  };
+  const changed = () => setRefreshes((count) => count + 1);
   return html`
     <h1 class="visually-hidden">Keys</h1>
     <div class="split ${selected === undefined ? "" : "has-selection"}">
@@ -100,16 +98,17 @@ export function Keys({ selected }) {
             value=${typed}
             onInput=${(event) => setTyped(event.target.value)}
           />
-          <button type="button" id="refresh" title="Read the keys again" onClick=${() => setRefreshes(refreshes + 1)}>Refresh</button>
-          <a class="button primary" id="new-key" href="#keys/">New key</a>
+          <button type="button" id="refresh" title="Read the keys again" onClick=${changed}>Refresh</button>
+          ${rights.has("write") && html`<a class="button primary" id="new" href=${linkTo("keys", "")}>New key</a>`}
         </div>
         <div class="tree-levels" onKeyDown=${moveInTree}>
-          <${Level} key=${`${refreshes} ${prefix}`} prefix=${prefix} parent="" tree=${tree} />
+          ${roots.map((range) => html`<${Level} key=${JSON.stringify([refreshes, range])} range=${range} parent="" tree=${tree} />`)}
+          ${!roots.length && html`<p class="note">You may not read keys that start with <${Text} value=${prefix} /></p>`}
         </div>
       </section>
       <section class="detail" aria-label="Selected key">
-        ${selected !== undefined && html`<a class="back" href="#keys">All keys</a>`}
-        ${selected && html`<${KeyView} key=${selected} name=${selected} onChanged=${changed} />`}
+        ${selected !== undefined && html`<a class="back" href=${linkTo("keys")}>All keys</a>`}
+        ${selected && html`<${KeyView} key=${selected} name=${selected} mayWrite=${rights.allows("write", { key: selected })} onChanged=${changed} />`}
         ${selected === "" && html`<${NewKey} onChanged=${changed} />`}
         ${selected === undefined &&
         html`<${Empty} title="No key selected">Choose a key to see its value, its history and when it expires.</${Empty}>`}

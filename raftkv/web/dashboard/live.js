@@ -1,6 +1,5 @@
 // Data that stays current: reads that are repeated while the page is visible, and pages of long lists.
 
-import { readPage } from "./api.js";
 import { useEffect, useState } from "./vendor/preact.js";
 
 export const PAGE_LENGTH = 50;
@@ -28,9 +27,11 @@ export function useRepeated(read, seconds, inputs) {
         found = { error };
       }
       if (!isWanted) return;
+      clearTimeout(timer); // of a read that overlapped this one
       setState((before) => ({ ...before, ...found }));
       const pause = seconds || (found.error?.isTemporary && RETRY_SECONDS);
-      if (pause && !document.hidden) timer = setTimeout(run, pause * 1000);
+      const isRefused = [401, 403].includes(found.error?.status); // the node would log each repeat
+      if (pause && !document.hidden && !isRefused) timer = setTimeout(run, pause * 1000);
     };
     const appear = () => document.hidden || run();
     document.addEventListener("visibilitychange", appear);
@@ -45,10 +46,10 @@ export function useRepeated(read, seconds, inputs) {
 }
 
 /** Read one page of a list at a time, however long the list is. `seconds` is 0 to read each page once. */
-export function usePages(path, query, seconds) {
+export function usePages(readPage, query, seconds) {
   const [tokens, setTokens] = useState([null]); // of the pages up to the present one
-  const read = () => readPage(path, { ...query, limit: PAGE_LENGTH, continue: tokens.at(-1) });
-  const found = useRepeated(read, seconds, [path, JSON.stringify(query), tokens]);
+  const read = () => readPage({ ...query, limit: PAGE_LENGTH, continue: tokens.at(-1) });
+  const found = useRepeated(read, seconds, [JSON.stringify(query), tokens]);
   const next = found.data?.continue;
   return {
     ...found,
@@ -57,4 +58,14 @@ export function usePages(path, query, seconds) {
     previous: tokens.length > 1 && (() => setTokens(tokens.slice(0, -1))),
     restart: () => setTokens([null]),
   };
+}
+
+/** Return `run`, which calls an asynchronous function, with the state of the last call. */
+export function useAction() {
+  const [state, setState] = useState({});
+  const run = (action) => {
+    setState({ isBusy: true });
+    action().then(() => setState({}), (error) => setState({ error }));
+  };
+  return { ...state, run };
 }

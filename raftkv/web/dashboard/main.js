@@ -1,22 +1,34 @@
-// The frame of the dashboard: navigation, the connection to the node, and keyboard shortcuts.
+// The frame of the dashboard: navigation, the user, the connection to the node, and keyboard shortcuts.
 
-import { readCluster } from "./api.js";
+import { Accounts } from "./accounts.js";
+import { DEFAULT_NAMESPACE, linkTo, place } from "./address.js";
+import { logOut, readAccounts, readSession } from "./api.js";
 import { Cluster, dashboardOf, withSample } from "./cluster.js";
 import { duration } from "./format.js";
 import { Keys } from "./keys.js";
 import { Leases } from "./leases.js";
-import { useRepeated } from "./live.js";
+import { useAction, useRepeated } from "./live.js";
 import { Locks } from "./locks.js";
+import { Login } from "./login.js";
+import { rightsOf } from "./rights.js";
 import { Watches } from "./watches.js";
-import { Dialog, Empty, Message } from "./widgets.js";
+import { Dialog, Failure, Message } from "./widgets.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 
-const VIEWS = { cluster: "Cluster", keys: "Keys", locks: "Locks", leases: "Leases", watches: "Watches" };
+/** A view is offered to users with any of the rights in `needs`; without `needs`, to all that have logged in. */
+const VIEWS = [
+  { name: "cluster", title: "Cluster", View: Cluster, needs: ["monitor"] },
+  { name: "keys", title: "Keys", View: Keys, needs: ["read"] },
+  { name: "locks", title: "Locks", View: Locks, needs: ["lock"] },
+  { name: "leases", title: "Leases", View: Leases, needs: ["write", "lock"] },
+  { name: "watches", title: "Watches", View: Watches, needs: ["read"] },
+  { name: "accounts", title: "Accounts", View: Accounts },
+];
 
 const SHORTCUTS = [
-  ["1 to 5", "open a view"],
-  ["/", "search keys"],
-  ["n", "new key"],
+  ["1 to 6", "open a view"],
+  ["/", "search"],
+  ["n", "new key, user, role, …"],
   ["e", "edit the selected key"],
   ["r", "read the keys again"],
   ["↑ ↓ ← →", "move in the tree of keys"],
@@ -24,18 +36,12 @@ const SHORTCUTS = [
   ["?", "show this list"],
 ];
 
-/** Return the view in the address, and the key after it. */
-function place() {
-  const [view, ...rest] = location.hash.slice(1).split("/");
-  return { view: view in VIEWS ? view : "cluster", key: rest.length ? decodeURIComponent(rest.join("/")) : undefined };
-}
-
 function press(event, showHelp) {
   if (localStorage.shortcuts === "off") return;
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select, dialog")) return;
-  const view = Object.keys(VIEWS)[event.key - 1];
-  const button = { "/": "search", n: "new-key", e: "edit", r: "refresh" }[event.key];
-  if (view) location.hash = view;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select") || document.querySelector("dialog")) return;
+  const view = document.querySelectorAll("header nav a")[event.key - 1];
+  const button = { "/": "search", n: "new", e: "edit", r: "refresh" }[event.key];
+  if (view) view.click();
   else if (event.key === "?") showHelp();
   else if (button) {
     const found = document.getElementById(button);
@@ -73,17 +79,39 @@ function Lost({ state, at }) {
   return html`
     <${Message}>
       <strong>${state ? state.status.node_id : "The node"} does not answer.</strong>
-      ${state && ` This page shows its state of ${duration((now - at) / 1000)} ago`}, and tries again.
+      ${at ? ` This page shows its state of ${duration((now - at) / 1000)} ago, and tries again.` : " This page tries again."}
       ${others.length > 0 && html` Or continue at ${others.map((member) => html` <a href=${dashboardOf(member)}>${member.id}</a>`)}`}
     </${Message}>
   `;
 }
 
+/** A choice among the namespaces of the user, if there are others than the default one. */
+function NamespaceChoice({ granted, isAdmin, view, namespace }) {
+  const all = useRepeated(async () => (isAdmin ? readAccounts("namespace") : []), 5, [isAdmin]).data ?? [];
+  const names = [...new Set([namespace, ...granted, ...all.map(({ name }) => name)])].sort();
+  return (
+    names.some((name) => name !== DEFAULT_NAMESPACE) &&
+    html`
+      <select aria-label="Namespace" title="Namespace" value=${namespace} onChange=${({ target }) => (location.hash = linkTo(view, undefined, target.value))}>
+        ${names.map((name) => html`<option key=${name}>${name}</option>`)}
+      </select>
+    `
+  );
+}
+
 function App() {
-  const [{ view, key }, setPlace] = useState(place);
+  const [{ view, namespace, item }, setPlace] = useState(place);
   const [isHelpOpen, setHelpOpen] = useState(false);
   const samples = useRef([]);
-  const { data: state, at, error } = useRepeated(readCluster, 2, []);
+  const { data, at, error } = useRepeated(readSession, 2, []);
+  const logout = useAction();
+  const needsLogin = error?.status === 401;
+  const { self, granted, state } = (!needsLogin && data) || {};
+  const rights = self && rightsOf(self, namespace);
+  const isAnonymous = self?.how === "anonymous";
+  const showsLogin = needsLogin || (isAnonymous && view === "login");
+  const offered = self ? VIEWS.filter(({ needs }) => needs?.some(rights.has) ?? !isAnonymous) : [];
+  const shown = showsLogin ? undefined : (offered.find(({ name }) => name === view) ?? offered[0]);
   if (state && samples.current.at(-1)?.at !== at) samples.current = withSample(samples.current, state, at);
   useEffect(() => {
     const moved = () => setPlace(place());
@@ -93,30 +121,34 @@ function App() {
     return () => (removeEventListener("hashchange", moved), removeEventListener("keydown", pressed));
   }, []);
   useEffect(() => {
-    document.title = `${VIEWS[view]} – ${state?.status.node_id ?? "raftkv"}`;
-  }, [view, state?.status.node_id]);
-  const views = {
-    cluster: () => html`<${Cluster} state=${state} samples=${samples.current} />`,
-    keys: () => html`<${Keys} selected=${key} />`,
-    locks: () => html`<${Locks} />`,
-    leases: () => html`<${Leases} />`,
-    watches: () => html`<${Watches} node=${state.status.node_id} />`,
-  };
+    document.title = [shown?.title, state?.status.node_id ?? "raftkv"].filter(Boolean).join(" – ");
+    if (namespace === DEFAULT_NAMESPACE && granted?.length && !granted.includes(namespace)) location.replace(linkTo(view, undefined, granted[0]));
+  });
+  // A new page keeps nothing that the previous user has read, and neither does a view whose `key` has changed.
+  const leave = () => logOut().then(() => location.replace(location.pathname));
+  const key = JSON.stringify([shown?.name, namespace, self?.user, self?.grants]);
   return html`
     <a class="skip" href="#main" onClick=${(event) => (event.preventDefault(), document.getElementById("main").focus())}>Skip to the content</a>
     <header>
-      <a class="brand" href="#cluster"><img src="dashboard/icon.svg" alt="" width="24" height="24" /> raftkv</a>
+      <a class="brand" href=${linkTo("")}><img src="dashboard/icon.svg" alt="" width="24" height="24" /> raftkv</a>
       <nav aria-label="Views">
-        ${Object.entries(VIEWS).map(([name, title]) => html`<a href="#${name}" aria-current=${name === view ? "page" : undefined}>${title}</a>`)}
+        ${offered.map((one) => html`<a href=${linkTo(one.name)} aria-current=${one === shown ? "page" : undefined}>${one.title}</a>`)}
       </nav>
       <p class="where">
+        ${shown && html`<${NamespaceChoice} granted=${granted} isAdmin=${rights.has("admin")} view=${shown.name} namespace=${namespace} />`}
         ${state && html`<span class="state ${error ? "bad" : "good"}">${state.status.node_id}</span>`}
-        <button type="button" class="quiet" aria-label="Keyboard shortcuts" onClick=${() => setHelpOpen(true)}>?</button>
+        ${shown && (isAnonymous ? html`<a href=${linkTo("login")}>Log in</a>` : html`<span class="badge">${self.user}</span>`)}
+        ${self?.how === "cookie" && html`<button type="button" class="quiet" onClick=${() => logout.run(leave)}>Log out</button>`}
+        <button type="button" class="quiet help" aria-label="Keyboard shortcuts" onClick=${() => setHelpOpen(true)}>?</button>
       </p>
     </header>
     <main id="main" tabindex="-1" class=${error ? "old" : ""}>
-      ${error && html`<${Lost} state=${state} at=${at} />`}
-      ${state ? views[view]() : !error && html`<p class="note">Reading…</p>`}
+      <${Failure} error=${logout.error} />
+      ${error && !needsLogin && (error.status ? html`<${Failure} error=${error} />` : html`<${Lost} state=${state} at=${at} />`)}
+      ${showsLogin && html`<${Login} isOpen=${self?.open} hasEnded=${data?.self.how === "cookie"} onDone=${() => location.reload()} />`}
+      ${shown &&
+      html`<${shown.View} key=${key} self=${self} rights=${rights} state=${state} samples=${samples.current} item=${shown.name === view ? item : undefined} />`}
+      ${!self && !error && html`<p class="note">Reading…</p>`}
     </main>
     <div id="news" role="status"></div>
     ${isHelpOpen && html`<${Shortcuts} onClose=${() => setHelpOpen(false)} />`}

@@ -1,23 +1,28 @@
 // Changes as they happen, and the watches of clients.
 
-import { readPage, watch } from "./api.js";
+import { linkTo } from "./address.js";
+import { readWatches, watch } from "./api.js";
 import { duration, number, plural } from "./format.js";
 import { PAGE_LENGTH, useRepeated } from "./live.js";
-import { Empty, Failure, Text } from "./widgets.js";
+import { narrowed, Range, useRange } from "./rights.js";
+import { Empty, Failure, Table, Text } from "./widgets.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
 const MAX_EVENTS = 100;
 const SHOW_MS = 250; // between two updates, however many events there are
 
 /** The latest changes of the keys with a prefix. */
-function Changes() {
+function Changes({ rights }) {
+  const [permitted, choice] = useRange(rights.ranges("read"));
   const [prefix, setPrefix] = useState("");
   const [isRunning, setRunning] = useState(true);
   const [events, setEvents] = useState([]);
   const [skipped, setSkipped] = useState(0);
   const fresh = useRef([]);
+  const range = narrowed(permitted, prefix);
+  useEffect(() => setEvents([]), [JSON.stringify(range)]);
   useEffect(() => {
-    if (!isRunning) return;
+    if (!isRunning || !range) return;
     const show = setInterval(() => {
       const added = fresh.current.splice(0);
       if (!added.length) return;
@@ -26,16 +31,17 @@ function Changes() {
     }, SHOW_MS);
     let stop;
     const start = setTimeout(() => {
-      stop = watch({ prefix, prev_kv: false }, (type, document) => {
+      stop = watch({ ...range, prev_kv: false }, (type, document) => {
         if (document.kv) fresh.current.push({ type, kv: document.kv, at: new Date() });
       });
     }, 300);
     return () => (clearInterval(show), clearTimeout(start), stop?.());
-  }, [prefix, isRunning]);
+  }, [JSON.stringify(range), isRunning]);
   return html`
     <section aria-labelledby="changes">
       <h2 id="changes">Changes</h2>
       <div class="toolbar">
+        ${choice}
         <input
           id="search"
           type="search"
@@ -44,7 +50,7 @@ function Changes() {
           autocomplete="off"
           spellcheck=${false}
           value=${prefix}
-          onInput=${({ target }) => (setPrefix(target.value), setEvents([]))}
+          onInput=${({ target }) => setPrefix(target.value)}
         />
         <button type="button" aria-pressed=${!isRunning} onClick=${() => setRunning(!isRunning)}>${isRunning ? "Pause" : "Continue"}</button>
       </div>
@@ -56,7 +62,7 @@ function Changes() {
                   <li key=${`${kv.mod_revision} ${kv.key}`}>
                     <time datetime=${at.toISOString()}>${at.toLocaleTimeString("en-GB")}</time>
                     <span class="badge ${type}">${type === "put" ? "set" : "deleted"}</span>
-                    <a href="#keys/${encodeURIComponent(kv.key)}"><${Text} value=${kv.key} /></a>
+                    <a href=${linkTo("keys", kv.key)}><${Text} value=${kv.key} /></a>
                     <span class="preview">${type === "put" && html`<${Text} value=${(kv.value ?? "binary").slice(0, 80)} />`}</span>
                   </li>
                 `,
@@ -69,53 +75,30 @@ function Changes() {
   `;
 }
 
-/** Return the keys that a watch selects, in words. */
-function keysOf({ key, prefix, start, end }) {
-  if (key !== undefined) return html`<${Text} value=${key} />`;
-  if (prefix === "") return "all keys";
-  if (prefix !== undefined) return html`<${Text} value=${prefix} />…`;
-  return html`<${Text} value=${start} /> to <${Text} value=${end || "the end"} />`;
-}
-
 /** The watches of clients. They belong to the node that they are connected to, not to the cluster. */
 function OpenWatches({ node }) {
-  const { data, error } = useRepeated(() => readPage("v1/watches", { limit: PAGE_LENGTH }), 2, []);
+  const { data, error } = useRepeated(() => readWatches({ limit: PAGE_LENGTH }), 2, []);
+  const columns = [
+    ["Keys", (range) => html`<${Range} range=${range} />`],
+    ["Changes", ({ filter }) => ({ put: "only sets", delete: "only deletes" })[filter] ?? "all"],
+    ["Revisions behind", ({ revision }) => number(data.revision - revision), "numeric"],
+    ["Open for", ({ age }) => duration(age), "numeric"],
+  ];
   return html`
     <section aria-labelledby="watches">
       <h2 id="watches">Open watches of ${node}</h2>
       <${Failure} error=${error} />
       ${data &&
       html`
-        <table class="cards">
-          <thead>
-            <tr>
-              <th scope="col">Keys</th>
-              <th scope="col">Changes</th>
-              <th scope="col" class="numeric">Revisions behind</th>
-              <th scope="col" class="numeric">Open for</th>
-            </tr>
-          </thead>
-          <tbody>
-            ${data.watches.map(
-              (one, place) => html`
-                <tr key=${place}>
-                  <th scope="row">${keysOf(one)}</th>
-                  <td data-label="Changes">${{ put: "only sets", delete: "only deletes" }[one.filter] ?? "all"}</td>
-                  <td data-label="Revisions behind" class="numeric">${number(data.revision - one.revision)}</td>
-                  <td data-label="Open for" class="numeric">${duration(one.age)}</td>
-                </tr>
-              `,
-            )}
-          </tbody>
-        </table>
+        <${Table} columns=${columns} rows=${data.watches} />
         ${data.count > data.watches.length && html`<p class="note">and ${number(data.count - data.watches.length)} more</p>`}
       `}
     </section>
   `;
 }
 
-export const Watches = ({ node }) => html`
+export const Watches = ({ state, rights }) => html`
   <h1 class="visually-hidden">Watches</h1>
-  <${Changes} />
-  <${OpenWatches} node=${node} />
+  <${Changes} rights=${rights} />
+  ${state && rights.has("operate") && html`<${OpenWatches} node=${state.status.node_id} />`}
 `;

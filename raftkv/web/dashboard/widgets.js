@@ -27,7 +27,30 @@ export const Failure = ({ error }) =>
     ${error.message} ${error.isUnknown && "The change may have been applied: look at the current state before you repeat it."}
   </${Message}>`;
 
-export const Empty = ({ title, children }) => html`<div class="empty"><h3>${title}</h3><p>${children}</p></div>`;
+export const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
+
+/**
+ * A table, which becomes a list of cards on a phone.
+ *
+ * @param columns for each one its title, a function from a row to the cell, and optionally a class.
+ * @param keyOf identifies a row, so that the focus stays with it when other rows change.
+ */
+export const Table = ({ columns, rows, keyOf }) => html`
+  <table class="cards">
+    <thead><tr>${columns.map(([title, , kind]) => html`<th scope="col" class=${kind}>${title}</th>`)}</tr></thead>
+    <tbody>
+      ${rows.map(
+        (row) => html`
+          <tr key=${keyOf?.(row)}>
+            ${columns.map(([title, cell, kind], place) =>
+              place ? html`<td data-label=${title} class=${kind}><div>${cell(row)}</div></td>` : html`<th scope="row">${cell(row)}</th>`,
+            )}
+          </tr>
+        `,
+      )}
+    </tbody>
+  </table>
+`;
 
 /** Buttons for the pages of a list; nothing for a list of one page. */
 export const Pager = ({ pages }) =>

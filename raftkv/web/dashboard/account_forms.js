@@ -1,0 +1,154 @@
+// The dialogs that create and change users, roles, tokens and namespaces.
+
+import { DEFAULT_NAMESPACE } from "./address.js";
+import { readAccounts } from "./api.js";
+import { useAction, useRepeated } from "./live.js";
+import { Dialog, Failure } from "./widgets.js";
+import { html, useState } from "./vendor/preact.js";
+
+const RANGE_FORMS = { prefix: "with a prefix", key: "one key", start: "from start to end" };
+const LIFETIMES = [[3600, "in an hour"], [86_400, "in a day"], [30 * 86_400, "in 30 days"], [365 * 86_400, "in a year"], [0, "never"]];
+
+// Each control gets `value` and `set`.
+
+const Field = ({ label, value, set, ...more }) => html`
+  <label>${label} <input autocomplete="off" autocapitalize="none" spellcheck=${false} ...${more} value=${value ?? ""} onInput=${({ target }) => set(target.value)} /></label>
+`;
+
+const Limit = ({ set, ...more }) =>
+  html`<${Field} type="number" min="1" placeholder="no limit" ...${more} set=${(text) => set(text ? Number(text) : null)} />`;
+
+const Select = ({ label, options, value, set }) => html`
+  <label>
+    ${label}
+    <select value=${value} onChange=${({ target }) => set(target.value)}>${options.map(([one, text]) => html`<option value=${one}>${text ?? one}</option>`)}</select>
+  </label>
+`;
+
+const Check = ({ label, value, set }) =>
+  html`<label class="option"><input type="checkbox" checked=${value} onChange=${({ target }) => set(target.checked)} /> ${label}</label>`;
+
+const Checks = ({ label, names, value = [], set }) => html`
+  <fieldset>
+    <legend>${label}</legend>
+    ${names.map(
+      (name) => html`<${Check} label=${name} value=${value.includes(name)} set=${(isOn) => set(isOn ? [...value, name] : value.filter((one) => one !== name))} />`,
+    )}
+  </fieldset>
+`;
+
+/** Return a function that connects a control to a field of a document. */
+const fieldsOf = (document, set) => (name) => ({ value: document[name], set: (value) => set({ ...document, [name]: value }) });
+
+export function UserFields({ field }) {
+  const { data: roles = [], error } = useRepeated(() => readAccounts("role"), 0, []);
+  const [password, certificates] = [field("password"), field("certificates")];
+  const [typed, setTyped] = useState(certificates.value?.join(" "));
+  return html`
+    <${Failure} error=${error} />
+    <${Checks} label="Roles" names=${roles.map(({ name }) => name)} ...${field("roles")} />
+    <${Limit} label="Requests per second" ...${field("requests_per_second")} />
+    ${field("name").value !== "anonymous" &&
+    html`
+      <${Field}
+        label="Password"
+        type="password"
+        minlength="8"
+        autocomplete="new-password"
+        placeholder=${field("has_password").value ? "unchanged" : "none"}
+        value=${password.value}
+        set=${(text) => password.set(text || undefined)}
+      />
+      <${Field}
+        label="Certificates of other CAs"
+        placeholder="such as dns:ci.example"
+        value=${typed}
+        set=${(text) => (setTyped(text), certificates.set(text.split(/,?\s+/).filter(Boolean)))}
+      />
+      <${Check} label="Disabled" ...${field("disabled")} />
+    `}
+  `;
+}
+
+function Grant({ value, set, onRemove }) {
+  const field = fieldsOf(value, set);
+  const form = Object.keys(RANGE_FORMS).find((name) => name in value);
+  const { namespace, rights } = value;
+  return html`
+    <div class="fields grant" role="group" aria-label="Grant">
+      <${Field} label="Namespace" required ...${field("namespace")} />
+      <${Select} label="Range" options=${Object.entries(RANGE_FORMS)} value=${form} set=${(other) => set({ namespace, rights, [other]: value[form] })} />
+      ${form === "prefix" && html`<${Field} label="Prefix" placeholder="all keys" ...${field("prefix")} />`}
+      ${form === "key" && html`<${Field} label="Key" required ...${field("key")} />`}
+      ${form === "start" &&
+      html`
+        <${Field} label="Start" ...${field("start")} />
+        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(end) => field("end").set(end || undefined)} />
+      `}
+      <${Checks} label="Rights" names=${["read", "write", "lock"]} ...${field("rights")} />
+      <button type="button" class="quiet" onClick=${onRemove}>Remove this grant</button>
+    </div>
+  `;
+}
+
+export function RoleFields({ field }) {
+  const { value: grants = [], set } = field("grants");
+  return html`
+    ${grants.map(
+      (grant, place) => html`<${Grant} value=${grant} set=${(changed) => set(grants.with(place, changed))} onRemove=${() => set(grants.toSpliced(place, 1))} />`,
+    )}
+    <button type="button" onClick=${() => set([...grants, { namespace: DEFAULT_NAMESPACE, prefix: "", rights: ["read"] }])}>Grant rights to keys</button>
+    <${Checks} label="Rights to the cluster" names=${["monitor", "operate", "backup", "admin"]} ...${field("cluster")} />
+  `;
+}
+
+export const NamespaceFields = ({ field }) => html`
+  <${Limit} label="Maximum number of keys" ...${field("max_keys")} />
+  <${Limit} label="Maximum bytes of keys and values" ...${field("max_bytes")} />
+  <${Limit} label="Requests per second" ...${field("requests_per_second")} />
+`;
+
+/** @param users those for which the token can be, with their roles. */
+export function TokenFields({ field, users, change }) {
+  const [user, roles, ttl] = ["user", "roles", "ttl"].map(field);
+  return html`
+    <${Field} label="Note" placeholder="what the token is for" ...${field("note")} />
+    <${Select} label="User" options=${users.map(({ name }) => [name])} value=${user.value} set=${(name) => change({ user: name, roles: undefined })} />
+    <${Checks}
+      label="Restrict it to these roles"
+      names=${users.find(({ name }) => name === user.value)?.roles ?? []}
+      value=${roles.value}
+      set=${(names) => roles.set(names.length ? names : undefined)}
+    />
+    <${Select} label="Expires" options=${LIFETIMES} value=${ttl.value ?? 0} set=${(seconds) => ttl.set(Number(seconds) || undefined)} />
+  `;
+}
+
+/**
+ * A dialog that edits a document. It stays open with the input if `onSave` fails.
+ *
+ * @param Fields the controls; they also get all other properties.
+ */
+export function AccountForm({ title, initial, needsName, Fields, onSave, onClose, ...more }) {
+  const [document, setDocument] = useState(initial);
+  const { run, error, isBusy } = useAction();
+  const field = fieldsOf(document, setDocument);
+  const close = ({ target }) => target.closest("dialog").close();
+  const submit = (event) => {
+    event.preventDefault();
+    run(() => onSave(document).then(() => close(event)));
+  };
+  return html`
+    <${Dialog} title=${title} onClose=${onClose}>
+      <form class="fields" onSubmit=${submit}>
+        ${needsName && html`<${Field} label="Name" required ...${field("name")} />`}
+        <${Fields} field=${field} change=${(fields) => setDocument({ ...document, ...fields })} ...${more} />
+        <${Failure} error=${error} />
+        <div class="actions">
+          <button type="button" onClick=${close}>Cancel</button>
+          <button class="primary" disabled=${isBusy}>Save</button>
+        </div>
+      </form>
+    </${Dialog}>
+  `;
+}

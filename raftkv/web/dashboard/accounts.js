@@ -1,0 +1,226 @@
+// Users, roles, tokens, namespaces and the audit trail. Users other than administrators see their own rights and tokens.
+
+import { AccountForm, NamespaceFields, RoleFields, TokenFields, UserFields } from "./account_forms.js";
+import { DEFAULT_NAMESPACE, linkTo } from "./address.js";
+import { createToken, putAccount, readAccounts, readAudit, removeAccount } from "./api.js";
+import { bytes, moment, number, plural } from "./format.js";
+import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
+import { Range } from "./rights.js";
+import { ask, Empty, Failure, Message, Pager, say, Table, Text } from "./widgets.js";
+import { html, useState } from "./vendor/preact.js";
+
+const RECENT_REVISIONS = 20;
+
+const listed = (names) => names.join(", ") || "none";
+const usage = (format, used, limit) => format(used) + (limit ? ` of ${format(limit)}` : "");
+const RATE = ["Requests per second", (row) => (row.requests_per_second ? number(row.requests_per_second) : "no limit"), "numeric"];
+
+const Grant = ({ grant }) => html`
+  <li>
+    ${listed(grant.rights)} on <${Range} range=${grant} />
+    ${grant.namespace !== DEFAULT_NAMESPACE && ` in ${grant.namespace === "*" ? "all namespaces" : grant.namespace}`}
+  </li>
+`;
+
+const RIGHTS = [
+  ["Keys", ({ grants }) => (grants.length ? html`<ul>${grants.map((grant) => html`<${Grant} grant=${grant} />`)}</ul>` : "none")],
+  ["Cluster", ({ cluster }) => listed(cluster)],
+];
+
+/** `builtIn` cannot be removed, `fixed` not even changed. `loss` says what a removal does. */
+const KINDS = {
+  user: {
+    Fields: UserFields,
+    builtIn: ["anonymous"],
+    loss: () => "Its password and all its tokens stop working.",
+    columns: [
+      ["User", ({ name, disabled }) => html`${name} ${disabled && html`<span class="badge delete">disabled</span>`}`],
+      ["Roles", ({ roles }) => listed(roles)],
+      ["Password", (user) => (user.has_password ? "set" : "none")],
+      RATE,
+    ],
+  },
+  role: {
+    Fields: RoleFields,
+    fixed: ["admin", "all"],
+    loss: () => "This is possible only if no user has the role.",
+    columns: [["Role", ({ name }) => name], ...RIGHTS],
+  },
+  namespace: {
+    Fields: NamespaceFields,
+    builtIn: [DEFAULT_NAMESPACE],
+    loss: ({ keys }) => (keys ? `${plural(keys, "key")} will be deleted with it. This cannot be undone.` : "It has no keys."),
+    columns: [
+      ["Namespace", ({ name }) => html`<a href=${linkTo("keys", undefined, name)}>${name}</a>`],
+      ["Keys", (row) => usage(number, row.keys, row.max_keys), "numeric"],
+      ["Size", (row) => usage(bytes, row.bytes, row.max_bytes), "numeric"],
+      RATE,
+    ],
+  },
+};
+
+/** A table with a search. The API returns all rows, of which only the first matches are shown. */
+function Listing({ kind, rows, columns, onNew }) {
+  const [search, setSearch] = useState("");
+  const found = rows?.filter(({ name, id, user, note, roles }) => [name, id, user, note, roles].join(" ").toLowerCase().includes(search.toLowerCase()));
+  return html`
+    <div class="toolbar">
+      <input id="search" type="search" placeholder="Search" aria-label="Search" value=${search} onInput=${({ target }) => setSearch(target.value)} />
+      <button type="button" id="new" class="primary" onClick=${onNew}>New ${kind}</button>
+    </div>
+    ${found && html`<${Table} columns=${columns} rows=${found.slice(0, PAGE_LENGTH)} keyOf=${(row) => row.id ?? row.name} />`}
+    ${found?.length > PAGE_LENGTH && html`<p class="note">and ${number(found.length - PAGE_LENGTH)} more; use the search</p>`}
+  `;
+}
+
+/** The users, roles or namespaces. */
+function Named({ kind }) {
+  const { Fields, columns, loss, builtIn = [], fixed = [] } = KINDS[kind];
+  const { data, error, reload } = useRepeated(() => readAccounts(kind), 5, []);
+  const [edited, setEdited] = useState(null);
+  const removal = useAction();
+  const save = async (document) => {
+    await putAccount(kind, edited, document);
+    say(`The ${kind} ${document.name} was saved.`);
+  };
+  const remove = async (row) => {
+    if (!(await ask(`Remove the ${kind} ${row.name}?`, loss(row), "Remove"))) return;
+    await removeAccount(kind, row.name, row.keys ? { force: true } : {});
+    say(`The ${kind} ${row.name} was removed.`);
+    reload();
+  };
+  const actions = (row) =>
+    fixed.includes(row.name)
+      ? html`<span class="note">built in</span>`
+      : html`
+          <button type="button" aria-label="Edit ${row.name}" onClick=${() => setEdited(row)}>Edit</button>${" "}
+          <button type="button" class="danger" aria-label="Remove ${row.name}" disabled=${builtIn.includes(row.name)} onClick=${() => removal.run(() => remove(row))}>Remove</button>
+        `;
+  return html`
+    <${Failure} error=${removal.error ?? error} />
+    <${Listing} kind=${kind} rows=${data} columns=${[...columns, ["Action", actions, "action"]]} onNew=${() => setEdited({})} />
+    ${edited &&
+    html`<${AccountForm}
+      title=${edited.name ? `Edit the ${kind} ${edited.name}` : `New ${kind}`}
+      initial=${edited}
+      needsName=${!edited.name}
+      Fields=${Fields}
+      onSave=${save}
+      onClose=${() => (setEdited(null), reload())}
+    />`}
+  `;
+}
+
+function Tokens({ self, isAdmin }) {
+  const { data, error, reload } = useRepeated(() => readAccounts("token"), 5, []);
+  const [users, setUsers] = useState(null); // while the dialog is open
+  const [secret, setSecret] = useState("");
+  const action = useAction();
+  const open = async () =>
+    setUsers(isAdmin ? (await readAccounts("user")).filter(({ name }) => name !== "anonymous") : [{ name: self.user, roles: self.roles }]);
+  const revoke = async ({ id, user }) => {
+    if (!(await ask(`Revoke this token of ${user}?`, "Clients that use it are refused at once.", "Revoke"))) return;
+    await removeAccount("token", id);
+    say("The token was revoked.");
+    reload();
+  };
+  const columns = [
+    ["Token", ({ id }) => html`<code>${id}</code>`],
+    ["User", ({ user }) => user],
+    ["Note", ({ login, note }) => (login ? html`<span class="badge">login</span>` : html`<${Text} value=${note} />`)],
+    ["Roles", ({ roles }) => (roles ? listed(roles) : "as the user")],
+    ["Expires", ({ expires }) => (expires ? moment(expires) : "never")],
+    ["Action", (token) => html`<button type="button" class="danger" aria-label="Revoke ${token.note || token.id}" onClick=${() => action.run(() => revoke(token))}>Revoke</button>`, "action"],
+  ];
+  return html`
+    <${Failure} error=${action.error ?? error} />
+    ${secret &&
+    html`<${Message} kind="warning">
+      <p><strong>Copy the new token. It is shown only once.</strong></p>
+      <p><code class="secret">${secret}</code></p>
+      <div class="actions">
+        <button type="button" onClick=${() => action.run(() => navigator.clipboard.writeText(secret).then(() => say("Copied.")))}>Copy</button>
+        <button type="button" onClick=${() => setSecret("")}>Hide</button>
+      </div>
+    </${Message}>`}
+    <${Listing} kind="token" rows=${data} columns=${columns} onNew=${() => action.run(open)} />
+    ${users &&
+    html`<${AccountForm}
+      title="New token"
+      initial=${{ user: self.user }}
+      Fields=${TokenFields}
+      users=${users}
+      onSave=${async (document) => setSecret((await createToken(document)).token)}
+      onClose=${() => (setUsers(null), reload())}
+    />`}
+  `;
+}
+
+const AUDIT_COLUMNS = [
+  ["Time", ({ time }) => moment(time)],
+  ["Revision", ({ revision }) => number(revision), "numeric"],
+  ["User", ({ user, token }) => html`<span title=${token && `token ${token}`}>${user}</span>`],
+  ["Address", ({ address }) => address ?? "–", "address"],
+  ["Change", ({ action }) => action.replaceAll("_", " ")],
+  ["Namespace", ({ namespace }) => namespace ?? "–"],
+  ["Key or name", ({ key, name }) => html`<${Text} value=${key ?? name ?? "–"} />`],
+];
+
+function AuditEntries({ query }) {
+  const pages = usePages(readAudit, query, 0);
+  if (pages.error) return html`<${Failure} error=${pages.error} />`;
+  if (!pages.data) return html`<p class="note">Reading…</p>`;
+  const { entries, since_revision: since } = pages.data;
+  return html`
+    ${entries.length
+      ? html`<${Table} columns=${AUDIT_COLUMNS} rows=${entries} />`
+      : html`<${Empty} title="No matching changes">An earlier revision includes older changes.</${Empty}>`}
+    <${Pager} pages=${pages} />
+    <p class="note">Oldest first. Changes of keys are available from revision ${number(since)}.</p>
+  `;
+}
+
+/** @param revision the current one; the list starts shortly before it. */
+function Audit({ revision }) {
+  const [first] = useState(Math.max(0, revision - RECENT_REVISIONS));
+  const [query, setQuery] = useState({ from_revision: first });
+  const submit = (event) => {
+    event.preventDefault();
+    setQuery(Object.fromEntries([...new FormData(event.target)].filter(([, value]) => value)));
+  };
+  return html`
+    <form class="fields filters" onSubmit=${submit}>
+      <label>Keys that start with <input id="search" name="prefix" autocapitalize="none" /></label>
+      <label>User <input name="user" autocapitalize="none" /></label>
+      <label>From revision <input name="from_revision" type="number" min="0" defaultValue=${first} /></label>
+      <button id="refresh">Show</button>
+    </form>
+    <${AuditEntries} key=${query} query=${query} />
+  `;
+}
+
+export function Accounts({ self, rights, state, item }) {
+  if (!rights.has("admin"))
+    return html`
+      <h1>Your account</h1>
+      <${Table} columns=${[["User", () => self.user], ["Roles", () => listed(self.roles)], ...RIGHTS]} rows=${[self]} />
+      <section><h2>Tokens</h2><${Tokens} self=${self} /></section>
+    `;
+  const parts = {
+    users: ["Users", html`<${Named} kind="user" />`],
+    roles: ["Roles", html`<${Named} kind="role" />`],
+    tokens: ["Tokens", html`<${Tokens} self=${self} isAdmin />`],
+    namespaces: ["Namespaces", html`<${Named} kind="namespace" />`],
+    audit: ["Audit trail", html`<${Audit} revision=${state.status.revision} />`],
+  };
+  const shown = Object.hasOwn(parts, item) ? item : "users";
+  return html`
+    <h1 class="visually-hidden">Accounts</h1>
+    ${self.open &&
+    html`<${Message} kind="warning">The cluster is open: clients without a login can read and change all keys. <code>raftkv auth close</code> ends this.</${Message}>`}
+    <nav aria-label="Accounts">
+      ${Object.entries(parts).map(([name, [title]]) => html`<a href=${linkTo("accounts", name)} aria-current=${name === shown ? "page" : undefined}>${title}</a>`)}
+    </nav>
+    <section key=${shown}><h2 class="visually-hidden">${parts[shown][0]}</h2>${parts[shown][1]}</section>
+  `;
+}
