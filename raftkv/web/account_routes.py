@@ -100,7 +100,11 @@ class AccountRoutes:
                 b"GET": _method(self.audit, "admin", "List changes and their authors", "Audit", query=_AUDIT)
             },
         }
-        return tuple(HttpRoute(template=template, methods=methods) for template, methods in table.items())
+        # Logins come in floods, which should take little time from other requests.
+        return tuple(
+            HttpRoute(template=path, methods=methods, is_direct=path.endswith("/login"))
+            for path, methods in table.items()
+        )
 
     def _collection(self, path: str, kind: AccountKind) -> dict[str, dict[bytes, RouteMethod]]:
         management, schema = self._management, kind.title()

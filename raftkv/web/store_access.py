@@ -48,7 +48,7 @@ class StoreAccess:
         :param parameters: of which ``consistency`` and ``max_stale`` are used.
         :param serve: returns the response, given the state. The client gets the error that it raises.
         """
-        consistency = consistency_of(parameters)
+        consistency = consistency_of(parameters) if "consistency" in parameters else "linearizable"
         max_stale = max_stale_of(parameters, consistency) if "max_stale" in parameters else None
 
         def readable(error: RaftKVError | None) -> None:
@@ -119,7 +119,7 @@ class StoreAccess:
             if command[0] == commands.FENCED:
                 raise BadRequest("X-Lock: not allowed, since this request already depends on the lock of its token")
             command = commands.fenced(*lock_of(headers, self.limits.max_key_bytes), command)
-        session = session_of(headers)
+        session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
         if session is not None:
             command = commands.in_session(session[0], session[1], command)
         exchange.body = b""  # free the memory: the command has its own copy

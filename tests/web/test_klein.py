@@ -76,7 +76,18 @@ class ResourceTests(SynchronousTestCase):
         """Each route has a summary, and the most frequent ones are served directly."""
         self.assertEqual(
             [route.template for route in self.api.routes if route.is_direct],
-            ["/get", "/set", "/delete", "/v1/kv/{key}", "/v1/increment", "/v1/kv", "/v1/txn", "/v1/get", "/v1/watch"],
+            [
+                "/get",
+                "/set",
+                "/delete",
+                "/v1/kv/{key}",
+                "/v1/increment",
+                "/v1/kv",
+                "/v1/txn",
+                "/v1/get",
+                "/v1/watch",
+                "/v1/auth/login",
+            ],
         )
         for route in self.api.routes:
             for operation in route.methods.values():
