@@ -68,7 +68,13 @@ class KeyTests(EtcdTestCase):
         self.install(0, self.node)
         self.node = self.stabilize()
         self.fill(1000)
-        self.write(self.node, commands.put(b"one more", b""))
+        write = self.replica(self.node).write
+
+        def overtaken(*arguments: Any, **options: Any) -> None:
+            write([commands.put(b"one more", b"")], lambda outcome: None)
+            write(*arguments, **options)
+
+        self.patch(self.replica(self.node), "write", overtaken)
         outcomes = self.begin("DeleteRange", **ALL_KEYS, prev_kv=True)
         self.wait(lambda: outcomes)
         self.assertEqual((outcomes[0].code, len(self.keys())), (14, 1001))

@@ -65,6 +65,8 @@ class ClientTests(FunctionalTestCase):
     def test_closed_cluster(self) -> None:
         """B109: every route refuses a client without credentials. Patroni logs in, and needs only its prefix."""
         (node,) = self.make_cluster(1)
+        foreign_page = {"Host": "other.example", "User-Agent": "Mozilla/5.0"}  # refused even while the cluster is open
+        self.assertEqual(node.request("POST", "/v3/kv/put", ANY_REQUEST, headers=foreign_page).status, 403)
         for method, path, document in (
             ("PUT", "roles/db", {"grants": [{"prefix": "/service/db/", "rights": ["read", "write"]}]}),
             ("PUT", "users/db", {"roles": ["db"], "password": PASSWORD}),
