@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 
 from raftkv.access.account_management import AccountKind, Document
 from raftkv.access.authorizer import Authorizer, RouteRight
+from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.web.api_schemas import MAX_TOKEN_SECONDS, account_requests
@@ -22,7 +23,15 @@ from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import flag_field, json_object, milliseconds_field, text_field
 from raftkv.web.lease_routes import limit_of
 from raftkv.web.request_credentials import cookie_header
-from raftkv.web.request_parameters import Parameters, check_json_type, flag_of, number_of, percent_decoded, refuse_lock
+from raftkv.web.request_parameters import (
+    Parameters,
+    check_json_type,
+    flag_of,
+    number_of,
+    percent_decoded,
+    refuse_lock,
+    text_of,
+)
 from raftkv.web.routes import PAGE, HttpRoute, RouteMethod
 
 #: Returns the response, given the query parameters and the JSON body.
@@ -67,7 +76,8 @@ def _method(
 class AccountRoutes:
     """Serves ``/v1/auth``, ``/v1/namespaces`` and ``/v1/audit``."""
 
-    def __init__(self, authorizer: Authorizer) -> None:
+    def __init__(self, authorizer: Authorizer, limits: Limits) -> None:
+        self._limits = limits
         self._authorizer = authorizer
         self._management = authorizer.management
 
@@ -152,7 +162,7 @@ class AccountRoutes:
             raise BadRequest("roles: expected a list of names")
         if body.get("ttl") is not None:
             ttl_ms = milliseconds_field(body, "ttl", lowest=1, highest=MAX_TOKEN_SECONDS, settings="100 years")
-        user, note = _optional(body, "user"), _optional(body, "note")
+        user, note = _optional_name(body, "user"), _optional(body, "note")
         return await self._management.add_token(exchange.access, user=user, roles=roles, ttl_ms=ttl_ms, note=note)
 
     async def revoke_token(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
@@ -163,7 +173,7 @@ class AccountRoutes:
             exchange.access,
             user=text_field(body, "user"),
             right=text_field(body, "right"),
-            namespace=_optional(body, "namespace") or exchange.access.rights.namespace_name,
+            namespace=_optional_name(body, "namespace") or exchange.access.rights.namespace_name,
             key=_optional(body, "key").encode("utf-8"),
         )
 
@@ -180,7 +190,7 @@ class AccountRoutes:
         of_path = exchange.access.rights.namespace_name
         return self._management.audit(
             exchange.access,
-            prefix=parameters.get("prefix", b""),
+            prefix=text_of(parameters, "prefix", self._limits.max_key_bytes) or b"",
             user=_text(parameters, "user"),
             namespace=_text(parameters, "namespace") or ("" if of_path == DEFAULT_NAMESPACE else of_path),
             from_revision=number_of(parameters, "from_revision", lowest=0),
@@ -199,6 +209,13 @@ def _text(parameters: Parameters, name: str) -> str:
 
 def _optional(body: Document, name: str) -> str:
     return "" if body.get(name) is None else text_field(body, name)
+
+
+def _optional_name(body: Document, field: str) -> str:
+    # An unset variable of a script must not select the default, such as the administrator as the user of a token.
+    if body.get(field) == "":
+        raise BadRequest(f"{field}: must not be empty; omit it for the default")
+    return _optional(body, field)
 
 
 def _with_cookie(exchange: Exchange, document: Document, token: str) -> HttpResponse:

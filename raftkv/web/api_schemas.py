@@ -284,14 +284,15 @@ def account_requests() -> dict[str, Schema]:
     fields, secret = _account_fields(), {"type": "string", "format": "password"}
     password = {**secret, "minLength": MIN_PASSWORD_CHARACTERS, "maxLength": MAX_PASSWORD_CHARACTERS}
     ttl = {"type": "number", "minimum": 1, "maximum": MAX_TOKEN_SECONDS}
+    name, text = _either(ACCOUNT_NAME), _either(_TEXT)
     right = {"enum": [*RANGE_RIGHTS, *CLUSTER_RIGHTS]}
     return {
         "Login": _request({"cookie": _FLAG}, {"user": _TEXT, "password": secret}),
         "SetUser": _request({**fields["User"], "password": password, "password_hash": _either(secret)}),
         "SetRole": _request(fields["Role"]),
         "SetNamespace": _request(fields["Namespace"]),
-        "AddToken": _request({"user": ACCOUNT_NAME, "roles": _list(ACCOUNT_NAME), "ttl": ttl, "note": _TEXT}),
-        "CheckRight": _request({"key": _TEXT, "namespace": ACCOUNT_NAME}, {"user": ACCOUNT_NAME, "right": right}),
+        "AddToken": _request({"user": name, "roles": _either(_list(ACCOUNT_NAME)), "ttl": _either(ttl), "note": text}),
+        "CheckRight": _request({"key": text, "namespace": name}, {"user": ACCOUNT_NAME, "right": right}),
         "CloseCluster": _request({"plaintext": _FLAG}),
     }
 

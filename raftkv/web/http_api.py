@@ -115,7 +115,7 @@ class Api:
             *DashboardRoutes(node, node_routes.ready).routes(),
             *MemberRoutes(node).routes(),
             *SnapshotRoutes(backups).routes(),
-            *AccountRoutes(authorizer).routes(),
+            *AccountRoutes(authorizer, limits).routes(),
             *description.routes(),
         )
         description.described = routes

@@ -98,6 +98,8 @@ def _operation(
         description, schema = query[name]
         if name == "limit" and route.template.startswith(_LISTS):
             schema = LISTED_LIMIT
+        elif name == "from_revision" and route.template == "/v1/audit":
+            schema = {**schema, "minimum": 0}  # accounts can change before the first key does
         parameters.append(_parameter("query", name, description, schema, is_required=name in entry.required))
     if entry.is_store_write:
         parameters += [_parameter("header", name, *described) for name, described in _HEADERS.items()]
