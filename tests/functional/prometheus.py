@@ -12,12 +12,13 @@ from unittest import SkipTest
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from tests.functional.processes import ROOT, FunctionalTestCase, Node, free_port
+from tests.functional.closed_node import ClosedNodeTestCase
+from tests.functional.processes import ROOT, Node, free_port
 
 FILES = ROOT / "deploy" / "prometheus"
 
 
-class PrometheusTestCase(FunctionalTestCase):
+class PrometheusTestCase(ClosedNodeTestCase):
     """A test with one Prometheus."""
 
     def setUp(self) -> None:
@@ -34,6 +35,8 @@ class PrometheusTestCase(FunctionalTestCase):
         (self.folder / "alerts.yml").write_text(re.sub(r"\b(\d+)m\b", lambda m: f"{int(m[1]) * minute_ms}ms", rules))
         targets = [f"127.0.0.1:{node.http_port}" for node in nodes]
         settings = re.sub("targets: .*", f"targets: {targets}", (FILES / "prometheus.yml").read_text())
+        if nodes[0].tls is not None:
+            settings = re.sub(r"# (?=\w+:)", "", settings)
         (self.folder / "prometheus.yml").write_text(settings.replace("15s", "500ms"))
         self._address = f"127.0.0.1:{free_port()}"
         flags = ("--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={self._address}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 from functools import partial
@@ -11,8 +12,9 @@ from functools import partial
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.web.metric_descriptions import METRICS
-from tests.functional.processes import ROOT, FunctionalTestCase
+from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
 from tests.functional.prometheus import FILES, PrometheusTestCase
+from tests.functional.test_manual import commands_of
 
 PROMTOOL = shutil.which("promtool")
 
@@ -24,7 +26,7 @@ class MetricsTests(FunctionalTestCase):
         """A node exports the metrics of the table, with its types and HELP texts, and promtool has no complaint."""
         archive = self.folder / "archive"
         archive.mkdir()
-        node = self.make_node(archiveDir=str(archive))
+        node = self.make_node(archiveDir=str(archive), tls=True)
         node.start()
         self.wait_ready(node)
         self.assertEqual(node.set("k", "v").status, 200)
@@ -53,11 +55,19 @@ class PrometheusTests(PrometheusTestCase):
             self.assertIn(name.removesuffix("_bucket"), METRICS)
 
     def test_scraped(self) -> None:
-        """Each query of the Grafana dashboard has data, and the loss of the only node fires alerts."""
-        node = self.make_node(limits={"maxLeases": 1})
-        node.start()
+        """Each query of the Grafana dashboard has data from a closed node with TLS, whose loss fires alerts."""
+        node = self.closed_node(limits={"maxLeases": 1})
+        self.administer("PUT", "/v1/kv/k?ttl=600", b"v")  # raises an alarm
+        section = (ROOT / "docs" / "monitoring.md").read_text().partition("## Prometheus")[2]
+        script = [
+            f'raftkv() {{ {shlex.join(RAFTKV)} "$@"; }}',
+            *(one.text for one in commands_of(section.splitlines())),
+        ]
+        variables = environment({"RAFTKV_ADDRESSES": "unix:data/n1/control.sock"})
+        subprocess.run(
+            ["bash", "-ec", "\n".join(script)], cwd=self.folder, env=variables, capture_output=True, check=True
+        )
         self.scrape([node], minute_ms=100)
-        self.assertEqual(node.request("PUT", "/v1/kv/k?ttl=600", b"v").status, 200)  # raises an alarm
         for panel in json.loads((ROOT / "deploy" / "grafana" / "raftkv.json").read_text())["panels"]:
             for target in panel["targets"]:
                 query = target["expr"].replace("$job", "raftkv").replace("$__rate_interval", "1m")
