@@ -69,7 +69,7 @@ class AccountManagement:
         command = _SETTERS[kind](name, fields)
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
-            self._check_closing(access, plaintext=False)
+            await self._check_closing(access, plaintext=False)
         await self._change(access, command, f"set the {kind} {name}")
         confirmed: Deferred[RaftKVError | None] = Deferred()
         self._local.confirm(confirmed.callback)
@@ -119,18 +119,23 @@ class AccountManagement:
 
         :param plaintext: whether the members may communicate without TLS.
         """
-        self._check_closing(access, plaintext=plaintext)
+        await self._check_closing(access, plaintext=plaintext)
         await self._change(access, account_commands.set_open(False), "closed the cluster")
         return {"open": False}
 
-    def _check_closing(self, access: Access, *, plaintext: bool) -> None:
+    async def _check_closing(self, access: Access, *, plaintext: bool) -> None:
         accounts = self.accounts_for(access)
         if access.rights.user is None and not any(map(self._can_log_in, accounts.administrators())):
             raise Conflict("no administrator can log in; first add a user with the role admin and a password or token")
-        is_alone = len(self._local.node.local_cluster()["members"]) <= 1
-        if not (plaintext or is_alone or self._local.config.tls_mode == "required"):
+        if plaintext or len(self._local.node.local_cluster()["members"]) <= 1:
+            return
+        plain = ["this node"]
+        if self._local.config.tls_mode == "required":
+            statuses = await self._local.node.member_statuses()  # a member that is down does not prevent it
+            plain = [name for name, status in statuses.items() if status and status.get("tls_mode") == "migrating"]
+        if plain:
             raise Conflict(
-                "the members accept plain text, so any client of their ports can pose as one; "
+                f"members accept plain text ({', '.join(plain)}), so any client of their ports can pose as one; "
                 'set tls.dir without tls.mode, or close the cluster with "plaintext": true'
             )
 

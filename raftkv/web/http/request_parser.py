@@ -89,6 +89,8 @@ def parse_request_line(data: bytes, start: int, end: int) -> RequestLine:
     absolute = _ABSOLUTE_FORM.match(target)
     if absolute is not None:
         authority, rest = absolute[1], target[absolute.end() :]
+        if b"@" in authority:
+            raise BadRequest("request line: expected one host and port, without user and password")
         if not authority or _HOST.fullmatch(authority) is None:
             raise BadRequest(f"request line: expected one host and port, found {shown(authority)}")
         return RequestLine(method, rest if rest[:1] == b"/" else b"/" + rest, minor, authority)
