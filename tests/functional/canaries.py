@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 _MARK = b"canary-secret"
@@ -13,7 +14,8 @@ PASSWORD = f"{_MARK.decode()}-1"  #: for all users of the tests; a wrong or a ne
 _ENCODED = [base64.b64encode(_MARK[shift:])[:12] for shift in range(3)]
 _SECRETS = [re.compile(each) for each in (rb"rkv_[\w-]{43}", b"PRIVATE KEY", *map(re.escape, (_MARK, *_ENCODED)))]
 _HASH = re.compile(rb"\$argon2id\$[^$\s]+\$[^$\s]+\$[\w+/]{8}")
-_PIECE_BYTES = 1 << 22
+_PIECE_BYTES = 1 << 18
+_ZEROS = bytes(_PIECE_BYTES)
 _OVERLAP_BYTES = 100
 
 
@@ -25,8 +27,10 @@ def secrets_in(data: bytes, *, allows_hashes: bool = False) -> list[bytes]:
 
 def secrets_in_file(path: Path, *, allows_hashes: bool = False) -> Iterator[str]:
     """Yield the secrets in a file of any size."""
-    with path.open("rb") as file:
+    with suppress(FileNotFoundError), path.open("rb") as file:  # a daemon that was just killed may remove it
         before = b""
         while piece := file.read(_PIECE_BYTES):
+            if piece == _ZEROS[: len(piece)]:  # most of a log segment
+                continue
             yield from (f"{path}: {found!r}" for found in secrets_in(before + piece, allows_hashes=allows_hashes))
             before = piece[-_OVERLAP_BYTES:]

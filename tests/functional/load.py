@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from itertools import pairwise
+from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
 
@@ -23,13 +24,23 @@ class Load:
     :ivar failed: number of writes that ended with an error.
     """
 
-    def __init__(self, nodes: Sequence[Node], *, writers: int = 8, pause_seconds: float = 0.0) -> None:
+    def __init__(
+        self,
+        nodes: Sequence[Node],
+        *,
+        writers: int = 8,
+        pause_seconds: float = 0.0,
+        prefix: str = "load",
+        **settings: Any,
+    ) -> None:
         """
         :param pause_seconds: time between the writes of one writer.
+        :param settings: more arguments of the clients.
         """
         # The nodes in another order for each half of the writers, so that some begin with a follower.
         urls = [node.url for node in nodes]
-        self._clients = [KVClient(urls[shift:] + urls[:shift], timeout=20.0) for shift in range(len(urls))]
+        self._clients = [KVClient(urls[shift:] + urls[:shift], timeout=20.0, **settings) for shift in range(len(urls))]
+        self._prefix = prefix
         self._pause_seconds = pause_seconds
         self._stopping = False
         self.acknowledged: dict[str, str] = {}
@@ -41,7 +52,7 @@ class Load:
         client = self._clients[number % len(self._clients)]
         count = 0
         while not self._stopping:
-            key, value = f"load/{number}/{count}", f"value {count}"
+            key, value = f"{self._prefix}/{number}/{count}", f"value {count}"
             try:
                 await client.set(key, value)
             except RaftKVError:

@@ -27,7 +27,9 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SkipTest, TestCase
 
 from raftkv.config import SETTINGS
+from raftkv.persistence.disk_reserve import RESERVE_FILE
 from raftkv.transport.certificate_authority import CertificateFolder
+from tests.functional.canaries import secrets_in_file
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TWISTD = [sys.executable, "-c", "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"]
@@ -264,6 +266,7 @@ class FunctionalTestCase(TestCase):
             "nodeID": name,
             "bindAddr": raft_port,
             "dataDir": f"data/{name}",
+            "logLevel": "debug",
             "electionTimeout": 0.5,
             "heartbeatInterval": 0.05,
         }
@@ -377,9 +380,20 @@ class FunctionalTestCase(TestCase):
         for pid in self._daemons():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
+        leaked = self.leaked_secrets()
         if "RAFTKV_KEEP_DATA" not in os.environ:
             # A daemon that has just been killed may still be writing.
             shutil.rmtree(self.folder / "data", ignore_errors=True)
+        self.assertEqual(leaked, [], "secrets in logs or data")
+
+    def leaked_secrets(self) -> list[str]:
+        """Return the passwords, tokens and private keys in all logs and data directories, and hashes in logs (B71)."""
+        logs = {*(node.output for node in self.nodes), *self.folder.rglob("*.log")}
+        data = {
+            path for meta in self.folder.rglob("meta") for path in meta.parent.rglob("*") if path.name != RESERVE_FILE
+        }
+        files = sorted(path for path in logs | data if path.is_file())
+        return [found for path in files for found in secrets_in_file(path, allows_hashes=path not in logs)]
 
     def _daemons(self) -> Iterator[int]:
         """Yield the processes named by pid files and locks of this test's daemons."""
