@@ -71,6 +71,7 @@ def run_trial(name: str, arguments: list[str], settings: Mapping[str, str] | Non
     command = [sys.executable, "-m", "twisted.trial", f"--temp-directory=_trial_temp/{name}", *arguments]
     path = os.pathsep.join([str(ROOT), os.environ.get("PYTHONPATH", "")])
     environment = {**os.environ, **(settings or {}), "PYTHONPATH": path}
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)  # else each of hundreds of nodes compiles the package again
     counts: Counter[str] | None = None
     (ROOT / "_trial_temp").mkdir(exist_ok=True)
     with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True) as trial:

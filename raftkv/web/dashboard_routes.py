@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import gzip
 from dataclasses import dataclass
-from functools import cache
 from hashlib import blake2b
 from importlib.resources import files
 from typing import Final
@@ -60,9 +59,7 @@ class _File:
     tag: bytes
 
 
-@cache
-def _files() -> dict[str, _File]:
-    """Read all files of the dashboard, once: a later upgrade of the package must not mix two versions."""
+def _read_files() -> dict[str, _File]:
     folder = files("raftkv.web") / "dashboard"
     names = [entry.name for entry in folder.iterdir()]
     names += [f"vendor/{entry.name}" for entry in (folder / "vendor").iterdir()]
@@ -84,6 +81,10 @@ def _file(name: str, body: bytes) -> _File:
     )
 
 
+# At import: later, the package may have been upgraded, or the process may run as a user who cannot read it.
+_FILES = _read_files()
+
+
 class DashboardRoutes:
     """Serves the page and its files.
 
@@ -93,7 +94,6 @@ class DashboardRoutes:
     def __init__(self, node: INode, check: Serve) -> None:
         self._node = node
         self._check = check
-        self._files = _files()
 
     def routes(self) -> tuple[HttpRoute, ...]:
         check = RouteMethod(
@@ -117,7 +117,7 @@ class DashboardRoutes:
         if not prefers_html(exchange.headers):
             self._check(exchange, parameters)
             return
-        response = _response(exchange, self._files[_PAGE])
+        response = _response(exchange, _FILES[_PAGE])
         if not self._node.is_ready()[0]:
             headers = tuple(header for header in response.headers if header[0] not in (b"ETag", b"Cache-Control"))
             response = HttpResponse(503, (*headers, NO_STORE), response.body)
@@ -125,7 +125,7 @@ class DashboardRoutes:
 
     def file(self, exchange: Exchange, parameters: Parameters) -> None:
         name = exchange.path[len(_PATH) :]
-        file = self._files.get(name.decode("ascii", "replace"))
+        file = _FILES.get(name.decode("ascii", "replace"))
         if file is None:
             raise NotFound(f"unknown path {shown(exchange.path)}")
         exchange.answer(_response(exchange, file))

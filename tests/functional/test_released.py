@@ -24,9 +24,9 @@ RELEASED = ROOT / "tests" / "released" / REVISION
 
 
 def without_clocks(value: Any) -> Any:
-    """Return a document without the remaining times of leases."""
+    """Return a document without the times of leases and locks."""
     if isinstance(value, dict):
-        return {key: without_clocks(one) for key, one in value.items() if key != "remaining"}
+        return {key: without_clocks(one) for key, one in value.items() if key not in ("remaining", "held")}
     return [without_clocks(one) for one in value] if isinstance(value, list) else value
 
 
