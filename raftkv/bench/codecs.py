@@ -12,7 +12,7 @@ from typing import Final, Protocol, TypeAlias
 from urllib.parse import quote
 
 from raftkv.bench.load import Load
-from raftkv.kvstore.commands import OK, put
+from raftkv.kvstore.commands import OK, REFUSALS, error_of_result, put
 from raftkv.protocols.framing import MIB, FrameLimits, make_unpacker, pack
 from raftkv.protocols.handshake import HELLO, REFUSAL, Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port.rpc_messages import CALL, CONSISTENCY_NUMBERS, ERROR, GET, MAX_ITEMS, RESULT, WRITE
@@ -128,7 +128,10 @@ class RpcCodec:
         return good, bad, b""
 
     def _note(self, result: tuple[int, ...] | None) -> None:
-        self.codes[KEY_NOT_FOUND if result is None else f"status_{result[0]}"] += 1
+        if result is not None and result[0] in REFUSALS and (error := error_of_result(put(b"", b""), result)):
+            self.codes[error.code] += 1
+        else:
+            self.codes[KEY_NOT_FOUND if result is None else f"status_{result[0]}"] += 1
 
     def _refused(self, message: tuple[object, ...], bad: list[int]) -> None:
         if message[0] == REFUSAL:

@@ -116,7 +116,10 @@ class LazyCommands(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Note whether the command has the option ``--json``, also if its arguments turn out to be invalid."""
         ctx.meta[_AS_JSON] = "--json" in takewhile(lambda argument: argument != "--", args)
-        return super().parse_args(ctx, args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            ctx.fail(f"No such option {error.option_name!r} here. Options follow the command: raftkv get KEY --json")
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. Errors of the client, and with ``--json`` all errors, are printed by :mod:`.failures`."""

@@ -270,6 +270,8 @@ _token_id = click.argument("token_id", metavar="ID", callback=check_text)
 @cluster_command
 def add_token(calls: ClusterCalls, /, **fields: Any) -> None:
     """Create a token for USER, or for yourself, and print it."""
+    if fields["user"] == "":  # an unset variable in a script must not create a token of the administrator
+        raise click.UsageError("USER is empty.")
     created = calls.request("POST", _PATHS["token"], _given(fields))
     calls.show(created, created["token"])
     calls.note(f"The token is shown only once. Its id is {created['id']}.")

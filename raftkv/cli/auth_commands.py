@@ -85,7 +85,7 @@ def status(calls: ClusterCalls) -> None:
     """Show your user and rights, and whether the cluster is open."""
     own = calls.request("GET", "/v1/auth/self")
     until = f" until {own['expires']}" if own["expires"] else ""
-    how = "" if own["how"] == "anonymous" else f" (by {own['how']}{until})"
+    how = "" if own["how"] in ("anonymous", "control") else f" (by {own['how']}{until})"
     calls.show(own, f"the cluster is {'open' if own['open'] else 'closed'}; you are {own['user']}{how}")
     if not calls.as_json:
         print_table(("rights", "namespace", "on"), rights_rows(own))

@@ -197,7 +197,8 @@ class ClusterCalls:
 
     def variables(self) -> dict[str, str]:
         """Return the environment variables with which the commands of a child process use the same cluster."""
-        return {"RAFTKV_ADDRESSES": ",".join(self.urls), **self.settings.variables()}
+        # Without the token of a login, which has to stay bound to its addresses.
+        return {"RAFTKV_ADDRESSES": ",".join(self.urls), **self._settings.variables()}
 
     def note(self, text: str) -> None:
         """Print a remark for people on standard error, unless the output is JSON."""

@@ -303,13 +303,16 @@ def ask_status(config: NodeConfig) -> dict[str, Any] | None:
     The result is empty for a ready node of a closed cluster that has no control socket.
     """
     path = config.control_socket_path
-    urls = [f"unix:{_short(path)}", _url(config)] if os.path.exists(path) else [_url(config)]
 
     def get(target: str) -> tuple[int, bytes]:
+        urls = [f"unix:{_short(path)}", _url(config)] if os.path.exists(path) else [_url(config)]
         node = connect(urls, ConnectionSettings(ca=_authority(config)), patience_seconds=0)
         return node.request("GET", target, {}, timeout_seconds=_TIMEOUT_SECONDS) or (0, b"")
 
     try:
+        # A node that is starting has no socket yet. Wait for it, so as not to appear among the anonymous callers.
+        if not os.path.exists(path) and get("/health/live")[0] != 200:
+            return None
         status, body = get("/v1/status")
         if status == 200:
             return dict(json.loads(body))

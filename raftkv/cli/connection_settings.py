@@ -104,10 +104,13 @@ def connection_options(command: Callable[..., None]) -> Callable[..., None]:
 def take_settings(options: dict[str, Any]) -> ConnectionSettings:
     """Remove the values of :func:`connection_options` from those of a command, and return them."""
     ca, cert, key, token_file = (options.pop(f"{name}_file", None) for name in ("ca", "cert", "key", "token"))
+    namespace = options.pop("namespace", None)
+    if namespace == "":  # an unset variable in a script must not select other keys
+        raise click.UsageError("--namespace is empty; expected a name, such as default.")
     if key and not cert:
         raise click.UsageError("--key is the private key of --cert, which is missing.")
     token = os.environ.get(TOKEN_VARIABLE, "").strip() or None
-    if token_file:
+    if token_file is not None:
         try:
             with open(token_file, encoding="utf-8-sig", errors="replace") as file:
                 token = file.read(1024).strip()
@@ -115,7 +118,7 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
             raise click.UsageError(f"--token-file: {error.strerror}") from None
     if token is not None and not re.fullmatch(r"[!-~]+", token):
         raise click.UsageError(f"{token_file or TOKEN_VARIABLE}: expected only a token, which begins with rkv_")
-    return ConnectionSettings(ca, cert, key, token, options.pop("namespace", None) or None)
+    return ConnectionSettings(ca, cert, key, token, namespace)
 
 
 def stored_token(urls: Sequence[str]) -> str | None:

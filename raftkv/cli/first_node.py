@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 _NEXT_NODE_SECONDS = 0.25  # after which the next address is tried too, while the connection to the last is pending
 _CONNECT_SECONDS = 3.0  # to wait for connections that are neither accepted nor refused
 _TLS = "TLS: "  # begins the reason of a failed handshake
+_MAX_PATH_BYTES = 107
 _READ_BYTES = 256 * 1024
 
 
@@ -171,7 +172,10 @@ def _endpoints(urls: Sequence[str], reasons: dict[str, str]) -> Iterator[tuple[s
     """Yield the addresses of all nodes; a host name can have several."""
     for url in urls:
         if url.startswith("unix:"):
-            yield url, socket.AF_UNIX, url.removeprefix("unix:")
+            if len(os.fsencode(path := url.removeprefix("unix:"))) > _MAX_PATH_BYTES:
+                reasons[url] = "the path is too long for a socket; use a relative one"
+            else:
+                yield url, socket.AF_UNIX, path
             continue
         parts = urlsplit(url)
         port = parts.port or (443 if parts.scheme == "https" else 80)

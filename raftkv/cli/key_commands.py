@@ -206,10 +206,11 @@ def delete(
 def _delete_prefix(calls: ClusterCalls, prefix: str, yes: bool, lock: Fence | None) -> None:
     with calls.client() as client:
         if not prefix and not yes:
-            keys = counted(client.count(), "key")
+            where = f"namespace {calls.settings.namespace}" if calls.settings.namespace else "cluster"
+            keys = f"{counted(client.count(), 'key')} of the {where}"
             if not sys.stdin.isatty():
-                raise Failure(f"add --yes to delete all {keys} of the cluster", "not_confirmed")
-            click.confirm(f"Delete all {keys} of the cluster?", abort=True, err=True)
+                raise Failure(f"add --yes to delete all {keys}", "not_confirmed")
+            click.confirm(f"Delete all {keys}?", abort=True, err=True)
         result = client.delete_prefix(prefix, lock=lock)
     calls.show(
         {"deleted": result.deleted, "revision": result.revision},

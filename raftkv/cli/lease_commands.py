@@ -225,4 +225,4 @@ def _hold(
         message = f"the lock {name!r} was lost"
     else:
         raise SystemExit(status)
-    raise Failure(message, "lock_not_held", exit_code=CONDITION_STATUS)
+    raise Failure(message, "lock_not_held", outcome="unknown", exit_code=CONDITION_STATUS)

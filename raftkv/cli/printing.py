@@ -122,7 +122,10 @@ def replacing_file(path: str) -> Iterator[IO[bytes]]:
             yield file
         return
     folder, name = os.path.split(os.path.realpath(path))
-    descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=f"{name}.")
+    try:
+        descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=f"{name}.")
+    except OSError as error:
+        raise click.ClickException(f"cannot write {path}: {error.strerror}") from None
     try:
         with open(descriptor, "wb") as file:
             yield file

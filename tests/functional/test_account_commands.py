@@ -51,6 +51,8 @@ class ClosedClusterTests(CommandTestCase):
             self.assertIn(self.documents(f"{kind} show {name}")[0], self.documents(f"{kind} list"))
             self.assertEqual([self.error(f"{kind} add {name}"), self.error(f"{kind} set b")], ["conflict", "not_found"])
 
+        for line in ("token add ''", "delete k --namespace ''", "ls --token-file ''"):  # unset variables of a script
+            self.call(line, status=2)
         (token,) = self.documents("token add ci --ttl 1d --note builds")
         self.assertIn("builds", self.call(f"token show {token['id']}"))
         (self.folder / "token").write_text(token["token"] + "\r\n")
@@ -110,6 +112,7 @@ class ClosedClusterTests(CommandTestCase):
         for via in ("native", "http", "client"):
             self.call(f"bench --via {via} --requests 40 --outstanding 4 --value-bytes 50000 --work mixed --namespace b")
         self.assertEqual(self.call("ls"), "")
+        self.assertIn("unauthenticated", self.call(f"bench --requests 1 {self.control}", status=1))
         self.call("logout")
         for line in ("status", "doctor", save, "bench"):
             self.assertEqual(self.error(line), "unauthenticated")

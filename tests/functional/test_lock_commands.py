@@ -24,6 +24,8 @@ class LockCommandTests(CommandTestCase):
         """A candidate runs after the leader has resigned, with a larger token that fences its writes."""
         first = self.spawn("elect", "e", "--value", "one")
         self.assertEqual(first.stdout.readline(), "elections/e=1\n")
+        observer = self.spawn("elect", "e", "--observe")
+        self.assertEqual(observer.stdout.readline(), "one\n")
         self.assertEqual(self.call("elect e --leader"), "one\n")
         self.assertEqual(self.documents("elect e --wait 0", status=3)[0]["error"]["code"], "lock_held")
         second = self.spawn("elect", "e", "sh", "-c", f"{shlex.join(RAFTKV)} set k $RAFTKV_LOCK_TOKEN; exit 7")
