@@ -13,9 +13,9 @@ from rich.console import Console
 from benchmarks import chart, report
 from benchmarks.load import wrk
 from benchmarks.peers import PEERS, Peer
-from benchmarks.results import Session, interleaved
-from benchmarks.runs import Contestant, Lengths, contestants_of, run
-from benchmarks.workloads import WORKLOADS, Workload, chosen, quick
+from benchmarks.results import Session, interleaved, machine
+from benchmarks.runs import Contestant, Lengths, Runs, contestants_of
+from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
 
 
 @click.command()
@@ -29,6 +29,7 @@ from benchmarks.workloads import WORKLOADS, Workload, chosen, quick
 @click.option("--seconds", default=5.0, show_default=True, help="Duration of each measurement.")
 @click.option("--warmup", default=1.0, show_default=True, help="Seconds before each measurement.")
 @click.option("--rounds", default=3, show_default=True, help="Number of runs of each contestant.")
+@click.option("--brief", "is_brief", is_flag=True, help="The main workloads beside etcd, in rounds of one second.")
 @click.option("--quick", "is_quick", is_flag=True, help="One short round with few keys, to test the benchmark.")
 @click.option(
     "--data",
@@ -39,7 +40,7 @@ from benchmarks.workloads import WORKLOADS, Workload, chosen, quick
 )
 @click.option("--json", "json_path", type=click.Path(), help="Write all results to this file as JSON.")
 @click.option("--chart", "chart_path", type=click.Path(), help="Write a chart to this SVG file.")
-@click.option("--page", type=click.Path(), help="Write the tables to this Markdown file for the manual.")
+@click.option("--page", type=click.Path(), help="Write the table to this Markdown file for the manual.")
 def main(
     only_list: bool,
     names: tuple[str, ...],
@@ -47,6 +48,7 @@ def main(
     seconds: float,
     warmup: float,
     rounds: int,
+    is_brief: bool,
     is_quick: bool,
     data: str,
     json_path: str | None,
@@ -62,10 +64,15 @@ def main(
         works = chosen(names)
     except KeyError as error:
         raise click.UsageError(f"unknown workload {error.args[0]!r}; see --list") from None
+    if is_brief:
+        works, peers = works if names else BRIEF, peers or ("raftkv", "etcd")
+        seconds, warmup = min(seconds, 1.0), min(warmup, 0.2)
     if is_quick:
         works, rounds, seconds, warmup = tuple(map(quick, works)), 1, min(seconds, 1.0), min(warmup, 0.3)
     contestants = [PEERS[name] for name in peers] if peers else list(PEERS.values())
-    session = Session(works=works, seconds=seconds, rounds=rounds, is_quick=is_quick)
+    session = Session(works=works, seconds=seconds, rounds=rounds, is_quick=is_quick, is_brief=is_brief)
+    session.machine = machine()
+    session.versions = {peer.name: peer.version() for peer in contestants if not peer.missing()}
     folder = Path(tempfile.mkdtemp(prefix="raftkv-bench-", dir=data))
     try:
         measure(session, contestants, Lengths(seconds=seconds, warmup_seconds=warmup), folder)
@@ -79,7 +86,7 @@ def main(
     if chart_path:
         Path(chart_path).write_text(chart.draw(session))
     if page:
-        report.write_page(session, Path(page), Path(chart_path or "performance.svg").name)
+        Path(page).write_text(report.page(session, Path(chart_path or "performance.svg").name))
     if session.failed:
         raise SystemExit(1)
 
@@ -97,6 +104,7 @@ def list_all(console: Console) -> None:
 def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[tuple[Peer, Contestant]]:
     """Return the contestants of a workload; for the others, record why they are missing."""
     taking_part: list[tuple[Peer, Contestant]] = []
+    interfaces = 1 if session.is_brief else None
     for peer in contestants:
         lack, refusal = peer.missing(), peer.refusal(work)
         if lack:
@@ -104,7 +112,7 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
         elif refusal:
             note = f"{peer.name} in {work.name}: {refusal}"
         else:
-            taking_part += [(peer, contestant) for contestant in contestants_of(peer, work)]
+            taking_part += [(peer, contestant) for contestant in contestants_of(peer, work)[:interfaces]]
             continue
         if note not in session.missing:
             session.missing.append(note)
@@ -114,15 +122,16 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
 def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder: Path) -> None:
     """Run all workloads. A run that fails is recorded, and the others continue."""
     progress = Console(stderr=True, markup=False)
-    if any(work.kind == "http" for work in session.works) and not wrk.is_installed():
+    if any(work.kind in ("http", "gateway") for work in session.works) and not wrk.is_installed():
         session.missing.append("wrk: a slower loop in Python sends the HTTP requests")
     for work in session.works:
-        for number, (peer, contestant) in interleaved(session.rounds, entrants(session, contestants, work)):
-            progress.print(f"{work.name}, round {number}: {contestant}", highlight=False)
-            try:
-                session.samples.append(run(peer, contestant, work, number, lengths, folder))
-            except (RuntimeError, OSError) as error:
-                session.failed.append(f"{work.name}, round {number}, {contestant}: {error}")
+        with Runs(work, lengths, folder, keeps_clusters=session.is_brief) as runs:
+            for number, (peer, contestant) in interleaved(session.rounds, entrants(session, contestants, work)):
+                progress.print(f"{work.name}, round {number}: {contestant}", highlight=False)
+                try:
+                    session.samples.append(runs.run(peer, contestant, number))
+                except (RuntimeError, OSError) as error:
+                    session.failed.append(f"{work.name}, round {number}, {contestant}: {error}")
 
 
 if __name__ == "__main__":

@@ -55,15 +55,15 @@ def bars(lines: Sequence[Line], top: float) -> tuple[list[str], float]:
 def curve(axis: str, series: Mapping[str, Sequence[tuple[int, float]]], top: float) -> list[str]:
     """Draw writes per second of each contestant as the workload grows, on logarithmic scales."""
     points = [point for each in series.values() for point in each if point[1] > 0]
-    if not points:
-        return []
     xs = sorted({x for x, _ in points})
+    if len(xs) < 2:
+        return []
     high = max(y for _, y in points)
     low = min(y for _, y in points)
     bottom, left, right = top + _CHART_HEIGHT - 40, 90, _WIDTH - 130
 
     def place(x: float, y: float) -> tuple[float, float]:
-        across = math.log(x / xs[0]) / math.log(xs[-1] / xs[0]) if len(xs) > 1 else 0.5
+        across = math.log(x / xs[0]) / math.log(xs[-1] / xs[0])
         up = math.log(y / low) / math.log(high / low) if high > low else 0.5
         return left + across * (right - left), bottom - up * (bottom - top - 40)
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
+import ssl
 import subprocess
 import time
 import urllib.error
@@ -21,6 +23,13 @@ def free_ports(count: int) -> list[int]:
     for each in sockets:
         each.close()
     return ports
+
+
+def version_of(program: str) -> str:
+    """Return the number that a program prints for ``--version``."""
+    output = subprocess.run([program, "--version"], capture_output=True, text=True, check=False).stdout
+    found = re.search(r"\d+(\.\d+)+", output)
+    return found[0] if found else "unknown"
 
 
 class Server:
@@ -126,10 +135,12 @@ def wait_until(what: str, holds: Callable[[], bool], servers: Sequence[Server], 
     return time.monotonic() - began
 
 
-def http_get(url: str, data: bytes | None = None, timeout_seconds: float = 1.0) -> bytes | None:
+def http_get(
+    url: str, data: bytes | None = None, timeout_seconds: float = 1.0, tls: ssl.SSLContext | None = None
+) -> bytes | None:
     """Return the body of a response with status 200, else ``None``; with ``data`` it is a POST."""
     try:
-        with urllib.request.urlopen(url, data, timeout=timeout_seconds) as answer:
+        with urllib.request.urlopen(url, data, timeout=timeout_seconds, context=tls) as answer:
             body: bytes = answer.read()
     except (urllib.error.URLError, OSError):
         return None

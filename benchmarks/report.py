@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import datetime
+import textwrap
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Final
 
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.results import HOME, Line, Session, machine
+from benchmarks.results import HOME, Line, Session
 
 BUSY: Final = 0.7  # a load average before the first run that affects the results
 
@@ -62,7 +62,8 @@ def details(line: Line) -> tuple[str, ...]:
 
 def remarks(session: Session) -> Iterator[str]:
     """Yield what a reader has to know about the results."""
-    yield f"{session.rounds} rounds of {session.seconds:g} s each, contestants in turn, a new cluster for each run."
+    unit = "workload" if session.is_brief else "run"
+    yield f"{session.rounds} rounds of {session.seconds:g} s each, contestants in turn, a new cluster for each {unit}."
     if session.is_quick:
         yield "This was a quick run, which only shows that everything works; do not use its results."
     if session.foreign_load > BUSY:
@@ -87,61 +88,44 @@ def show(session: Session, console: Console) -> None:
         console.print(remark, highlight=False)
 
 
-def write_page(session: Session, path: Path, chart: str) -> None:
-    """Write the figures for the manual.
+def page(session: Session, chart: str) -> str:
+    """Return the page for the manual: what ran where, one table of medians, and the chart.
 
     :param chart: file name of the chart.
     """
-    facts = machine()
-    run = (
+    facts, lines = session.machine, session.lines()
+    versions = ", ".join(f"{_NAMES.get(name, name)} {version}" for name, version in session.versions.items())
+    sentences = (
         f"Run of {datetime.datetime.now(datetime.UTC):%Y-%m-%d} with revision `{facts['revision']}` on "
-        f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, Python {facts['python']}."
+        f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, Python {facts['python']}, {versions}.",
+        *remarks(session),
+        *(f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`." for line in _failed(lines)),
+        "Figures are medians; ± is half the distance between the best and the worst round.",
     )
-    path.write_text(page(session.lines(), " ".join((run, *remarks(session))), chart))
+    rivals = [*dict.fromkeys(line.contestant.rival for line in lines if line.contestant.peer != HOME)]
+    head = ("workload", HOME, *(_NAMES.get(name, name) for name in rivals), "raftkv : etcd")
+    table = _markdown([head, *(_row(line, lines, rivals) for line in lines if line.contestant.peer == HOME)])
+    introduction = textwrap.fill(" ".join(sentences), 120, break_on_hyphens=False)
+    return f"{introduction}\n\n{table}\n\n![raftkv compared with etcd]({chart})\n"
 
 
-def page(lines: Sequence[Line], introduction: str, chart: str) -> str:
-    """Return the page: the medians side by side, the chart, and the details of each contestant."""
-    parts = [introduction]
-    for heading, names, group in _groups(lines):
-        heads = ("workload", *(_NAMES.get(name, name) for name in names), "raftkv : etcd")
-        parts += [f"**{heading}**", _markdown([heads, *_pivot(group, names)])]
-    parts.append(f"![raftkv compared with etcd]({chart})")
+def _failed(lines: Sequence[Line]) -> list[Line]:
+    """Return a line for each run with errors. During a failover, they are expected."""
     first = [line for line in lines if line.measure == line.work.measures[0]]
-    rows = [(line.work.name, str(line.contestant), *details(line), f"{line.errors:.0f}") for line in first]
-    parts += [
-        "**Details**: spread is the difference between the best and the worst round, relative to the median. CPU time "
-        "is that of all servers together, memory that of the largest.",
-        _markdown([("workload", "contestant", "spread", *_DETAILS, "errors"), *rows]),
-    ]
-    return "\n\n".join(parts) + "\n"
+    return [line for line in first if line.errors and line.work.kind != "failover"]
 
 
-def _groups(lines: Sequence[Line]) -> Iterator[tuple[str, tuple[str, ...], list[Line]]]:
-    """Yield tables of lines with the same contestants: HTTP interfaces differ between reads and writes."""
-    kinds = {"native": [], "http": [], "growing": []}  # type: dict[str, list[Line]]
-    for line in lines:
-        kinds["growing" if line.work.chart else "http" if line.work.kind == "http" else "native"].append(line)
-    for heading, name in (("Native protocols", "native"), ("Growing workloads", "growing")):
-        if kinds[name]:
-            yield heading, tuple(dict.fromkeys(str(line.contestant) for line in kinds[name])), kinds[name]
-    for heading, is_put in (("HTTP writes", True), ("HTTP reads", False)):
-        group = [line for line in kinds["http"] if (line.work.operation == "put") == is_put]
-        if group:
-            yield heading, tuple(dict.fromkeys(str(line.contestant) for line in group)), group
+def _row(ours: Line, lines: Sequence[Line], rivals: Sequence[str]) -> tuple[str, ...]:
+    found = {line.contestant.rival: line for line in lines if (line.work, line.measure) == (ours.work, ours.measure)}
+    name = f"{title(ours)} (`{ours.contestant.interface}`)" if ours.contestant.interface else title(ours)
+    return (name, _cell(ours), *(_cell(found.get(rival)) for rival in rivals), number(ours.ratios.get("etcd")))
 
 
-def _pivot(lines: Sequence[Line], names: Sequence[str]) -> Iterator[tuple[str, ...]]:
-    """Yield a row for each measure of each workload, with a column for each contestant."""
-    for work, measure in dict.fromkeys((line.work, line.measure) for line in lines):
-        found = {str(line.contestant): line for line in lines if line.work == work and line.measure == measure}
-        medians = (median_text(found[name]).replace(" ", "\u00a0") if name in found else "-" for name in names)
-        ours = next((line for line in found.values() if line.contestant.peer == HOME), None)
-        yield (
-            f"{title(next(iter(found.values())))} (`{work.name}`)",
-            *medians,
-            number(ours.ratios.get("etcd") if ours else None),
-        )
+def _cell(line: Line | None) -> str:
+    if line is None or not line.rounds:
+        return "-"
+    text = median_text(line).replace(" ", "\u00a0")
+    return f"{text} ±{50 * line.spread:.0f}%" if line.rounds > 1 else text
 
 
 def _markdown(rows: Sequence[Sequence[str]]) -> str:

@@ -42,6 +42,8 @@ class Line:
 class Session:
     """Everything that was measured in one run of the command.
 
+    :ivar is_brief: whether each system has one HTTP interface, and keeps its cluster for all rounds of a workload.
+    :ivar versions: of the systems, by name.
     :ivar missing: which contestants did not take part in which workload, and why.
     :ivar failed: which runs failed, and why.
     """
@@ -50,6 +52,10 @@ class Session:
     seconds: float
     rounds: int
     is_quick: bool
+    is_brief: bool = False
+    # Read at the start: the files that a session writes would mark the revision as changed.
+    machine: Mapping[str, Any] = field(default_factory=dict)
+    versions: Mapping[str, str] = field(default_factory=dict)
     samples: list[Sample] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
     failed: list[str] = field(default_factory=list)
@@ -105,11 +111,13 @@ class Session:
         """Return everything for JSON."""
         return {
             "made": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-            "machine": machine(),
+            "machine": self.machine,
             "load_average_before": self.foreign_load,
             "seconds": self.seconds,
             "rounds": self.rounds,
             "is_quick": self.is_quick,
+            "is_brief": self.is_brief,
+            "versions": self.versions,
             "missing": self.missing,
             "failed": self.failed,
             "lines": [
@@ -144,7 +152,7 @@ def machine() -> dict[str, Any]:
         "revision": result.stdout.strip() or "unknown",
         "processor": model,
         "cores": os.cpu_count(),
-        "system": platform.platform(),
+        "system": f"{platform.system()} {platform.release().partition('-')[0]}",
         "python": platform.python_version(),
     }
 

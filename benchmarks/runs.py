@@ -1,6 +1,6 @@
-"""Runs one workload on a new cluster of one contestant, and returns the figures.
+"""Runs one workload on a cluster of one contestant, and returns the figures.
 
-No other contestant is running meanwhile. The load generator is a separate process. CPU time and memory of the servers
+No other contestant has a load meanwhile. The load generator is a separate process. CPU time and memory of the servers
 are read after the warm-up and at the end.
 """
 
@@ -8,24 +8,26 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.load import wrk
+from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
 from benchmarks.processes import Server, wait_until
-from benchmarks.workloads import Workload
+from benchmarks.workloads import VALUE_BYTES, Workload
 from raftkv.bench.load import Load
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
+_GRPC_CONNECTIONS: Final = 16
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
 
@@ -81,24 +83,46 @@ def contestants_of(peer: Peer, work: Workload) -> tuple[Contestant, ...]:
     return (Contestant(peer=peer.name),)
 
 
-def run(
-    peer: Peer, contestant: Contestant, work: Workload, round_number: int, lengths: Lengths, folder: Path
-) -> Sample:
-    """Run one workload on one contestant.
+class Runs(ExitStack):
+    """The runs of one workload. Clusters that are kept end with this context.
 
-    :param folder: on the disk to measure; the run uses a temporary subfolder.
-    :raises RuntimeError: a server or the generator has failed; the message has its last output.
+    :param folder: on the disk to measure; each cluster uses a temporary subfolder.
+    :param keeps_clusters: whether a contestant has the same cluster in all rounds, if the workload allows it.
     """
-    load_average = os.getloadavg()[0]
-    own = Path(tempfile.mkdtemp(prefix=f"{peer.name}-", dir=folder))
-    try:
-        with running(peer.cluster(own, work, contestant.interface)) as cluster:
-            if work.preloaded:
-                _preload(peer, cluster, work)
+
+    def __init__(self, work: Workload, lengths: Lengths, folder: Path, *, keeps_clusters: bool) -> None:
+        super().__init__()
+        self._work = work
+        self._lengths = lengths
+        self._folder = folder
+        # etcd keeps every version, so large values would fill its quota.
+        self._keeps_clusters = keeps_clusters and work.kind != "failover" and work.value_bytes <= VALUE_BYTES
+        self._kept: dict[Contestant, tuple[Cluster, Lengths]] = {}
+
+    def run(self, peer: Peer, contestant: Contestant, round_number: int) -> Sample:
+        """Run the workload on one contestant.
+
+        :raises RuntimeError: a server or the generator has failed; the message has its last output.
+        """
+        work, load_average = self._work, os.getloadavg()[0]
+        with ExitStack() as stack:
+            cluster, lengths = self._kept.get(contestant) or self._start(peer, contestant, stack)
             figures = _KINDS[work.kind](peer, cluster, work, contestant, lengths)
-    finally:
-        shutil.rmtree(own, ignore_errors=True)
-    return Sample(work=work.name, contestant=contestant, round=round_number, figures=figures, load_average=load_average)
+            if self._keeps_clusters:
+                if work.kind in ("http", "gateway"):
+                    lengths = replace(lengths, warmup_seconds=0.0)  # that of wrk is another process, for the servers
+                self._kept[contestant] = (cluster, lengths)
+                self.push(stack.pop_all())
+        return Sample(
+            work=work.name, contestant=contestant, round=round_number, figures=figures, load_average=load_average
+        )
+
+    def _start(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> tuple[Cluster, Lengths]:
+        own = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{peer.name}-", dir=self._folder))).resolve()
+        cluster = stack.enter_context(running(peer.cluster(own, self._work, contestant.interface)))
+        if self._work.preloaded:
+            _preload(peer, cluster, self._work, contestant)
+        return cluster, self._lengths
 
 
 def _leader_first(cluster: Cluster, address: Callable[[int], str]) -> tuple[str, ...]:
@@ -125,12 +149,35 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
     )
 
 
-def _preload(peer: Peer, cluster: Cluster, work: Workload) -> None:
+def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Lengths) -> Load:
+    return Load(
+        generator="wrk" if wrk.is_installed() else "closed",
+        protocol="http",
+        addresses=_leader_first(cluster, cluster.http_address)[:1],
+        operation=work.operation,
+        outstanding=work.outstanding,
+        connections=work.outstanding,
+        value_bytes=work.value_bytes,
+        keys=work.keys,
+        warmup_seconds=lengths.warmup_seconds,
+        seconds=lengths.seconds,
+        interface=interface,
+        tls=work.tls,
+        ca_file=cluster.authority,
+    )
+
+
+def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant) -> None:
     """Write every key once."""
-    outstanding = max(1, min(_PRELOAD_OUTSTANDING, _PRELOAD_BYTES // work.value_bytes))
-    quiet = Lengths(warmup_seconds=0.0)
-    load = _native_load(peer, cluster, replace(work, kind="native", operation="put"), quiet)
-    result = generate(replace(load, outstanding=outstanding, requests=work.keys), cluster.servers)
+    puts, quiet = replace(work, kind="native", operation="put"), Lengths(warmup_seconds=0.0)
+    if contestant.interface == "retired v2 API":  # it has a store of its own
+        load = replace(_http_load(cluster, puts, contestant.interface, quiet), generator="closed")
+    elif work.tls:  # the generator does not negotiate HTTP/2
+        load = replace(_http_load(cluster, puts, peer.interfaces(puts)[0], quiet), generator="closed")
+    else:
+        outstanding = max(1, min(_PRELOAD_OUTSTANDING, _PRELOAD_BYTES // work.value_bytes))
+        load = replace(_native_load(peer, cluster, puts, quiet), outstanding=outstanding)
+    result = generate(replace(load, requests=work.keys), cluster.servers)
     if result["errors"]:
         raise RuntimeError(f"{result['errors']:.0f} of {work.keys} keys could not be written before the measurement")
 
@@ -201,25 +248,16 @@ def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, length
 
 
 def _http(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, lengths: Lengths) -> Figures:
-    """Measure HTTP. Keys are written over the same interface, because etcd's two versions have separate stores."""
-    has_wrk = wrk.is_installed()
-    load = Load(
-        generator="wrk" if has_wrk else "closed",
-        protocol="http",
-        addresses=_leader_first(cluster, cluster.http_address)[:1],
-        operation=work.operation,
-        outstanding=work.outstanding,
-        connections=work.outstanding,
-        value_bytes=work.value_bytes,
-        keys=work.keys,
-        warmup_seconds=lengths.warmup_seconds,
-        seconds=lengths.seconds,
-        interface=contestant.interface,
-    )
-    if work.preloaded and contestant.interface == "retired v2 API":
-        filling = replace(load, generator="closed", operation="put", outstanding=64, connections=64, requests=work.keys)
-        generate(filling, cluster.servers)
-    return generate(load, cluster.servers)
+    return generate(_http_load(cluster, work, contestant.interface, lengths), cluster.servers)
+
+
+def _gateway(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return generate(_http_load(cluster, work, "v3 gateway", lengths), cluster.servers)
+
+
+def _grpc(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    load = _http_load(cluster, work, LIKE_GO, lengths)
+    return generate(replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS), cluster.servers)
 
 
 def _failover(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -305,6 +343,8 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "client": _native,
     "threads": _threads,
     "http": _http,
+    "gateway": _gateway,
+    "grpc": _grpc,
     "failover": _failover,
     "footprint": _footprint,
     "snapshot": _snapshot,

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 Better = Literal["higher", "lower"]
-Kind = Literal["native", "client", "threads", "http", "failover", "footprint", "snapshot"]
+Kind = Literal["native", "client", "threads", "http", "gateway", "grpc", "failover", "footprint", "snapshot"]
 Operation = Literal["put", "get", "get-stale", "mixed"]
 
 KEYS: Final = 10_000  #: default
@@ -34,11 +34,12 @@ class Workload:
     """One workload; each of its measures is a line of the table.
 
     :ivar kind: ``native`` uses the system's own protocol with a lean generator, ``client`` an asynchronous client for
-        Python, ``threads`` a blocking one.
+        Python, ``threads`` a blocking one. ``gateway`` and ``grpc`` use etcd's API of both raftkv and etcd.
     :ivar operation: ``mixed`` alternates between ``get`` and ``put``.
     :ivar outstanding: concurrent requests; over HTTP, connections.
     :ivar keys: all are used equally often.
     :ivar preloaded: whether all keys are written before the measurement.
+    :ivar tls: whether clients and members connect with TLS.
     :ivar chart: name of the chart that the workload is a point of, and its horizontal position.
     """
 
@@ -52,6 +53,7 @@ class Workload:
     keys: int = KEYS
     preloaded: bool = False
     nodes: int = 3
+    tls: bool = False
     chart: tuple[str, int] | None = None
 
 
@@ -72,14 +74,13 @@ def _main_works() -> Iterator[Workload]:
         )
 
     def http(title: str, operation: Operation, outstanding: int, measures: tuple[Measure, ...]) -> Workload:
-        made = native(title, operation, outstanding, measures)
+        made = native(f"HTTP: {title}", operation, outstanding, measures)
         return replace(made, kind="http", name=f"http-{made.name}")
 
     yield native("puts, 1,000 outstanding", "put", 1000, _RATE)
     yield native("puts, 64 outstanding", "put", 64, _RATE)
     yield native("linearizable reads, 1,000 outstanding", "get", 1000, _RATE)
     yield native("one put at a time", "put", 1, _LATENCY)
-    yield http("one put at a time", "put", 1, _LATENCY)
     yield Workload(
         name="client-put-64",
         title="puts by a Python client, 64 outstanding",
@@ -96,9 +97,20 @@ def _main_works() -> Iterator[Workload]:
         measures=_RATE,
         preloaded=True,
     )
+    yield http("one put at a time", "put", 1, _LATENCY)
     yield http("puts, 64 connections", "put", 64, _RATE)
     yield http("linearizable reads, 64 connections", "get", 64, _RATE)
     yield http("stale reads, 64 connections", "get-stale", 64, _RATE)
+    both = (native("puts", "put", 64, _RATE), native("linearizable reads", "get", 64, _RATE))
+    for work in both:
+        title = f"HTTPS: {work.title}, 64 connections"
+        yield replace(work, kind="http", name=f"https-{work.name}", title=title, tls=True)
+    for work in both:
+        title = f"etcd's gateway, one node: {work.title}, 64 connections"
+        yield replace(work, kind="gateway", name=f"gateway-{work.name}", title=title, nodes=1)
+    for work in both:
+        title = f"etcd's gRPC, one node: {work.title}, 64 outstanding"
+        yield replace(work, kind="grpc", name=f"grpc-{work.name}", title=title, nodes=1)
     yield Workload(
         name="failover",
         title="from kill -9 of the leader to the next successful write",
@@ -148,6 +160,8 @@ def _growing_works() -> Iterator[Workload]:
 
 
 WORKLOADS: Final = (*_main_works(), *_growing_works())
+#: For a brief run: the main workloads, and the largest values and cluster.
+BRIEF: Final = tuple(work for work in WORKLOADS if work.chart in (None, ("value bytes", 65536), ("nodes", 5)))
 
 
 def chosen(names: tuple[str, ...]) -> tuple[Workload, ...]:

@@ -10,14 +10,20 @@ from __future__ import annotations
 
 import struct
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import cache
+from itertools import chain, cycle, repeat
+from random import Random
 from typing import Final
 
+import hpack
+
 from raftkv.bench.load import Load
+from raftkv.etcd.protobuf_schema import varint
 
 _DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 _END_STREAM, _END_HEADERS, _ACK = 0x1, 0x4, 0x1
-_HEADER_TABLE_SIZE, _ENABLE_PUSH, _INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 1, 2, 4, 5
+_ENABLE_PUSH, _INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 2, 4, 5
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _LARGE_WINDOW: Final = 2**31 - 1
 _FIRST_WINDOW: Final = 65535  # of a connection, until it is raised (RFC 9113, 6.9.2)
@@ -37,19 +43,14 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return _FRAME_HEAD.pack(size >> 16, size & 0xFFFF, kind, flags, stream) + payload
 
 
-def varint(number: int) -> bytes:
-    """Return a number as protocol buffers have it."""
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
+@cache
+def _field_head(number: int, size_bytes: int) -> bytes:
+    return bytes(varint(number << 3 | 2) + varint(size_bytes))
 
 
 def field(number: int, value: bytes) -> bytes:
     """Return a field of bytes of a protocol buffer."""
-    return varint(number << 3 | 2) + varint(len(value)) + value
+    return _field_head(number, len(value)) + value
 
 
 def body(operation: str, key: bytes, value: bytes) -> bytes:
@@ -78,9 +79,30 @@ def first_headers(path: bytes, authority: bytes) -> bytes:
 #: The same as indexes: the latest that entered the table is 62.
 LATER_HEADERS: Final = b"\x83\x86\xc1\xc0\xbf\xbe"
 
+LIKE_GO: Final = "like Go"  #: the interface of a load with :func:`headers_like_go`
+
+
+@cache
+def headers_like_go(path: bytes, authority: bytes) -> list[bytes]:
+    """Return header blocks to send in a cycle, as Go's client writes them for calls with a deadline.
+
+    Each adds a new ``grpc-timeout`` to the table, which shifts all indexes. The first one empties the table.
+    """
+    encoder = hpack.Encoder()
+    encoder.header_table_size = 0
+    encoder.header_table_size = 4096
+    fields = [
+        *((b":method", b"POST"), (b":scheme", b"http"), (b":path", path), (b":authority", authority)),
+        *((b"content-type", b"application/grpc"), (b"user-agent", b"grpc-go/1.38.0"), (b"te", b"trailers")),
+    ]
+    return [
+        encoder.encode([*fields, (b"grpc-timeout", b"%du" % microseconds), (b"client-api-version", b"3.5")])
+        for microseconds in Random(0).sample(range(4_990_000, 5_000_000), 1000)
+    ]
+
 
 class GrpcCodec:
-    """One connection to etcd."""
+    """One connection to etcd's API."""
 
     is_closing = False  # etcd is not stopped while it is measured
 
@@ -100,11 +122,13 @@ class GrpcCodec:
         self._max_frame_bytes = 16384
         self._waiting: deque[tuple[int, bytes]] = deque()  # bodies that wait for room, in order
         # The indexes may be used only once the first request has filled the table, so it goes alone in front.
-        self._headers = first_headers(self._path, self._authority)
+        self._headers: Iterator[bytes] = chain([first_headers(self._path, self._authority)], repeat(LATER_HEADERS))
+        if load.interface == LIKE_GO:
+            self._headers = cycle(headers_like_go(self._path, self._authority))
 
     def greeting(self) -> bytes:
         """Start the connection, and remove all limits on what etcd may send."""
-        settings = struct.pack(">HIHIHI", _HEADER_TABLE_SIZE, 0, _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _LARGE_WINDOW)
+        settings = struct.pack(">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _LARGE_WINDOW)
         raised = struct.pack(">I", _LARGE_WINDOW - _FIRST_WINDOW)
         return _PREFACE + frame(_SETTINGS, 0, 0, settings) + frame(_WINDOW_UPDATE, 0, 0, raised)
 
@@ -114,8 +138,7 @@ class GrpcCodec:
         for key in keys:
             stream = 2 * self._next + 1
             self._next += 1
-            frames.append(frame(_HEADERS, _END_HEADERS, stream, self._headers))
-            self._headers = LATER_HEADERS
+            frames.append(frame(_HEADERS, _END_HEADERS, stream, next(self._headers)))
             message = body(self._operation, key, self._value)
             message = b"\0" + struct.pack(">I", len(message)) + message
             fits = len(message) <= min(self._window, self._stream_window, self._max_frame_bytes)
@@ -205,5 +228,5 @@ class GrpcCodec:
             bad.append(stream >> 1)
             self.codes["reset"] += 1
         elif kind == _GOAWAY:
-            raise RuntimeError(f"etcd closes the connection: {payload[8:]!r:.200}")
+            raise RuntimeError(f"the server closes the connection: {payload[8:]!r:.200}")
         return b""

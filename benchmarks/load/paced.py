@@ -16,6 +16,7 @@ from raftkv.bench.load import Load
 from raftkv.bench.socket_load import LoadConnection
 
 PER_SECOND: Final = 100
+_SETTLED_SECONDS: Final = 1.0  # a write that is sent this long after the warm-up, and succeeds, ends the run
 
 
 def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
@@ -32,6 +33,8 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
     number = 0
     announced = False
     while (now := time.monotonic()) < end:
+        if succeeded and succeeded[-1][0] > warm + _SETTLED_SECONDS:
+            break
         if now >= warm and not announced:
             announced = True
             begun()

@@ -82,7 +82,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
 def _wrk(load: Load, path: str, seconds: float) -> dict[str, Any]:
     whole = max(1, math.ceil(seconds))  # wrk knows whole seconds only
     command = ["wrk", "-t1", f"-c{load.outstanding}", f"-d{whole}s", "--timeout", "10s", "-s", path]
-    command.append(f"http://{load.addresses[0]}/")
+    command.append(f"{'https' if load.tls else 'http'}://{load.addresses[0]}/")
     ended = subprocess.run(command, capture_output=True, text=True, timeout=whole + 60)
     if ended.returncode:
         raise RuntimeError(f"wrk: {ended.stderr.strip()}")

@@ -2,20 +2,52 @@
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks.processes import Server
+from benchmarks.processes import Server, http_get
 from benchmarks.workloads import Workload
+from raftkv.transport.certificate_authority import CertificateFolder
 
 _MAX_CONNECTIONS: Final = 16
 _REQUESTS_OF_A_CONNECTION: Final = 32
 
 
+class ClusterTls:
+    """The certificates of a cluster, if its workload has TLS, and HTTP requests to its servers.
+
+    :ivar authority: path of the CA's certificate; ``None`` without TLS.
+    """
+
+    def __init__(self, folder: Path, *, is_used: bool) -> None:
+        self.scheme = "https" if is_used else "http"
+        self._certificates = CertificateFolder(folder.resolve() / "certs", now=datetime.now(UTC))
+        self.authority = str(self._certificates.authority_path) if is_used else None
+        self._context = None
+        if is_used:
+            self._certificates.create_authority()
+            self._context = ssl.create_default_context(cafile=self.authority)
+
+    def add_server(self, name: str) -> Path:
+        """Create a certificate and return its path; its key is beside it."""
+        self._certificates.add_node(name, [])
+        return self._certificates.node_path(name)
+
+    def get(self, address: str, path: str, data: bytes | None = None) -> bytes | None:
+        """Return the body of a successful response; with ``data`` it is a POST."""
+        return http_get(f"{self.scheme}://{address}{path}", data, tls=self._context)
+
+
 class Cluster(Protocol):
     """The servers of one system."""
+
+    @property
+    def authority(self) -> str | None:
+        """The path of its CA's certificate; ``None`` without TLS."""
 
     @property
     def servers(self) -> Sequence[Server]:
@@ -63,6 +95,9 @@ class Peer(Protocol):
 
     def missing(self) -> str:
         """Return what has to be installed, and how; empty if nothing is missing."""
+
+    def version(self) -> str:
+        """Return the installed version."""
 
     def refusal(self, work: Workload) -> str:
         """Return why it does not take part in a workload; empty if it does."""

@@ -8,8 +8,8 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 
-from benchmarks.peers.cluster import several
-from benchmarks.processes import Server, free_ports, http_get, wait_until
+from benchmarks.peers.cluster import ClusterTls, several
+from benchmarks.processes import Server, free_ports, version_of, wait_until
 from benchmarks.workloads import Workload
 
 
@@ -30,6 +30,10 @@ class Etcd:
         """Look for the server."""
         return "" if find("etcd") else "no etcd: pip install 'raftkv[bench]', or Debian's etcd-server"
 
+    def version(self) -> str:
+        """Return the installed version."""
+        return version_of(find("etcd") or "etcd")
+
     def refusal(self, work: Workload) -> str:
         """Return missing tools."""
         if work.kind in ("client", "threads") and find_spec("grpc") is None:
@@ -40,7 +44,7 @@ class Etcd:
 
     def interfaces(self, work: Workload) -> tuple[str, ...]:
         """Return the JSON gateway, and the retired API, which was faster."""
-        return ("v3 gateway", "retired v2 API")
+        return ("v3 gateway",) if work.tls else ("v3 gateway", "retired v2 API")
 
     def connections(self, work: Workload) -> int:
         """Several for many requests, because each connection is served by one goroutine."""
@@ -48,13 +52,15 @@ class Etcd:
 
     def cluster(self, folder: Path, work: Workload, interface: str) -> EtcdCluster:
         """Choose the ports."""
-        return EtcdCluster(folder, work.nodes, with_v2=interface == "retired v2 API")
+        return EtcdCluster(folder, work.nodes, tls=work.tls, with_v2=interface == "retired v2 API")
 
 
 class EtcdCluster:
     """etcd servers with default settings."""
 
-    def __init__(self, folder: Path, nodes: int, *, with_v2: bool) -> None:
+    def __init__(self, folder: Path, nodes: int, *, tls: bool, with_v2: bool) -> None:
+        self._tls = ClusterTls(folder, is_used=tls)
+        self.authority = self._tls.authority
         ports = free_ports(2 * nodes)
         self._clients = [f"127.0.0.1:{port}" for port in ports[:nodes]]
         self._peers = [f"127.0.0.1:{port}" for port in ports[nodes:]]
@@ -63,19 +69,26 @@ class EtcdCluster:
         self.servers = [self._server(folder, number, with_v2=with_v2) for number in range(nodes)]
 
     def _server(self, folder: Path, number: int, *, with_v2: bool) -> Server:
-        cluster = ",".join(f"etcd{index}=http://{peer}" for index, peer in enumerate(self._peers))
+        scheme = self._tls.scheme
+        cluster = ",".join(f"etcd{index}={scheme}://{peer}" for index, peer in enumerate(self._peers))
         options = {
             "name": f"etcd{number}",
             "data-dir": str(folder / f"etcd{number}"),
-            "listen-client-urls": f"http://{self._clients[number]}",
-            "advertise-client-urls": f"http://{self._clients[number]}",
-            "listen-peer-urls": f"http://{self._peers[number]}",
-            "initial-advertise-peer-urls": f"http://{self._peers[number]}",
+            "listen-client-urls": f"{scheme}://{self._clients[number]}",
+            "advertise-client-urls": f"{scheme}://{self._clients[number]}",
+            "listen-peer-urls": f"{scheme}://{self._peers[number]}",
+            "initial-advertise-peer-urls": f"{scheme}://{self._peers[number]}",
             "initial-cluster": cluster,
             "initial-cluster-state": "new",
             "log-level": "error",
             **({"enable-v2": "true"} if with_v2 else {}),
         }
+        if self._tls.authority:
+            certificate = self._tls.add_server(f"etcd{number}")
+            for side in ("", "peer-"):
+                options[f"{side}cert-file"] = str(certificate)
+                options[f"{side}key-file"] = str(certificate.with_suffix(".key"))
+            options |= {"peer-trusted-ca-file": self._tls.authority, "peer-client-cert-auth": "true"}
         command = [find("etcd") or "etcd", *(f"--{name}={value}" for name, value in options.items())]
         return Server(f"etcd{number}", command, folder / f"etcd{number}.log")
 
@@ -90,7 +103,7 @@ class EtcdCluster:
     def leader(self) -> int:
         """Ask each whether it is the leader that it knows."""
         for which, address in enumerate(self._clients):
-            answer = http_get(f"http://{address}/v3/maintenance/status", b"{}")
+            answer = self._tls.get(address, "/v3/maintenance/status", b"{}")
             if answer is not None:
                 status = json.loads(answer)
                 if status["leader"] == status["header"]["member_id"]:
@@ -99,7 +112,7 @@ class EtcdCluster:
 
     def is_ready(self, which: int) -> bool:
         """Ask for its health, which is a linearizable read."""
-        answer = http_get(f"http://{self._clients[which]}/health")
+        answer = self._tls.get(self._clients[which], "/health")
         return answer is not None and json.loads(answer).get("health") == "true"
 
     def native_address(self, which: int) -> str:

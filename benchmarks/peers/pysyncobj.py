@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import importlib.util
 import sys
 from pathlib import Path
@@ -21,9 +22,13 @@ class PySyncObj:
         """Look for the library."""
         return "" if importlib.util.find_spec("pysyncobj") else "no pysyncobj: pip install 'raftkv[bench]'"
 
+    def version(self) -> str:
+        """Return the installed version."""
+        return importlib.metadata.version("pysyncobj")
+
     def refusal(self, work: Workload) -> str:
         """Return what it does not support."""
-        if work.kind == "http":
+        if work.kind in ("http", "gateway", "grpc"):
             return "speaks no HTTP"
         if work.operation != "put":
             return "has no linearizable reads"
@@ -48,6 +53,8 @@ class PySyncObj:
 
 class PySyncObjCluster:
     """Processes with one member each."""
+
+    authority = None
 
     def __init__(self, folder: Path, nodes: int) -> None:
         self._addresses = [f"127.0.0.1:{port}" for port in free_ports(nodes)]

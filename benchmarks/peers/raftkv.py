@@ -14,8 +14,10 @@ from typing import Any, Final
 
 import yaml
 
-from benchmarks.processes import Server, free_ports, http_get, wait_until
+from benchmarks.peers.cluster import ClusterTls
+from benchmarks.processes import Server, free_ports, wait_until
 from benchmarks.workloads import Workload
+from raftkv import __version__
 
 _RUN_TWISTD: Final = "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"
 
@@ -31,6 +33,10 @@ class RaftKV:
         """Return nothing: it is always available."""
         return ""
 
+    def version(self) -> str:
+        """Return the installed version."""
+        return __version__
+
     def refusal(self, work: Workload) -> str:
         """Return nothing: it takes part in all workloads."""
         return ""
@@ -45,13 +51,15 @@ class RaftKV:
 
     def cluster(self, folder: Path, work: Workload, interface: str) -> RaftKVCluster:
         """Write the configuration files."""
-        return RaftKVCluster(folder, work.nodes)
+        return RaftKVCluster(folder, work.nodes, tls=work.tls)
 
 
 class RaftKVCluster:
     """Nodes under twistd."""
 
-    def __init__(self, folder: Path, nodes: int) -> None:
+    def __init__(self, folder: Path, nodes: int, *, tls: bool = False) -> None:
+        self._tls = ClusterTls(folder, is_used=tls)
+        self.authority = self._tls.authority
         ports = free_ports(3 * nodes)
         self._names = [f"node{number + 1}" for number in range(nodes)]
         self._rpc = [f"127.0.0.1:{port}" for port in ports[1::3]]
@@ -68,13 +76,15 @@ class RaftKVCluster:
         configuration = folder / f"{name}.yaml"
         raft = {"nodeID": name, "bindAddr": peers[name], "dataDir": str(data), "peers": peers}
         value = {"rpcAddr": self._rpc[number], "httpAddr": self._http[number], "raft": raft}
+        if self._tls.authority:
+            value["tls"] = {"dir": str(self._tls.add_server(name).parent)}
         configuration.write_text(yaml.safe_dump(value))
         log = folder / f"{name}.log"
         arguments = ["-n", f"--logfile={log}", "raftkv", f"--config={configuration}"]
         return Server(name, [sys.executable, "-c", _RUN_TWISTD, *arguments], log)
 
     def _status(self, which: int) -> dict[str, Any]:
-        answer = http_get(f"http://{self._http[which]}/v1/status")
+        answer = self._tls.get(self._http[which], "/v1/status")
         status: dict[str, Any] = json.loads(answer) if answer else {}
         return status
 
@@ -93,7 +103,7 @@ class RaftKVCluster:
 
     def is_ready(self, which: int) -> bool:
         """Ask ``/health/ready``."""
-        return http_get(f"http://{self._http[which]}/health/ready") is not None
+        return self._tls.get(self._http[which], "/health/ready") is not None
 
     def native_address(self, which: int) -> str:
         """``rpcAddr``."""
@@ -133,4 +143,6 @@ class RaftKVCluster:
         return self._snapshot is not None and not self._snapshot.is_alive()
 
     def end_snapshot(self) -> None:
-        """Do nothing: the thread ends with the node."""
+        """Wait for it, since it cannot be cancelled and would disturb the next run."""
+        if self._snapshot is not None:
+            self._snapshot.join()

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from benchmarks.peers.cluster import several
-from benchmarks.processes import Server, free_ports, wait_until
+from benchmarks.processes import Server, free_ports, version_of, wait_until
 from benchmarks.workloads import Workload
 from raftkv.bench.socket_load import connect
 
@@ -22,11 +22,15 @@ class Redis:
         """Look for the server."""
         return "" if shutil.which("redis-server") else "no redis-server: Debian's package redis-server has it"
 
+    def version(self) -> str:
+        """Return the installed version."""
+        return version_of("redis-server")
+
     def refusal(self, work: Workload) -> str:
         """Return what it does not support."""
-        if work.kind == "http":
+        if work.kind in ("http", "gateway", "grpc"):
             return "speaks no HTTP"
-        if work.kind == "client":
+        if work.kind in ("client", "threads"):
             return "its Python client is not measured"
         if work.kind in ("failover", "snapshot"):
             return "is a single server"
@@ -47,6 +51,8 @@ class Redis:
 
 class RedisServer:
     """One server."""
+
+    authority = None
 
     def __init__(self, folder: Path) -> None:
         (port,) = free_ports(1)

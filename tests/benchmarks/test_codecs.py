@@ -5,12 +5,13 @@ from __future__ import annotations
 import random
 import struct
 
+import hpack
 import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.load import wrk
 from benchmarks.load.closed import make_codec
-from benchmarks.load.grpc import LATER_HEADERS, body, frame
+from benchmarks.load.grpc import LATER_HEADERS, LIKE_GO, body, frame
 from benchmarks.load.interfaces import request
 from benchmarks.peers import Etcd, RaftKV
 from benchmarks.workloads import WORKLOADS
@@ -145,6 +146,13 @@ class GrpcTests(SynchronousTestCase):
         self.assertEqual((first[:3], later), ((1, 4, 1), (1, 4, 3, LATER_HEADERS)))
         self.assertIn(b"/etcdserverpb.KV/Put", first[3])
         self.assertEqual(data, (0, 1, 1, b"\0\0\0\0\x09" + body("put", b"a", b"vvvv")))
+
+    def test_like_go(self) -> None:
+        """Each request has a new deadline, and the blocks stay valid when they are used again."""
+        codec, decoder = make_codec(load("grpc", interface=LIKE_GO)), hpack.Decoder()
+        found = [dict(decoder.decode(block)) for kind, _, _, block in frames(codec.encode([b"a"] * 1100)) if kind == 1]
+        self.assertEqual({headers[":path"] for headers in found}, {"/etcdserverpb.KV/Put"})
+        self.assertEqual(len({headers["grpc-timeout"] for headers in found}), 1000)
 
     def test_answers(self) -> None:
         """A stream with a message has succeeded; one with only trailers, or a reset, has failed."""

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from benchmarks import chart, report
 from benchmarks.__main__ import entrants
 from benchmarks.peers import Etcd, RaftKV, Redis
-from benchmarks.results import Session
+from benchmarks.results import Session, machine
 from benchmarks.runs import Contestant, Sample, failover_seconds
 from benchmarks.workloads import WORKLOADS, Measure, Workload, chosen, quick
 
@@ -144,6 +144,16 @@ class ShownTests(SynchronousTestCase):
                     console = Console(record=True, width=200, file=io.StringIO())
                     report.show(made, console)
                     self.assertIn(work.title[:20], console.export_text())
+
+    def test_page(self) -> None:
+        """The page names revision, versions and failed requests, and has one table with a dash for a missing figure."""
+        made = session({"raftkv": [9.0, 10.0, 11.0], "etcd": [5.0], "redis": [float("nan")]})
+        made.machine, made.versions = machine() | {"revision": "abc"}, {"etcd": "3.5.1"}
+        made.missing.append("pysyncobj: not here")
+        introduction, table, _ = (" ".join(part.split()) for part in report.page(made, "a.svg").split("\n\n"))
+        self.assertRegex(introduction, r"^Run of \d{4}-.*`abc` on \d+ cores.*etcd 3.5.1.*3 requests to raftkv failed")
+        self.assertNotIn("not here", introduction)
+        self.assertIn("| put | 10.0 /s ±10% | 5.00 /s | - | 2.00 |", table)
 
     def test_busy_machine_is_told(self) -> None:
         """The table and the chart show that other programs were running."""
