@@ -19,6 +19,7 @@ from benchmarks.load.interfaces import request
 from raftkv.bench.load import Load
 
 _MAX_PREPARED: Final = 10_000  # requests that the script holds
+_MIN_TLS_SECONDS: Final = 3  # wrk counts the time of its handshakes
 
 _SCRIPT: Final = """
 local requests = {}
@@ -65,9 +66,11 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
         if load.warmup_seconds:
             _wrk(load, str(path), load.warmup_seconds)
         begun()
-        result = _wrk(load, str(path), load.seconds)
+        result = _wrk(load, str(path), max(load.seconds, _MIN_TLS_SECONDS * load.tls))
     seconds = result["microseconds"] / 1e6
     good = result["requests"] - result["errors"]
+    if good <= 0:
+        raise RuntimeError("wrk: no request has succeeded")
     return {
         "requests": good,
         "seconds": seconds,

@@ -15,6 +15,7 @@ from raftkv.access.authorizer import Authorizer, RouteRight
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import Limits
 from raftkv.etcd import auth_service, cluster_service, etcd_streams, kv_service, lock_service, watch_service
+from raftkv.etcd.call_batches import CallBatch, CallBatches
 from raftkv.etcd.etcd_calls import (
     CallContext,
     EtcdCall,
@@ -81,6 +82,14 @@ _BEARER: Final = re.compile(rb"^bearer +(?=\S)", re.IGNORECASE)  # optional befo
 _FIRST_REVISION: Final = b"raftkv: first revision for etcd"  # name of a lock and of its session
 
 
+def _credentials(context: CallContext) -> Credentials:
+    return Credentials(_BEARER.sub(b"", context.token)) if context.token else NO_CREDENTIALS
+
+
+def _let_complete() -> None:
+    """Do nothing: a call in a batch cannot be cancelled."""
+
+
 class EtcdApi:
     """Admits calls and runs their handlers. Methods are named by their path in gRPC.
 
@@ -92,6 +101,7 @@ class EtcdApi:
     ) -> None:
         self._authorizer = authorizer
         self._member = EtcdMember(authorizer=authorizer, node=node, limits=limits, clock=clock, random=random)
+        self._batches = CallBatches(self._member, self._start_batch)
 
     def at_turn_end(self, call: Callable[[], None]) -> bool:
         """Call a function after the responses of the current batch; return false if there is no batch."""
@@ -103,8 +113,24 @@ class EtcdApi:
         """Serve a unary call.
 
         :param done: called once, possibly before this method returns. It must not raise.
-        :return: to be called if the client stops waiting; ``done`` is not called then.
+        :return: to be called if the client stops waiting; ``done`` may still be called for a plain put or read.
         """
+        if self._batches.add(method, request, context, done):
+            return _let_complete
+        return self._start_call(method, request, context, done)
+
+    def _start_batch(self, batch: CallBatch) -> None:
+        access = self._authorizer.readmit(batch.context.peer, _credentials(batch.context), DEFAULT_NAMESPACE)
+        if access is not None and access.revision():
+            access.count_requests(len(batch.requests) - 1)
+            self._batches.serve(batch, access)
+        else:
+            for request, done in zip(batch.requests, batch.callbacks, strict=True):
+                self._start_call(batch.method, request, batch.context, done)
+
+    def _start_call(
+        self, method: str, request: Request, context: CallContext, done: Callable[[Response | EtcdError], None]
+    ) -> Callable[[], None]:
         call = EtcdCall(self._member, context, done)
         call.run(self._serve_call(call, method, request))
         return call.cancel
@@ -136,8 +162,7 @@ class EtcdApi:
         return server_error(UNIMPLEMENTED, f"raftkv does not support {method.rpartition('/')[2][:80]}{advice}")
 
     async def _admit(self, call: EtcdCall, method: str, right: RouteRight) -> None:
-        authorizer, peer, token = self._authorizer, call.context.peer, call.context.token
-        credentials = Credentials(_BEARER.sub(b"", token)) if token else NO_CREDENTIALS
+        authorizer, peer, credentials = self._authorizer, call.context.peer, _credentials(call.context)
         known = authorizer.readmit(peer, credentials, DEFAULT_NAMESPACE) if right == "keys" else None
         call.store = known or await callback(partial(authorizer.admit, peer, credentials, right, action=method))
         if not call.store.revision() and right != "public":

@@ -158,7 +158,7 @@ class EtcdCall:
         self._is_cancelled = False
         self._is_interruptible = False
 
-    def run(self, handler: Coroutine[Any, Any, Response | None]) -> None:
+    def run(self, handler: Coroutine[Any, Any, object]) -> None:
         """Start the handler."""
         self._handler = handler
         self._resume(None)

@@ -6,6 +6,10 @@ blocks does not help. The ``hpack`` library would then take more time than all t
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+from operator import length_hint
 from typing import Final
 
 from raftkv.http2.http2_frames import Http2Code, Http2Error
@@ -14,6 +18,7 @@ MAX_TABLE_BYTES: Final = 4096
 MAX_FIELDS: Final = 128  #: in one header block
 
 _FIELD_OVERHEAD_BYTES: Final = 32
+_RESIZE_BYTES: Final = 8  # at the start of a block; enough for the two changes of the table size that are allowed
 
 # Appendix A, as name=value, with + for a space.
 _STATIC_FIELDS: Final = b"""
@@ -25,9 +30,9 @@ _STATIC_FIELDS: Final = b"""
     last-modified link location max-forwards proxy-authenticate proxy-authorization range referer refresh
     retry-after server set-cookie strict-transport-security transfer-encoding user-agent vary via www-authenticate
 """
-_STATIC_TABLE: Final = [
-    (name, value.replace(b"+", b" "), len(name) + len(value) + _FIELD_OVERHEAD_BYTES)
-    for name, _, value in (field.partition(b"=") for field in _STATIC_FIELDS.split())
+_INDEXED: Final = 128  # the bit of an indexed field. Entries begin after it, so that such a byte is their position.
+_STATIC_TABLE: Final = [(b"", b"")] * (_INDEXED + 1) + [
+    (name, value.replace(b"+", b" ")) for name, _, value in (field.partition(b"=") for field in _STATIC_FIELDS.split())
 ]
 _NEWEST: Final = len(_STATIC_TABLE)  # position of the newest dynamic entry
 
@@ -79,35 +84,36 @@ _STEPS: Final = _HuffmanSteps()
 _FINAL_STATES: Final = frozenset(((2 << ones) - 1) << 8 for ones in range(8))  # padding is up to seven ones
 
 
-def _read_long_integer(block: bytes, position: int, value: int) -> tuple[int, int]:
-    """Continue an integer that fills its prefix; return it and the next position."""
+def _read_long_integer(rest: Iterator[int], value: int) -> int:
+    """Continue an integer that fills its prefix."""
     for shift in (0, 7, 14, 21, 28):
-        byte = block[position]
-        position += 1
+        byte = next(rest)
         value += (byte & 127) << shift
         if byte < 128:
-            return value, position
+            return value
     raise _malformed("an integer is too long")
 
 
-def _read_string(block: bytes, position: int) -> tuple[bytes, int]:
-    first = block[position]
+def _read_string(rest: Iterator[int]) -> bytes:
+    first = next(rest)
     length = first & 127
-    position += 1
     if length == 127:
-        length, position = _read_long_integer(block, position, length)
-    end = position + length
-    if end > len(block):
+        length = _read_long_integer(rest, length)
+    if length > length_hint(rest):
         raise _malformed("a string is longer than the block")
     if first < 128:
-        return block[position:end], end
+        return bytes(islice(rest, length))
     state, parts = 256, []
-    for byte in block[position:end]:
+    for byte in islice(rest, length):
         state, part = _STEPS[state | byte]
         parts.append(part)
     if state not in _FINAL_STATES:
         raise _malformed("a string has invalid padding")
-    return b"".join(parts), end
+    return b"".join(parts)
+
+
+def _size_of(field: tuple[bytes, bytes]) -> int:
+    return len(field[0]) + len(field[1]) + _FIELD_OVERHEAD_BYTES
 
 
 class HeaderDecoder:
@@ -119,72 +125,62 @@ class HeaderDecoder:
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._table = _STATIC_TABLE.copy()  # followed by the dynamic table
+        self._sizes: deque[int] = deque()  # of the dynamic entries, oldest first
         self._capacity_bytes = self._free_bytes = MAX_TABLE_BYTES
+        self._largest_bytes = 64  # no field so far is larger, so the sizes in a short block need not be added up
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the fields of a block; for a repeated name, the last value.
 
         :raises Http2Error: the block is malformed or too large. The decoder cannot be used afterwards.
         """
-        table = self._table
-        fields = {}
-        position = total_bytes = 0
-        end = len(block)
+        table, rest = self._table, iter(block)
+        fields: list[tuple[bytes, bytes]] = []
         try:
-            while position < end and block[position] >> 5 == 1 and position < 8:
-                position = self._resize(block, position)
-            for _ in range(MAX_FIELDS):
-                if position == end:
+            for first in rest:
+                if first > _INDEXED:
+                    fields.append(table[first if first < 255 else _read_long_integer(rest, first)])
+                elif len(fields) > MAX_FIELDS:
                     break
-                first = block[position]
-                position += 1
-                if first > 128:
-                    if first == 255:
-                        first, position = _read_long_integer(block, position, first)
-                    name, value, size_bytes = table[first - 129]
+                elif first >> 5 != 1 and first != _INDEXED:
+                    fields.append(self._read_literal(rest, first))
+                elif first != _INDEXED and not fields and len(block) - length_hint(rest) <= _RESIZE_BYTES:
+                    self._resize(_read_long_integer(rest, 31) if first == 63 else first & 31)
                 else:
-                    (name, value, size_bytes), position = self._read_literal(block, position, first)
-                fields[name] = value
-                total_bytes += size_bytes
-        except IndexError:
+                    raise _malformed("index 0, or a misplaced change of the table size")
+        except (IndexError, StopIteration):
             raise _malformed("it ends within a field, or an index is not in the table") from None
-        if position < end or total_bytes > self._max_bytes:
-            reason = f"headers exceed {MAX_FIELDS} fields or {self._max_bytes} bytes"
-            raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, reason)
-        return fields
+        count, limit = len(fields), self._max_bytes
+        if count > MAX_FIELDS or (count * self._largest_bytes > limit and sum(map(_size_of, fields)) > limit):
+            raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, f"headers exceed {MAX_FIELDS} fields or {limit} bytes")
+        return dict(fields)
 
-    def _read_literal(self, block: bytes, position: int, first: int) -> tuple[tuple[bytes, bytes, int], int]:
-        if first == 128 or first >> 5 == 1:
-            raise _malformed("index 0, or a misplaced change of the table size")
+    def _read_literal(self, rest: Iterator[int], first: int) -> tuple[bytes, bytes]:
         mask = 63 if first >= 64 else 15
         index = first & mask
         if index == mask:
-            index, position = _read_long_integer(block, position, index)
-        if index:
-            name = self._table[index - 1][0]
-        else:
-            name, position = _read_string(block, position)
-        value, position = _read_string(block, position)
-        entry = (name, value, len(name) + len(value) + _FIELD_OVERHEAD_BYTES)
+            index = _read_long_integer(rest, index)
+        field = (self._table[_INDEXED + index][0] if index else _read_string(rest), _read_string(rest))
+        size_bytes = _size_of(field)
+        if size_bytes > self._largest_bytes:
+            self._largest_bytes = size_bytes
         if first >= 64:
-            self._table.insert(_NEWEST, entry)
-            self._evict(entry[2])
-        return entry, position
+            self._table.insert(_NEWEST, field)
+            self._sizes.append(size_bytes)
+            self._evict(size_bytes)
+        return field
 
-    def _resize(self, block: bytes, position: int) -> int:
-        capacity_bytes, position = block[position] & 31, position + 1
-        if capacity_bytes == 31:
-            capacity_bytes, position = _read_long_integer(block, position, capacity_bytes)
+    def _resize(self, capacity_bytes: int) -> None:
         if capacity_bytes > MAX_TABLE_BYTES:
             raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, f"the header table exceeds {MAX_TABLE_BYTES} bytes")
         self._evict(self._capacity_bytes - capacity_bytes)
         self._capacity_bytes = capacity_bytes
-        return position
 
     def _evict(self, needed_bytes: int) -> None:
         free_bytes = self._free_bytes - needed_bytes
         while free_bytes < 0:
-            free_bytes += self._table.pop()[2]
+            del self._table[-1]
+            free_bytes += self._sizes.popleft()
         self._free_bytes = free_bytes
 
 

@@ -55,13 +55,23 @@ class Http2Stream:
     :ivar trailers: to send after the queue.
     """
 
-    stream_id = 0
-    window_bytes = 0
-    unacknowledged_bytes = 0
-    is_receiving = True
-    has_responded = False
-    queue: bytearray | None = None
-    trailers: bytes | None = None
+    __slots__ = (
+        "has_responded",
+        "is_receiving",
+        "queue",
+        "stream_id",
+        "trailers",
+        "unacknowledged_bytes",
+        "window_bytes",
+    )
+
+    stream_id: int
+    window_bytes: int
+    unacknowledged_bytes: int
+    is_receiving: bool
+    has_responded: bool
+    queue: bytearray | None
+    trailers: bytes | None
 
     def headers_received(self, headers: dict[bytes, bytes]) -> None:
         """Begin the request."""
@@ -205,6 +215,9 @@ class Http2Session:
             stream = self.streams[stream_id] = self._new_stream()
             stream.stream_id = self._last_served_id = stream_id
             stream.window_bytes = self._initial_window_bytes
+            stream.unacknowledged_bytes = 0
+            stream.has_responded = False
+            stream.queue = stream.trailers = None
             stream.is_receiving = not flags & END_STREAM
             stream.headers_received(headers)
             if flags & END_STREAM:

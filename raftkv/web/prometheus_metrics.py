@@ -87,28 +87,23 @@ class RequestMetrics(Collector):
         :param seconds: the reactor's clock.
         """
         self._seconds = seconds
-        self._requests: dict[tuple[str, bytes, int], int] = {}
+        self._requests: dict[tuple[str, bytes, int], int] = defaultdict(int)
         self._latencies: dict[tuple[str, bytes], _Durations] = defaultdict(_Durations)
         self.connections = 0
 
     def observe(self, exchange: Exchange, status: int) -> None:
         """Count a response and the duration of its request."""
-        route = exchange.route
         method = exchange.method if exchange.method in _METHODS else b"other"
-        self.count(route, method, status)
-        self._latencies[route, method].add(self._seconds() - exchange.started)
+        self.record(exchange.route, method, status, self._seconds() - exchange.started)
 
-    def add_duration(self, route: str, method: bytes, seconds: float) -> None:
-        """Record the duration of a request that has been counted."""
+    def record(self, route: str, method: bytes, status: int, seconds: float) -> None:
+        """Count a response and its duration, with labels that a client cannot choose freely."""
+        self._requests[route, method, status] += 1
         self._latencies[route, method].add(seconds)
 
     def count(self, route: str, method: bytes, status: int) -> None:
         """Count a response without a duration, to a request that was refused before it was complete."""
-        counted = (route, method if method in _METHODS else b"other", status)
-        try:
-            self._requests[counted] += 1
-        except KeyError:
-            self._requests[counted] = 1
+        self._requests[route, method if method in _METHODS else b"other", status] += 1
 
     def describe(self) -> Iterator[Metric]:
         """Yield the families, so that the registry can detect duplicate names."""

@@ -141,6 +141,7 @@ class RightsTests(EtcdTestCase):
         self.assert_fails(8, "mvcc: database space exceeded", "Put", key=b"second")
         self.native(account_commands.set_user("root", requests_per_second=2))
         refused = [self.begin("Range", key=b"k") for _ in range(10)][-1]
+        self.wait(lambda: refused)
         self.assertEqual(str(refused[0]), "etcdserver: too many requests")
 
     def test_accounts(self) -> None:

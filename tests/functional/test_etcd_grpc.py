@@ -7,6 +7,7 @@ import subprocess
 import sys
 from unittest import skipUnless
 
+from tests.functional.canaries import PASSWORD
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import Node, environment
 from tests.web.grpc_test_case import PUT, RANGE, message
@@ -61,6 +62,26 @@ class GrpcClientTests(EtcdctlTestCase):
         self.wait_ready(node)
         node.set("k", "2")
         self.wait_until(lambda: watched() == "PUT\nk\n1\nPUT\nk\n2\n", "the second event")
+
+    def test_credentials(self) -> None:
+        """In a closed cluster, etcdctl needs a password or a certificate, of a user with the right."""
+        node = self.start_node(tls=True)
+        node.control("PUT", "/v1/auth/users/root", {"roles": ["admin"], "password": PASSWORD})
+        node.control("PUT", "/v1/auth/users/guest", {"roles": []})
+        self.assertEqual(node.control("POST", "/v1/auth/close", {}).status, 200)
+
+        def certificate(name: str) -> tuple[str, ...]:
+            self.certs.add_user(name)
+            return f"--cert={self.certs.user_path(name)}", f"--key={self.certs.user_path(name).with_suffix('.key')}"
+
+        for options, expected in [
+            ((), "Error: etcdserver: user name is empty"),
+            (("--user=root:wrong",), "Error: etcdserver: authentication failed, invalid user ID or password"),
+            ((f"--user=root:{PASSWORD}",), "OK\n"),
+            (certificate("root"), "OK\n"),
+            (certificate("guest"), "Error: etcdserver: permission denied"),
+        ]:
+            self.assertEqual(self.etcdctl([node], *options, "put", "k", "v"), expected)
 
     def test_aetcd(self) -> None:
         """aetcd has more calls at once than a connection has streams, and reads its watch late."""

@@ -85,7 +85,6 @@ class CallTests(GrpcTestCase):
             ({"content-type": "application/json"}, valid, "415", 3),
             ({"content-type": "application/grpc-web"}, valid, "415", 3),
             ({":method": "GET"}, b"", "415", 3),
-            ({"grpc-timeout": "soon"}, valid, "200", 13),
             ({"grpc-encoding": "gzip"}, b"\x01" + valid[1:], "200", 12),
             *(({}, bad, "200", 13) for bad in (b"", valid[:-1], valid * 2, b"\0\0\0\0\x01\xff")),
         ]:

@@ -45,6 +45,7 @@ _PREFIX_BYTES: Final = 5  # of a message: whether it is compressed, and its leng
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 _CONTENT_TYPE: Final = b"application/grpc"
 _OTHER_CONTENT_TYPE: Final = re.compile(rb"application/grpc(\+proto)?\s*(;|$)", re.IGNORECASE)
+_TIMEOUT: Final = re.compile(rb"([0-9]+)([HMSmun])")
 _UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _UNESCAPED: Final = bytes(range(32, 127)).replace(b"%", b"")
 
@@ -67,31 +68,35 @@ class GrpcCall(Http2Stream):
     """One call. For a method that streams, it is the :class:`~raftkv.etcd.etcd_calls.ResponseSink`.
 
     :ivar route: the method's path, for metrics and the access log.
-    :ivar deadline: the client's, by the reactor's clock.
     :ivar incomplete_since: when the message that is arriving began.
     :ivar is_silent: whether it is a stream without any request so far.
     """
 
+    __slots__ = (
+        *("_abandon", "_connection", "_context", "_counted_bytes", "_encoded_bytes", "_input", "_is_full", "_is_over"),
+        *("_method", "_requests", "_sent_bytes", "_started", "_timeout", "incomplete_since", "is_silent", "route"),
+    )
+
     _log = Logger()
     _method: EtcdMethod
     _context: CallContext
-
-    route = "other"
-    deadline: float | None = None
-    incomplete_since: float | None = None
-    is_silent = False
-    _is_over = False
-    _is_full = False
-    _sent_bytes = 0
-    _counted_bytes = 0
-    _encoded_bytes = 0
-    _input: bytearray | None = None
-    _requests: RequestStream | None = None
-    _abandon: Callable[[], None] | None = None
+    _timeout: bytes
 
     def __init__(self, connection: GrpcConnection) -> None:
         self._connection = connection
         self._started = connection.received_seconds
+        self.route = "other"
+        self.incomplete_since: float | None = None
+        self.is_silent = self._is_over = self._is_full = False
+        self._sent_bytes = self._counted_bytes = self._encoded_bytes = 0
+        self._input: bytearray | None = None
+        self._requests: RequestStream | None = None
+        self._abandon: Callable[[], None] | None = None
+
+    def is_late(self, now_seconds: float) -> bool:
+        """Return whether the client's deadline has passed. A malformed one is ignored."""
+        found = _TIMEOUT.fullmatch(self._timeout)
+        return found is not None and self._started + int(found[1]) * _UNIT_SECONDS[found[2]] <= now_seconds
 
     @property
     def may_never_end(self) -> bool:
@@ -107,38 +112,31 @@ class GrpcCall(Http2Stream):
             error = EtcdError(codes.INVALID_ARGUMENT, "HTTP/2 serves only gRPC; use HTTP/1.1 for other requests")
             self._finish(encode_response_head(415, _CONTENT_TYPE) + _trailers(error), 415)
             return
-        try:
-            self._read_metadata(headers)
-        except EtcdError as error:
-            self.fail(error)
+        path = headers.get(b":path", b"")
+        method = _METHODS.get(path)
+        if method is None:
+            self.end(EtcdError(codes.UNIMPLEMENTED, f"unknown method {path[:100].decode('latin-1')!a}"))
             return
-        self._count_input(CALL_BYTES)
-        if self._method.streams_requests:
+        self._method, self.route = method, method.path
+        if b"origin" in headers:
+            self.end(server_error(codes.PERMISSION_DENIED, "permission denied"))
+            return
+        self._timeout = headers.get(b"grpc-timeout", b"")[:32]  # most calls end before it has to be parsed
+        token = headers.get(b"token") or headers.get(b"authorization", b"")
+        requires_leader = headers.get(b"hasleader") == b"true"
+        connection = self._connection
+        context = connection.last_context
+        if token != context.token or requires_leader is not context.requires_leader:
+            context = CallContext(token=token[:MAX_TOKEN_BYTES], requires_leader=requires_leader, peer=context.peer)
+            connection.last_context = context
+        self._context = context
+        self._counted_bytes = CALL_BYTES
+        connection.incomplete_bytes += CALL_BYTES
+        if method.streams_requests:
             self.is_silent = True
             self._open()
         else:
             self.incomplete_since = self._started
-
-    def _read_metadata(self, headers: dict[bytes, bytes]) -> None:
-        path = headers.get(b":path", b"")
-        if path not in _METHODS:
-            raise EtcdError(codes.UNIMPLEMENTED, f"unknown method {path[:100].decode('latin-1')!a}")
-        self._method = _METHODS[path]
-        self.route = self._method.path
-        if b"origin" in headers:
-            raise server_error(codes.PERMISSION_DENIED, "permission denied")
-        timeout = headers.get(b"grpc-timeout")
-        if timeout is not None:
-            digits, unit_seconds = timeout[:-1], _UNIT_SECONDS.get(timeout[-1:])
-            if unit_seconds is None or len(digits) > 20 or not digits.isdigit():
-                raise EtcdError(codes.INTERNAL, "grpc-timeout: expected a number and a unit, such as 500m")
-            self.deadline = self._started + int(digits) * unit_seconds
-        token = headers.get(b"token") or headers.get(b"authorization", b"")
-        requires_leader = headers.get(b"hasleader") == b"true"
-        context = self._connection.last_context
-        if token != context.token or requires_leader != context.requires_leader:
-            context = CallContext(token=token[:MAX_TOKEN_BYTES], requires_leader=requires_leader, peer=context.peer)
-        self._context = self._connection.last_context = context
 
     def _open(self) -> RequestStream:
         requests = self._connection.etcd.open(self.route, self._context, self)
@@ -384,7 +382,7 @@ class GrpcConnection(Protocol):
         self.limits = site.api.limits
         now_seconds = self.received_seconds = self._active_seconds = self._seconds()
         self.session = Http2Session(
-            lambda: GrpcCall(self), max_header_bytes=self.limits.max_header_bytes, now_seconds=now_seconds
+            partial(GrpcCall, self), max_header_bytes=self.limits.max_header_bytes, now_seconds=now_seconds
         )
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
@@ -512,9 +510,10 @@ class GrpcConnection(Protocol):
         """Count a finished call like a request to the gateway, with the HTTP status for its gRPC status."""
         api = self._site.api
         now_seconds = self._active_seconds = self._seconds()
-        api.metrics.count(route, b"POST", status)
-        if started is not None:
-            api.metrics.add_duration(route, b"POST", now_seconds - started)
+        if started is None:
+            api.metrics.count(route, b"POST", status)
+        else:
+            api.metrics.record(route, b"POST", status, now_seconds - started)
         if api.access_log:
             self._log.info(
                 "{peer} {route} {status} {size_bytes}",
@@ -573,7 +572,7 @@ class GrpcConnection(Protocol):
             self._check_age(self._unread_since, "idle_timeout_seconds", "responses were not read")
             for call in [*self._calls.values()]:
                 self._check_age(call.incomplete_since, "body_timeout_seconds", "a message did not arrive")
-                if call.deadline is not None and call.deadline <= now_seconds:
+                if call.is_late(now_seconds):
                     call.fail(EtcdError(codes.DEADLINE_EXCEEDED, "context deadline exceeded"))
         except Http2Error as error:
             self._reject(error)
