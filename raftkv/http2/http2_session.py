@@ -26,6 +26,7 @@ from raftkv.http2.http2_frames import (
 MAX_STREAMS: Final = 1000  #: open at the same time
 FLOOD_PER_SECOND: Final = 200  #: frames that serve no request
 FLOOD_BURST: Final = 1000
+FRAMES_AT_ONCE: Final = 256  #: after these the session pauses, so that other connections have their turn
 WINDOW_BYTES: Final = 4 * 1024 * 1024  #: that a client may send ahead, on a stream and on the connection
 OUTPUT_BYTES: Final = 128 * 1024  #: of frames for one write; further data waits in the queue of its stream
 
@@ -96,7 +97,7 @@ class Http2Session:
     Windows of requests are reopened at once: the streams limit the size of the data that they keep.
 
     :ivar streams: the open streams by id.
-    :ivar is_paused: a stream sets this to make :meth:`receive` return after the present frame.
+    :ivar is_paused: set by a stream or by :meth:`receive`, which then keeps the remaining input. The owner clears it.
     :ivar is_going_away: whether new streams are ignored.
     :ivar incomplete_since: when the incomplete preface or header block began; ``None`` if there is none.
     :ivar dequeued_bytes: total of the data that has left the queues of streams.
@@ -165,7 +166,9 @@ class Http2Session:
                 self._input = data
                 return
             self._has_preface = True
-        while position + 9 <= size and not self.is_paused:
+        for _ in range(FRAMES_AT_ONCE):
+            if position + 9 > size or self.is_paused:
+                break
             first, flags, stream_id = _unpack_head(data, position)
             length, kind = first >> 8, first & 255
             if length > FRAME_BYTES:
@@ -186,6 +189,8 @@ class Http2Session:
                 self._headers(flags, stream_id, payload)
             else:
                 self._control(kind, flags, stream_id, payload)
+        else:
+            self.is_paused = True
         self._input = data[position:]
 
     def _headers(self, flags: int, stream_id: int, block: bytes) -> None:

@@ -243,12 +243,28 @@ class ResourceTests(GrpcTestCase):
         self.wait(5)
         self.assertTrue(client.transport.aborted)
 
+    def test_read_socket_with_closed_window(self) -> None:
+        """A response that waits for its window stays counted when the client has read the socket."""
+        client = self.connect(1000)
+        client.opens_windows = False
+        client.call(RANGE)
+        self.calls[0].reply({"kvs": [{"value": bytes(10**6)}]})
+        client.exchange()
+        self.assertGreater(self.server.site.unread.total_bytes, 900_000)
+
     def test_unread_bytes(self) -> None:
         """Past ``limits.maxUnreadBytes``, the connection ends at once, and its other requests are not served."""
         self.configure(max_unread_bytes=2**20)
         self.api.on_request = lambda call: call.reply({"prev_kv": {"value": bytes(400_000)}})
         self.client.send_raw(b"".join(map(put, range(1, 99, 2))))
         self.assertEqual((self.client.transport.aborted, len(self.calls)), (True, 3))
+
+    def test_many_frames(self) -> None:
+        """Requests that never reach the API are spread over turns, too."""
+        self.client.connection.dataReceived(b"".join(opening(number, "/x") for number in range(1, 2000, 2)))
+        self.assertEqual(self.client.transport.value().count(b"unknown method"), 256)
+        self.server.clock.advance(0)
+        self.assertEqual(self.client.transport.value().count(b"unknown method"), 1000)
 
     def test_turns(self) -> None:
         """Slow requests of one read are spread over turns of the reactor, also those of one frame."""

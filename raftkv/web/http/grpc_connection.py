@@ -38,7 +38,7 @@ CALL_BYTES: Final = 1024  #: what a call that waits for its message counts as, i
 MAX_TOKEN_BYTES: Final = 2048  #: a call keeps no more of a token; valid ones are much shorter
 MAX_ERROR_CHARACTERS: Final = 500  #: so that the trailers fit into one frame, and into the limit of clients
 
-_FEW_RECORDS: Final = 8  # a response with more is encoded in steps; each may have a megabyte
+_FEW_RECORDS: Final = 8  # each may have a megabyte
 _STEP_RECORDS: Final = 400
 _STEP_BYTES: Final = 1024 * 1024
 _PREFIX_BYTES: Final = 5  # of a message: whether it is compressed, and its length
@@ -61,7 +61,8 @@ def _trailers(error: EtcdError) -> bytes:
 def _count_records(response: Response) -> int:
     if "responses" in response:
         return sum(_count_records(part) for each in response["responses"] for part in each.values())
-    return len(response.get("kvs") or response.get("prev_kvs") or response.get("leases") or ())
+    records = response.get("kvs") or response.get("prev_kvs") or response.get("leases")
+    return len(records) if records else int("prev_kv" in response)
 
 
 class GrpcCall(Http2Stream):
@@ -244,7 +245,7 @@ class GrpcCall(Http2Stream):
     def _answer(self, outcome: Response | EtcdError) -> None:
         if isinstance(outcome, EtcdError):
             self.end(outcome)
-        elif _count_records(outcome) > _FEW_RECORDS:
+        elif _count_records(outcome) > self._connection.records_at_once:
             output = bytearray(_PREFIX_BYTES)
             steps = self._method.response.encode_in_steps(outcome, output)
             self._connection.turns.soon(partial(self._encode_step, steps, output))
@@ -365,6 +366,7 @@ class GrpcConnection(Protocol):
     :ivar last_context: that of the latest call; the next one usually has the same.
     :ivar incomplete_bytes: of the calls that wait for a message.
     :ivar encoded_bytes: of the long responses that are being encoded.
+    :ivar records_at_once: a response with more is encoded in steps; 0 while much output waits.
     :ivar interrupted: the call that has more messages than fitted into the last turn.
     :ivar is_closed: whether it has stopped serving. The socket may still be open.
     """
@@ -395,6 +397,7 @@ class GrpcConnection(Protocol):
         self._is_reading = True
         # output
         self.encoded_bytes = 0
+        self.records_at_once = _FEW_RECORDS
         self.is_choked = False
         self._will_flush = False
         self._resumable: dict[GrpcCall, None] = {}
@@ -454,6 +457,7 @@ class GrpcConnection(Protocol):
         limit_silence(self._tcp, is_limited=True)
         self._forget_unread()
         self._flush()
+        self.count_unread()  # of streams whose windows are closed
 
     def stopProducing(self) -> None:
         """Nothing to do: :meth:`connectionLost` follows."""
@@ -528,6 +532,7 @@ class GrpcConnection(Protocol):
     def count_unread(self) -> None:
         """Count the waiting output in the total of the site, which may abort this connection or another one."""
         size_bytes = 0 if self.is_closed else self.session.unsent_bytes + self.encoded_bytes + self._choked_bytes
+        self.records_at_once = 0 if size_bytes > _STEP_BYTES else _FEW_RECORDS
         # A window of a few bytes now and then is no progress.
         if not size_bytes or self.session.dequeued_bytes - self._dequeued_bytes >= FRAME_BYTES:
             self._forget_unread()
@@ -577,8 +582,8 @@ class GrpcConnection(Protocol):
         except Http2Error as error:
             self._reject(error)
             return
-        is_due = self.session.is_going_away or now_seconds >= self._active_seconds + self.limits.idle_timeout_seconds
-        if is_due and self.is_idle:
+        idle_seconds = NEXT_REQUEST_SECONDS if self.session.is_going_away else self.limits.idle_timeout_seconds
+        if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
             self.close()
 
     def _check_age(self, since: float | None, setting: str, what: str) -> None:
