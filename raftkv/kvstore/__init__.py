@@ -21,6 +21,7 @@
 ``digest``            a 64-bit digest of the state, to compare nodes
 ``snapshot_chunks``   a snapshot of the state as chunks, while writes continue
 ``store_restorer``    a store from these chunks
+``overlay``           recent changes over the records of a storage engine; ``commit_chunks`` has its commits
 ===================== ==============================================================================================
 
 The package imports only the standard library (without clocks, randomness and I/O), msgpack, ``raftkv.checksums`` and

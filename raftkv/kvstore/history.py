@@ -228,9 +228,13 @@ class History:
 
         :meth:`end_capture` must follow, even if not all revisions were read.
         """
+        return _draw(self.capture_segments())
+
+    def capture_segments(self) -> list[tuple[int, list[Any]]]:
+        """Return the same as flat segments with their first revisions, the oldest first; only for reading."""
         segments = [*zip(self._firsts, self._segments, strict=True), (self._tail_first, _copied(self._tail))]
         self._shared = {id(segment) for segment in self._segments}
-        return _draw(segments)
+        return segments
 
     def end_capture(self) -> None:
         """End the capture."""
@@ -240,8 +244,7 @@ class History:
     def restored(cls, segments: deque[tuple[list[Any], int]], next_revision: int) -> History:
         """Return a history with the given segments.
 
-        :param segments: the oldest first, with the size of their values. All but the first one have
-            :data:`SEGMENT_REVISIONS` revisions. They must not be used afterwards.
+        :param segments: the oldest first, with the size of their values. They must not be used afterwards.
         :param next_revision: the revision after the last one.
         """
         history = cls()

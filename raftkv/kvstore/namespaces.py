@@ -159,6 +159,14 @@ class NamespaceUsage:
         keys, size_bytes = self._by_prefix.get(namespace.prefix, (0, 0))
         return keys, size_bytes
 
+    def rows(self) -> list[tuple[bytes, int, int]]:
+        """Return prefix, keys and bytes of each namespace."""
+        return [(prefix, keys, size_bytes) for prefix, (keys, size_bytes) in self._by_prefix.items()]
+
+    def restore(self, rows: list[tuple[bytes, int, int]]) -> None:
+        """Replace all numbers by those of :meth:`rows`."""
+        self._by_prefix = {prefix: [keys, size_bytes] for prefix, keys, size_bytes in rows}
+
     def change(self, key: bytes, old: tuple[Any, ...] | None, new: tuple[Any, ...] | None) -> None:
         """Count the change of a stored key from one record to another; ``None`` for a missing key."""
         prefix = b"" if key < _MARK else key[:PREFIX_BYTES]

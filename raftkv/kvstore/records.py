@@ -363,9 +363,12 @@ class Records:
             weight += digest.token(key) * digest.weight(record)
             if record[4]:
                 self._leases.attach(record[4], key)
+        self._append(keys, records)
+        self.weight += weight
+
+    def _append(self, keys: Sequence[bytes], records: Sequence[Record]) -> None:
         self._keys.extend(keys)
         self._by_key.update(zip(keys, records, strict=True))
-        self.weight += weight
 
     def take_past(self, history: History, tombstones: dict[bytes, int]) -> None:
         """Use the history of a snapshot.

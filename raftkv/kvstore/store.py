@@ -85,9 +85,9 @@ class Store:
         *("_known_authors", "_quota", "_signature", "_wall_ms", "accounts", "authors"),
     )
 
-    def __init__(self) -> None:
+    def __init__(self, make_records: type[Records] = Records) -> None:
         leases = Leases()
-        records = Records(leases)
+        records = make_records(leases)
         self._start(records, LeasesAndLocks(records=records, leases=leases, locks=Locks(), last_number=0), Sessions())
 
     def _start(self, records: Records, leases_and_locks: LeasesAndLocks, sessions: Sessions) -> None:
@@ -714,9 +714,15 @@ class Store:
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 
-    def capture(self) -> SnapshotView:
+    @property
+    def records(self) -> Records:
+        """The records and their history, for the commits of a storage engine."""
+        return self._records
+
+    def capture(self, *, with_records: bool = True) -> SnapshotView:
         """Return the current state as a snapshot, which can be read while further entries are applied (B48).
 
+        :param with_records: whether to include the records and their history.
         :raises InvariantViolation: the previous snapshot was neither read to its end nor closed.
         """
         if self._capture is not None:
@@ -738,8 +744,8 @@ class Store:
         )
         self._capture = SnapshotView(
             header=header,
-            records=self._records.capture(),
-            history=self._records.history.capture(),
+            records=self._records.capture() if with_records else iter(()),
+            history=self._records.history.capture() if with_records else iter(()),
             leases=leases_and_locks.leases.capture(),
             tickets=leases_and_locks.locks.capture(),
             marks=self._revision_times.marks(),

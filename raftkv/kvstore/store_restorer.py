@@ -44,11 +44,11 @@ class Restorer:
     :ivar header: the content of the first chunk; ``None`` before it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, make_records: type[Records] = Records) -> None:
         self.header: SnapshotHeader | None = None
         self._leases = Leases()
         self._locks = Locks()
-        self._records = Records(self._leases)
+        self._records = make_records(self._leases)
         self._history_restorer: HistoryRestorer | None = None
         self._revision_times = RevisionTimes()
         self._sessions = Sessions()
@@ -91,7 +91,7 @@ class Restorer:
                 f"the snapshot holds {found} keys, leases, tickets, sessions, its header says {promised}"
             )
         try:
-            self._history().finish()
+            self._finish_history()
         except ValueError as error:
             raise SnapshotError(f"the history of the snapshot is incomplete: {error}") from error
         store = Store.restored(
@@ -107,6 +107,9 @@ class Restorer:
         if store.digest() != header.digest:
             raise SnapshotError(f"the digest of the restored state is {store.digest()}, not {header.digest}")
         return store
+
+    def _finish_history(self) -> None:
+        self._history().finish()
 
     def _history(self) -> HistoryRestorer:
         if self._history_restorer is None:

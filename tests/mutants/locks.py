@@ -97,9 +97,9 @@ MUTANTS = (
                 (
                     "            if record[4]:\n"
                     "                self._leases.attach(record[4], key)\n"
-                    "        self._keys.extend(keys)"
+                    "        self._append(keys, records)"
                 ),
-                "        self._keys.extend(keys)",
+                "        self._append(keys, records)",
             ),
         ),
         hints=LEASE_TESTS,

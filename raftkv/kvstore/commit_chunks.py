@@ -1,0 +1,204 @@
+"""A store over an :class:`~raftkv.kvstore.overlay.Overlay`, and the chunks that a commit needs of it.
+
+They are those of a snapshot without records and history, and these kinds, which never leave the node:
+
+- ``(CHANGES, keys, records)`` and ``(SIGNS, keys, signs)``: the frozen layer, for the engine;
+- ``(SUMS, sum of the records in the digest, usage of the namespaces, first revision of the history)``;
+- ``(PAST, flat slots)``, the oldest first. With the new and the previous record in each slot, a start reads nothing
+  from the engine. Unless a revision has one change, ``(number of changes, None, None)`` precedes its slots;
+- ``(LEASED, keys, leases)``, which the engine adds: the keys that have a lease.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, Final, cast
+
+import msgpack
+
+from raftkv.errors import InvariantViolation
+from raftkv.kvstore import digest
+from raftkv.kvstore.digest import Record
+from raftkv.kvstore.history import SEGMENT_REVISIONS, History
+from raftkv.kvstore.leases import Leases
+from raftkv.kvstore.namespaces import NamespaceUsage
+from raftkv.kvstore.overlay import Overlay
+from raftkv.kvstore.records import Records
+from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, CHUNK_RECORDS, SnapshotError
+from raftkv.kvstore.store import Store
+from raftkv.kvstore.store_restorer import Restorer
+
+# Kinds of chunks: part of the format.
+CHANGES: Final = 64
+SIGNS: Final = 65
+SUMS: Final = 66
+PAST: Final = 67
+LEASED: Final = 68
+
+
+def chunk_kind(chunk: bytes) -> int:
+    """Return the kind of a chunk without unpacking it: the length of the array and the kind have one byte each."""
+    return chunk[1]
+
+
+class OverlayRecords(Records):
+    """Records in an overlay. Usage is counted from the start, since counting it later would read the whole base."""
+
+    __slots__ = ("overlay",)
+
+    def __init__(self, leases: Leases) -> None:
+        super().__init__(leases)
+        self.overlay = Overlay()
+        # The overlay has the methods of both that reads and commands use. All other users are overridden here.
+        self._by_key = self._keys = cast(Any, self.overlay)
+        self._usage = NamespaceUsage()
+
+    def capture(self) -> Iterator[tuple[bytes, Record]]:
+        """Yield all records by key. No write may follow until the last one is read.
+
+        :raises SnapshotError: they do not match the digest.
+        """
+        return self._checked_records(self.revision)
+
+    def _checked_records(self, revision: int) -> Iterator[tuple[bytes, Record]]:
+        weight, get = 0, self.overlay.get
+        for key in self.keys(b"", None, reverse=False):
+            record = get(key)
+            if record is None or self.revision != revision:
+                raise InvariantViolation("the records of an overlay changed during a snapshot")
+            weight += digest.token(key) * digest.weight(record)
+            yield key, record
+        if (weight - self.weight) % digest.MODULUS:
+            raise SnapshotError("the records do not match the digest of the state")
+
+    def end_capture(self) -> None:
+        self.history.end_capture()
+
+    def _append(self, keys: Sequence[bytes], records: Sequence[Record]) -> None:
+        """Keep nothing: the reader of the snapshot writes these records to the base."""
+
+    def discard(self, limit: int) -> bool:
+        left = [layer.discard(limit) for layer in self.overlay.layers]
+        return any([*left, self.tombstones.discard(limit), self.history.discard(limit)])
+
+
+def overlay_of(store: Store) -> Overlay:
+    """Return the overlay of a store that was created with :class:`OverlayRecords`."""
+    return cast(OverlayRecords, store.records).overlay
+
+
+class CommitView:
+    """Freezes the overlay of a store, and yields the chunks of that moment while writes continue.
+
+    The header is the first one. An empty chunk stands for a portion of other work. :meth:`close` must follow.
+    """
+
+    def __init__(self, store: Store) -> None:
+        records = store.records
+        self.overlay = overlay_of(store)
+        self._others = store.capture(with_records=False)
+        self._segments = records.history.capture_segments()
+        self._sums = (SUMS, records.weight % digest.MODULUS, records.count_usage().rows(), self._segments[0][0])
+        self.overlay.freeze()
+
+    def __iter__(self) -> Iterator[bytes]:
+        pack, others = msgpack.Packer().pack, iter(self._others)
+        yield next(others)
+        while self.overlay.merge_frozen(CHUNK_RECORDS):
+            yield b""
+        frozen = self.overlay.layers[-1]
+        keys = iter(frozen)
+        for records in _portions(frozen.values(), CHUNK_RECORDS):
+            yield pack((CHANGES, list(islice(keys, len(records))), records))
+        yield from mapping_chunks(SIGNS, frozen.signs)
+        yield pack(self._sums)
+        for _, segment in self._segments:
+            is_flat = list not in set(map(type, segment[::3]))
+            for parts in _portions(segment if is_flat else _flattened(segment), 3 * SEGMENT_REVISIONS):
+                yield pack((PAST, parts))
+        yield from others
+
+    def close(self) -> None:
+        """Release the captured state; closing twice is allowed. The overlay stays frozen."""
+        self._segments = []
+        self._others.close()
+
+
+def mapping_chunks(kind: int, numbers: dict[bytes, int]) -> Iterator[bytes]:
+    """Yield a mapping as chunks ``(kind, keys, numbers)``."""
+    keys, values = iter(numbers), iter(numbers.values())
+    while portion := list(islice(keys, CHUNK_RECORDS)):
+        yield msgpack.packb((kind, portion, list(islice(values, len(portion)))))
+
+
+def _portions(parts: Iterable[Any], length: int) -> Iterator[list[Any]]:
+    """Yield lists of ``length`` parts; shorter ones if records among the parts have large values."""
+    rest = iter(parts)
+    while portion := list(islice(rest, length)):
+        if len(portion) > 1 and sum([len(part[0]) for part in portion if type(part) is tuple]) > 4 * CHUNK_BYTES:
+            yield from _portions(portion, (len(portion) + 3) // 4)
+        else:
+            yield portion
+
+
+def _flattened(segment: list[Any]) -> Iterator[Any]:
+    parts = iter(segment)
+    for slot in zip(parts, parts, parts, strict=True):
+        yield from chain((len(slot[0]), None, None), chain.from_iterable(slot[0])) if type(slot[0]) is list else slot
+
+
+class CommitRestorer(Restorer):
+    """Restores a store with an overlay, from the chunks of a commit or of a snapshot.
+
+    :ivar overlay: the caller sets its base; for a snapshot, before the first chunk after the records.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(OverlayRecords)
+        self.overlay = cast(OverlayRecords, self._records).overlay
+        self._first_revision: int | None = None
+        self._past: list[tuple[Any, ...]] = []
+
+    def feed(self, chunk: bytes) -> None:
+        if chunk_kind(chunk) not in (SUMS, PAST, LEASED):
+            super().feed(chunk)
+            return
+        kind, *contents = msgpack.unpackb(chunk, use_list=False)
+        if kind == PAST:
+            self._past += contents
+        elif kind == SUMS:
+            self._records.weight, usage, self._first_revision = contents
+            self._records.count_usage().restore(usage)
+        else:
+            for key, lease in zip(*contents, strict=True):
+                self._leases.attach(lease, key)
+
+    def _finish_history(self) -> None:
+        if self._first_revision is None:
+            super()._finish_history()
+            return
+        parts = chain.from_iterable(self._past)
+        slots = zip(parts, parts, parts, strict=True)
+        segments: deque[tuple[list[Any], int]] = deque()
+        segment: list[Any] = []
+        tombstones: dict[bytes, int] = {}
+        revision, size_bytes = self._first_revision, 0
+        for slot in slots:
+            changes = list(islice(slots, slot[0])) if type(slot[0]) is int else [slot]
+            for key, record, _ in changes:
+                if record is None:
+                    tombstones[key] = revision
+                else:
+                    size_bytes += len(record[0])
+                    tombstones.pop(key, None)
+            segment += changes[0] if len(changes) == 1 else (changes, None, None)
+            revision += 1
+            if len(segment) == 3 * SEGMENT_REVISIONS:
+                segments.append((segment, size_bytes))
+                segment, size_bytes = [], 0
+        if self.header is None or revision != self.header.revision + 1:
+            raise ValueError(f"it ends at revision {revision - 1}")
+        segments.append((segment, size_bytes))
+        self._records.take_past(History.restored(segments, revision), tombstones)

@@ -1,0 +1,214 @@
+"""The records of a store with a storage engine: recent changes in memory, over a base that never changes.
+
+Commands change only the top layer. A commit freezes that layer and writes it to the engine, which returns the next
+base. The records are the same before and after, so the state does not depend on the time of commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, islice
+from typing import Final, Protocol
+
+from raftkv.errors import Fenced
+from raftkv.kvstore.digest import Record
+from raftkv.kvstore.ordered_keys import OrderedKeys
+
+_CHANGE_BYTES: Final = 300  # memory of a change, without the bytes of its key and value
+_FIRST_RUN_KEYS: Final = 8  # many ranges end early; each further run is twice as long
+_LONGEST_RUN_KEYS: Final = 512
+
+
+class BaseUnreadable(Fenced):
+    """The engine failed to read. If a command raises this, it is partly applied, and the store must be replaced."""
+
+    def __str__(self) -> str:
+        return "this node cannot read its storage engine; ask another node"
+
+
+class RecordBase(Protocol):
+    """The records at one index of the log. Reads may raise :exc:`BaseUnreadable`; an ``end`` of ``None`` is no end."""
+
+    def get(self, key: bytes) -> Record | None:
+        """Return the record of a key, or ``None``."""
+
+    def run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bool]:
+        """Return the first keys of a range in order, at most ``limit``, and whether more may follow."""
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        """Return the number of keys in a range."""
+
+    def __len__(self) -> int: ...
+
+
+class EmptyBase:
+    """The base before the first commit."""
+
+    def get(self, key: bytes) -> Record | None:
+        return None
+
+    def run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bool]:
+        return [], False
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        return 0
+
+    def __len__(self) -> int:
+        return 0
+
+
+class OverlayLayer(dict[bytes, Record | None]):
+    """Changed records by key, with ``None`` for a deleted key.
+
+    :ivar signs: 1 for each key that the lower layers lack, and -1 for each of their keys that is deleted.
+    :ivar ordered: these keys in order, by their sign.
+    :ivar growth: the sum of the signs.
+    :ivar size_bytes: approximate memory.
+    """
+
+    __slots__ = ("growth", "ordered", "signs", "size_bytes")
+
+    def __init__(self) -> None:
+        self.signs: dict[bytes, int] = {}
+        self.ordered = {1: OrderedKeys(), -1: OrderedKeys()}
+        self.growth = self.size_bytes = 0
+
+    def count_key(self, key: bytes, sign: int) -> None:
+        """Note that a missing key was created (1), or an existing one was deleted (-1)."""
+        self.growth += sign
+        if self.signs.pop(key, 0):
+            self.ordered[-sign].remove(key)
+        else:
+            self.signs[key] = sign
+            self.ordered[sign].add(key)
+
+    def discard(self, limit: int) -> bool:
+        """Free about ``limit`` changes of a layer that is not used any more; return whether more are left."""
+        for mapping in (self, self.signs):
+            for _ in range(min(limit, len(mapping))):
+                mapping.popitem()
+        left = [keys.discard(limit) for keys in self.ordered.values()]
+        return bool(self) or any(left)
+
+
+class Overlay:
+    """The records by key and in order: it replaces both the dictionary and the ``OrderedKeys`` of the records.
+
+    :ivar layers: the newest first; all others are frozen.
+    """
+
+    __slots__ = ("_top", "base", "layers")
+
+    def __init__(self) -> None:
+        self.base: RecordBase = EmptyBase()
+        self._top = OverlayLayer()
+        self.layers = [self._top]
+
+    @property
+    def size_bytes(self) -> int:
+        """Approximate memory of the changes that the base lacks."""
+        return sum([layer.size_bytes for layer in self.layers])
+
+    # -- by key --------------------------------------------------------------------------------------------------
+
+    def __len__(self) -> int:
+        return len(self.base) + sum([layer.growth for layer in self.layers])
+
+    def get(self, key: bytes) -> Record | None:
+        """Return the record of a key, or ``None``."""
+        for layer in self.layers:
+            if key in layer:
+                return layer[key]
+        return self.base.get(key)
+
+    def __setitem__(self, key: bytes, record: Record) -> None:
+        top = self._top
+        old = top.get(key)
+        top[key] = record
+        top.size_bytes += len(record[0]) - len(old[0]) if old else len(record[0]) + len(key) + _CHANGE_BYTES
+
+    def __delitem__(self, key: bytes) -> None:
+        top = self._top
+        old = top.get(key)
+        top[key] = None
+        top.size_bytes += -len(old[0]) if old else len(key) + _CHANGE_BYTES
+
+    def pop(self, key: bytes, default: None) -> Record | None:
+        """Delete a key, and return its record."""
+        record = self.get(key)
+        if record is not None:
+            del self[key]
+        return record
+
+    # -- in order ------------------------------------------------------------------------------------------------
+
+    def add(self, key: bytes) -> None:
+        """Add an absent key to the order."""
+        self._top.count_key(key, 1)
+
+    def remove(self, key: bytes) -> None:
+        """Remove a present key from the order."""
+        self._top.count_key(key, -1)
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        """Return the number of keys in a range."""
+        changes = (sign * keys.count(start, end) for layer in self.layers for sign, keys in layer.ordered.items())
+        return self.base.count(start, end) + sum(changes)
+
+    def runs(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[list[bytes]]:
+        """Yield the keys of a range in order, as lists. Writes and commits may happen between two lists."""
+        limit = _FIRST_RUN_KEYS
+        while end is None or start < end:
+            keys, has_more = self.base.run(start, end, limit, reverse=reverse)
+            edges = keys[-1:] if has_more else []  # after each, the keys of one layer are unknown
+            for layer in reversed(self.layers):
+                if layer.signs:
+                    runs = layer.ordered[1].runs_back if reverse else layer.ordered[1].runs
+                    added = list(islice(chain.from_iterable(runs(start, end)), limit))
+                    edges += added[limit - 1 :]
+                    keys = [key for key in keys if key not in layer.signs] + added
+            keys.sort(reverse=reverse)
+            if not edges:
+                yield keys
+                return
+            if reverse:
+                end = max(edges)
+                yield [key for key in keys if key >= end]
+            else:
+                start = min(edges) + b"\x00"
+                yield [key for key in keys if key < start]
+            limit = min(2 * limit, _LONGEST_RUN_KEYS)
+
+    def runs_back(self, start: bytes, end: bytes | None) -> Iterator[list[bytes]]:
+        """Yield the same keys from the last one to the first."""
+        return self.runs(start, end, reverse=True)
+
+    # -- commits -------------------------------------------------------------------------------------------------
+
+    def freeze(self) -> None:
+        """Begin a new top layer."""
+        self._top = OverlayLayer()
+        self.layers.insert(0, self._top)
+
+    def merge_frozen(self, limit: int) -> bool:
+        """Move up to ``limit`` frozen changes to the lowest layer; return whether other frozen layers are left.
+
+        Each failed commit leaves a layer, which would slow down all reads.
+        """
+        if len(self.layers) > 2:
+            upper, lowest = self.layers[-2:]
+            for _ in range(min(limit, len(upper))):
+                key, record = upper.popitem()
+                lowest[key] = record
+                if sign := upper.signs.get(key):
+                    upper.count_key(key, -sign)
+                    lowest.count_key(key, sign)
+            if not upper:
+                lowest.size_bytes += self.layers.pop(-2).size_bytes
+        return len(self.layers) > 2
+
+    def renew(self, base: RecordBase) -> OverlayLayer:
+        """Replace the base and the only frozen layer by a base with both; return that layer, to be discarded."""
+        top, frozen = self.layers
+        self.base, self.layers = base, [top]
+        return frozen
