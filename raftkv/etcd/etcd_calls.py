@@ -86,6 +86,7 @@ class EtcdMember:
 
     :ivar random: draws lease ids.
     :ivar queued_bytes: size of the requests that wait in all streams.
+    :ivar collected_records: number of records that long reads hold between their steps.
     :ivar turns: limits the work of long reads in one turn of the reactor.
     """
 
@@ -98,6 +99,7 @@ class EtcdMember:
         self.clock = clock
         self.random = random
         self.queued_bytes = 0
+        self.collected_records = 0
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)
 

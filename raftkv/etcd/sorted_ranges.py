@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from raftkv.config import LIMIT_KEYS
+from raftkv.errors import Overloaded
 from raftkv.etcd.etcd_calls import EtcdCall, Response, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
@@ -17,6 +18,7 @@ from raftkv.reading.range_reads import STEP_RECORDS, RangeRequest, RangeSteps
 Item = tuple[bytes, Record]
 
 _CONVERTED_IN_STEP: Final = 1000
+_COLLECTED_BYTES: Final = 256  # memory of a collected record, which shares key and value with the store
 _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value
 
 
@@ -35,6 +37,11 @@ class SortedRange:
         self.request = RangeRequest(start=start, end=end, reverse=is_reversed)
         self.revision: int = rest[0] if rest else 0
         self.is_count_only = bool(self._flags & COUNT_ONLY)
+
+    @property
+    def collected(self) -> int:
+        """How many records it holds."""
+        return len(self._items)
 
     @property
     def wanted(self) -> int:
@@ -76,6 +83,7 @@ class RevisionReader:
         self._call = call
         self._bytes_left = call.member.limits.max_unread_bytes
         self._records_in_turn = 0
+        self._earlier_records = 0  # of the completed ranges of a transaction
         self.revision = call.store.revision()
 
     async def range(self, operation: Operation) -> Result:
@@ -94,8 +102,9 @@ class RevisionReader:
             if not found.add(page.items) or page.next is None:
                 break
             place = page.next
-            await self._pause()
+            await self._pause(found.collected)
         items, has_more = found.selected()
+        self._earlier_records += len(items)
         kvs: list[Response] = []
         for first in range(0, len(items), _CONVERTED_IN_STEP):
             if first:
@@ -135,9 +144,17 @@ class RevisionReader:
                 return int(finished.value)
             await self._pause()
 
-    async def _pause(self) -> None:
+    async def _pause(self, collected: int = 0) -> None:
+        """Wait for the next turn, unless other reads hold too much: one connection can begin a thousand of them."""
+        member, held = self._call.member, self._earlier_records + collected
+        if held > _CONVERTED_IN_STEP and member.collected_records * _COLLECTED_BYTES > member.limits.max_unread_bytes:
+            raise Overloaded()
         self._records_in_turn = 0
-        await self._call.pause()
+        member.collected_records += held
+        try:
+            await self._call.pause()
+        finally:
+            member.collected_records -= held
 
 
 def _counting(operation: Operation) -> Operation:

@@ -27,6 +27,15 @@ class KeyTests(EtcdTestCase):
         operations = [commands.put(b"%04d" % number, b"%04d" % (count - number)) for number in range(count)]
         self.native(*(commands.transaction((), operations[first : first + 100]) for first in range(0, count, 100)))
 
+    def test_many_long_ranges(self) -> None:
+        """Of simultaneous long ranges, those that do not fit into memory are refused."""
+        self.fill(2500)
+        for _ in range(2):
+            calls = [self.begin("Range", **ALL_KEYS) for _ in range(6)]
+            self.wait(lambda calls=calls: all(calls))
+            outcomes = [len(each["kvs"]) if isinstance(each, dict) else each.code for (each,) in calls]
+            self.assertEqual(set(outcomes), {2500, 8})
+
     def test_invalid_requests(self) -> None:
         """Invalid requests have etcd's codes and texts."""
         for method in ("Range", "Put", "DeleteRange", "Unlock"):
