@@ -6,33 +6,39 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.functional.processes import FunctionalTestCase
+from tests.functional.closed_node import ClosedNodeTestCase
 
 #: Not tested: new members would be contacted at generated addresses, and watches do not end.
 _EXCLUDED = "^/v1/cluster/members$|^/v1/watch$|/observe$"
 
 
-class OpenApiTests(FunctionalTestCase):
+class OpenApiTests(ClosedNodeTestCase):
     """The description of the HTTP API."""
 
     def test_conforms(self) -> None:
-        """A node answers generated requests, valid and invalid ones, as its OpenAPI description says."""
-        node = self.make_node()
-        node.start()
-        self.wait_ready(node)
+        """A node answers an administrator's generated requests, valid and invalid ones, as its description says."""
+        node = self.closed_node()
+        self.certs.add_user("alice")  # unlike a token or password, a certificate survives the generated requests
+        certificate = self.certs.user_path("alice")
         done = subprocess.run(
             [
                 *(sys.executable, "-m", "schemathesis.cli"),
                 *("--config-file", Path(__file__).with_name("schemathesis.toml")),
                 *("run", f"{node.url}/openapi.json", "--phases", "coverage,fuzzing", "--max-examples", "10"),
-                *("--seed", "1", "--workers", "2", "--no-shrink", "--request-timeout", "20"),
-                *("--exclude-path-regex", _EXCLUDED, "--warnings", "off"),
+                # With more threads, the order of the requests varies, and ast.parse of Python 3.11 can fail.
+                *("--seed", "1", "--workers", "1", "--no-shrink", "--request-timeout", "20"),
+                *("--exclude-path-regex", _EXCLUDED, "--warnings", "off", "--continue-on-failure"),
+                *("--tls-verify", self.certs.authority_path, "--request-cert", certificate),
+                *("--request-cert-key", certificate.with_suffix(".key")),
             ],
             cwd=self.folder,
             capture_output=True,
             text=True,
-            timeout=300,
+            timeout=600,
             check=False,
         )
         self.assertEqual(done.returncode, 0, done.stdout[-20_000:] + done.stderr)
-        self.assertEqual(node.status()["alarms"], [])
+        self.assertEqual(self.administer("GET", "/v1/status")["alarms"], [])
+        alice = self.administer("GET", "/v1/auth/users/alice")
+        self.assertEqual((alice["roles"], alice["disabled"]), (["admin"], False), "later requests were only refused")
+        self.assertGreater(len(self.administer("GET", "/v1/audit?user=alice")["entries"]), 50)
