@@ -1,0 +1,23 @@
+# In the root of the repository: docker build -t raftkv:local -f deploy/container/Dockerfile .
+FROM docker.io/library/python:3.11-slim AS build
+COPY LICENSE README.md pyproject.toml setup.cfg setup.py /usr/src/raftkv/
+COPY raftkv /usr/src/raftkv/raftkv
+COPY twisted /usr/src/raftkv/twisted
+RUN python3 -m venv /opt/raftkv && /opt/raftkv/bin/pip install --no-cache-dir /usr/src/raftkv
+
+FROM docker.io/library/python:3.11-slim
+RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 10001 --user-group --home-dir /var/lib/raftkv raftkv
+RUN install -d -o 10001 -g 10001 /var/lib/raftkv
+COPY --from=build /opt/raftkv /opt/raftkv
+COPY deploy/container/single.yaml /etc/raftkv/node.yaml
+ENV PATH=/opt/raftkv/bin:$PATH
+# The control socket works the same with and without TLS and logins.
+ENV RAFTKV_ADDRESSES=unix:/var/lib/raftkv/data/control.sock
+HEALTHCHECK --interval=5s --start-period=5m \
+    CMD ["curl", "-fsS", "--unix-socket", "/var/lib/raftkv/data/control.sock", "http://localhost/health/ready"]
+USER 10001:10001
+VOLUME /var/lib/raftkv
+EXPOSE 8080 8081 8082
+ENTRYPOINT ["raftkv"]
+CMD ["run", "/etc/raftkv/node.yaml"]

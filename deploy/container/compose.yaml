@@ -1,0 +1,33 @@
+# Three nodes on one machine. docs/containers.md has the commands.
+name: raftkv
+
+x-node: &node
+  build: {context: ../.., dockerfile: deploy/container/Dockerfile}
+  environment: {TLS_MODE: plaintext}
+  restart: unless-stopped
+  stop_grace_period: 75s # the node limits its stop to 60 seconds
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+services:
+  node1:
+    <<: *node
+    hostname: node1
+    ports: ["127.0.0.1:8080:8080"]
+    volumes: ["node1:/var/lib/raftkv", "./member.yaml:/etc/raftkv/node.yaml:ro,z"]
+  node2:
+    <<: *node
+    hostname: node2
+    ports: ["127.0.0.1:8180:8080"]
+    volumes: ["node2:/var/lib/raftkv", "./member.yaml:/etc/raftkv/node.yaml:ro,z"]
+  node3:
+    <<: *node
+    hostname: node3
+    ports: ["127.0.0.1:8280:8080"]
+    volumes: ["node3:/var/lib/raftkv", "./member.yaml:/etc/raftkv/node.yaml:ro,z"]
+
+volumes:
+  node1:
+  node2:
+  node3:

@@ -1,0 +1,142 @@
+"""Runs the content of the container image as plain processes, without a container engine.
+
+Each process has the image's user, variables and command, its own network namespace, and its own ``/etc/hosts``. Folders
+stand in for the image's paths, and this machine for the base image.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from unittest import SkipTest
+
+from tests.functional.processes import ROOT, FunctionalTestCase
+
+HOST = "host"  #: the namespace with the bridge; it has no route to this machine's network
+_DOCKERFILE = (ROOT / "deploy" / "container" / "Dockerfile").read_text().replace("\\\n", "")
+_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+def instructions(name: str) -> list[str]:
+    """Return the arguments of the container file's instructions of one kind."""
+    return re.findall(rf"^{name} (.*)", _DOCKERFILE, re.MULTILINE)
+
+
+class ContainerTestCase(FunctionalTestCase):
+    """A test with an image and a network.
+
+    :ivar addresses: the current IP address of each container.
+    :cvar domain: follows the names of containers in ``/etc/hosts``.
+    """
+
+    timeout = 1200
+    domain = ""
+
+    def setUp(self) -> None:
+        if os.geteuid() != 0 or shutil.which("ip") is None:
+            raise SkipTest("only root can make network namespaces, with iproute2")
+        super().setUp()
+        self.root = Path(tempfile.mkdtemp(prefix="raftkv"))  # short enough for sockets, and open to the image's user
+        self.addCleanup(shutil.rmtree, self.root)
+        self.root.chmod(0o755)
+        self.addresses: dict[str, str] = {}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._numbers = iter(range(2, 255))
+        self._build()
+        self._add_namespace(HOST)
+        self._ip(HOST, "link add hub up type bridge", "address add 198.18.0.1/24 dev hub")
+
+    def _build(self) -> None:
+        """Run the first stage of the container file."""
+        context = (ROOT / ".dockerignore").read_text().splitlines()
+        for *sources, target in (line.split() for line in instructions("COPY") if "--from" not in line):
+            for source in sources:
+                self.assertIn(f"!{source}", context)
+                self.copy("image", ROOT / source, target + source * target.endswith("/"))
+        command = self.moved("image", instructions("RUN")[0])
+        variables = {**os.environ, "PATH": _PATH, "PYTHONPATH": ""}
+        done = subprocess.run(["sh", "-c", command], env=variables, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def _add_namespace(self, name: str) -> None:
+        subprocess.run(["ip", "netns", "add", self.root.name + name], check=True)
+        self.addCleanup(subprocess.run, ["ip", "netns", "delete", self.root.name + name], check=True)
+        self._ip(name, "link set lo up")
+
+    def _ip(self, name: str, *commands: str) -> None:
+        for command in commands:
+            subprocess.run(["ip", "-n", self.root.name + name, *command.split()], check=True)
+
+    def moved(self, name: str, text: str) -> str:
+        """Return a text with the paths of a container replaced by their folders."""
+        text = re.sub(r"/(opt|usr/src)/raftkv", rf"{self.root}/image\g<0>", text)
+        return re.sub(r"/(etc|var/lib)/raftkv", rf"{self.root}/{name}\g<0>", text)
+
+    def copy(self, name: str, source: Path, target: str) -> None:
+        """Put a file or folder into a container, with its owner and mode."""
+        path = Path(self.moved(name, target))
+        path.parent.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["cp", "-aT", source, path], check=True)
+        if path.suffix == ".yaml" and name != "image":
+            path.write_text(self.moved(name, source.read_text()))
+
+    def inside(self, name: str, *command: str) -> list[str]:
+        """Return the command line that runs a command in a container. ``HOST`` knows no names of containers."""
+        user, group = instructions("USER")[0].split(":")
+        hosts = ("sh", "-c", f'mount --bind {self.root}/hosts /etc/hosts && cd / && exec "$@"', "sh")
+        identity = ("setpriv", f"--reuid={user}", f"--regid={group}", "--clear-groups", "--no-new-privs")
+        variables = [line.replace("$PATH", _PATH) for line in instructions("ENV")]
+        words = [self.moved(name, word) for word in ("env", "-i", *variables, *command)]
+        return ["ip", "netns", "exec", self.root.name + name, *(() if name == HOST else hosts + identity), *words]
+
+    def start(self, name: str, variables: Mapping[str, str], arguments: Sequence[str] = ()) -> None:
+        """Start or replace a container, with a new address."""
+        if name in self.processes:
+            self.stop(name)
+        else:
+            self._add_namespace(name)
+            self._ip(HOST, f"link add {name} up master hub type veth peer name eth0 netns {self.root.name}{name}")
+        address = self.addresses[name] = f"198.18.0.{next(self._numbers)}"
+        self._ip(name, "address flush dev eth0", f"address add {address}/24 dev eth0", "link set eth0 up")
+        lines = (f"{known} {other}{self.domain}\n" for other, known in self.addresses.items())
+        (self.root / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+        (volume,) = (line for line in instructions("RUN") if line.startswith("install -d"))
+        subprocess.run(self.moved(name, volume).split(), check=True)
+        command = [*json.loads(instructions("ENTRYPOINT")[0]), *(arguments or json.loads(instructions("CMD")[0]))]
+        with (self.folder / f"{name}.out").open("ab") as output:
+            line = self.inside(name, *map("=".join, variables.items()), *command)
+            process = self.processes[name] = subprocess.Popen(line, stdout=output, stderr=output)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+
+    def stop(self, name: str) -> None:
+        """Stop a container if it runs."""
+        self.processes[name].terminate()
+        self.assertEqual(self.processes[name].wait(75), 0, self.logs())
+
+    def execute(self, name: str, *command: str, data: str = "") -> str:
+        """Run a command in a container, and return its output; it must succeed."""
+        line = self.inside(name, *command)
+        done = subprocess.run(line, input=data, cwd=self.folder, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}{done.stderr}{self.logs()}")
+        return done.stdout
+
+    def probe(self, name: str, *command: str) -> None:
+        """Wait until a command succeeds in a container."""
+        line = self.inside(name, "sh", "-c", 'sleep 0.5; exec "$@"', "sh", *command)
+        self.wait_until(lambda: not subprocess.run(line, capture_output=True, check=False).returncode, str(command), 90)
+
+    def wait_healthy(self) -> None:
+        """Wait until all containers pass the health check of the image."""
+        for name in self.processes:
+            self.probe(name, *json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2]))
+
+    def logs(self, lines: int = 10) -> str:
+        files = sorted(self.folder.glob("*.out"))
+        return "\n".join(line for path in files for line in (path.name, *path.read_text().splitlines()[-lines:]))
