@@ -181,7 +181,8 @@ class CommandChecker:
         max_operations = self.limits.max_transaction_operations * (ETCD_OPERATIONS_FACTOR if has_etcd_rules else 1)
         count = _Count(max_operations, lowest_operand=-NUMBER_LIMIT if has_etcd_rules else 0)
         if has_etcd_rules:
-            _check_flags(command[5], commands.ETCD_RULES)
+            if type(command[5]) is not int or command[5] != commands.ETCD_RULES:
+                raise BadRequest(f"flags: expected {commands.ETCD_RULES} or no flags, got {command[5]!r:.80}")
             command = command[:5]
         size = self._branches(command, count, 1)
         if size > self.limits.max_transaction_bytes:
