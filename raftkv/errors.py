@@ -495,6 +495,10 @@ class ConfigurationError(Exception):
     """
 
 
+class KeyUnavailable(ConfigurationError):
+    """The key of an encrypted file is missing or wrong. The file is not damaged, and must not be repaired."""
+
+
 class ProtocolViolation(Exception):
     """The peer sent a malformed message; only its connection is closed."""
 

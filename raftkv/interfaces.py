@@ -281,9 +281,9 @@ class IStorage(Interface):
         longer has the first entry. It may never be called if the disk fails or the storage is stopped.
         """
 
-    def compact(index: int) -> None:
+    def compact(index: int, done: Callable[[], None] | None = None) -> None:
         """Queue the removal of the entries up to and including ``index``. A snapshot that includes them must be on
-        disk.
+        disk. ``done`` is called afterwards, unless the disk fails.
         """
 
     def snapshot_taken(index: int) -> None:

@@ -11,12 +11,15 @@ from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Store
 from raftkv.offline.archive_replay import ArchivedLog, Progress, find, find_bases, read_snapshot
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import EntryKind
 from raftkv.reading.audit_trail import AuditEntry, AuditQuery, entries_from
 from raftkv.snapshot.log_archive import parse_name
 
 
-def archived_entries(archives: Sequence[IDisk], query: AuditQuery, progress: Progress) -> Iterator[AuditEntry]:
+def archived_entries(
+    archives: Sequence[IDisk], query: AuditQuery, progress: Progress, keyring: Keyring = NO_KEYS
+) -> Iterator[AuditEntry]:
     """Yield the entries of the audit trail that a query selects, the oldest first.
 
     The replay begins at the last snapshot before ``from_revision``, or else as early as possible.
@@ -24,8 +27,10 @@ def archived_entries(archives: Sequence[IDisk], query: AuditQuery, progress: Pro
     :raises raftkv.errors.ConfigurationError: the archives are empty, or have no state to begin with.
     :raises raftkv.errors.StorageError: entries are missing, damaged or unreadable.
     """
-    bases = sorted(find_bases(archives), key=lambda base: base[0].meta.index)
-    log = ArchivedLog(find(archives, lambda name: parse_name(name) is not None), [info for info, _ in bases], None)
+    bases = sorted(find_bases(archives, keyring), key=lambda base: base[0].meta.index)
+    log = ArchivedLog(
+        find(archives, lambda name: parse_name(name) is not None, keyring), [info for info, _ in bases], None
+    )
     earlier = [place for info, place in bases if info.revision < query.from_revision]
     store, term = Store(), 0
     if earlier or not log.reaches_back:

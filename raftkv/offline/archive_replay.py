@@ -20,6 +20,7 @@ from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError, Store
 from raftkv.kvstore.commands import wall_time_ms
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.snapshot.log_archive import ArchiveInfo, ArchiveReader, parse_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, open_reader
@@ -33,10 +34,11 @@ Progress = Callable[[str, int, int], None]  #: called with the current step, its
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredFile:
-    """A file on a disk."""
+    """A file on a disk, and the keys to read it with."""
 
     disk: IDisk
     file: str
+    keyring: Keyring = NO_KEYS
 
     @property
     def path(self) -> str:
@@ -52,14 +54,14 @@ class StoredFile:
 
         :raises raftkv.errors.StorageError: it is not a snapshot, or cannot be read.
         """
-        return open_reader(SnapshotReader, self.disk, self.file)
+        return open_reader(SnapshotReader, self.disk, self.file, self.keyring)
 
     def open_entries(self) -> ArchiveReader:
         """Open it as an archive file.
 
         :raises raftkv.errors.StorageError: it is not an archive file, or cannot be read.
         """
-        return open_reader(ArchiveReader, self.disk, self.file)
+        return open_reader(ArchiveReader, self.disk, self.file, self.keyring)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +95,7 @@ class RebuiltState:
     last_time_ms: int | None = None
 
 
-def find(disks: Sequence[IDisk], is_wanted: Callable[[str], bool]) -> list[StoredFile]:
+def find(disks: Sequence[IDisk], is_wanted: Callable[[str], bool], keyring: Keyring = NO_KEYS) -> list[StoredFile]:
     """Return the files on these disks, in any folder, whose names match.
 
     :raises raftkv.errors.StorageError: a folder does not exist or cannot be read.
@@ -113,7 +115,7 @@ def find(disks: Sequence[IDisk], is_wanted: Callable[[str], bool]) -> list[Store
             for name in names:
                 file = f"{folder}/{name}" if folder else name
                 if is_wanted(name):
-                    found.append(StoredFile(disk=disk, file=file))
+                    found.append(StoredFile(disk=disk, file=file, keyring=keyring))
                 elif name != _LOST_AND_FOUND and not name.endswith(TEMPORARY_SUFFIX):
                     folders.append(file)
     return found
@@ -247,6 +249,7 @@ def rebuild_state(
     archives: Sequence[IDisk],
     target: ReplayTarget,
     progress: Progress,
+    keyring: Keyring = NO_KEYS,
 ) -> RebuiltState:
     """Rebuild an earlier state.
 
@@ -254,7 +257,8 @@ def rebuild_state(
     :param archives: with the entries; empty to restore only the snapshot.
     :param target: where to stop.
     :param progress: called repeatedly.
-    :raises raftkv.errors.ConfigurationError: the archives do not contain the target.
+    :param keyring: for the files in the archives.
+    :raises raftkv.errors.ConfigurationError: the archives do not contain the target, or a key is missing or wrong.
     :raises raftkv.errors.CorruptData: entries are missing or damaged.
     """
     if not archives:
@@ -266,8 +270,8 @@ def rebuild_state(
         reader = base.open_snapshot()
         reader.close()
         cluster_id = reader.info.cluster_id
-    bases = find_bases(archives) if base is None else []
-    entries = find(archives, lambda name: parse_name(name) is not None)
+    bases = find_bases(archives, keyring) if base is None else []
+    entries = find(archives, lambda name: parse_name(name) is not None, keyring)
     log = ArchivedLog(entries, [info for info, _place in bases], cluster_id)
     if base is None:
         base = _choose_base(bases, log, target)
@@ -314,10 +318,10 @@ def _load(place: StoredFile, progress: Progress) -> RebuiltState:
     return RebuiltState(store=store, cluster_id=info.cluster_id, term=info.meta.term, base=place.path)
 
 
-def find_bases(archives: Sequence[IDisk]) -> list[tuple[SnapshotInfo, StoredFile]]:
+def find_bases(archives: Sequence[IDisk], keyring: Keyring) -> list[tuple[SnapshotInfo, StoredFile]]:
     """Return the readable snapshots in the archives; only head and tail are checked."""
     found: list[tuple[SnapshotInfo, StoredFile]] = []
-    for place in find(archives, lambda name: _SNAPSHOT_NAME.fullmatch(name) is not None):
+    for place in find(archives, lambda name: _SNAPSHOT_NAME.fullmatch(name) is not None, keyring):
         try:
             reader = place.open_snapshot()
         except CorruptData:

@@ -13,6 +13,7 @@ from raftkv.errors import CorruptData
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.persistence.disk import LocalDisk, forget_cached
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.key_file import NO_KEY
 from raftkv.snapshot.snapshot_format import TAIL, SnapshotTail, decode_tail, new_digest
 
 PARTIAL_SUFFIX = ".partial"
@@ -123,4 +124,5 @@ def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
         "raw_bytes": info.raw_bytes,
         "checksum": info.digest,
         "state_digest": store.digest(),
+        **({} if info.key_id == NO_KEY else {"encryption_key": info.key_id}),
     }

@@ -33,6 +33,7 @@ from raftkv.persistence.data_directory import (
     make_snapshot_folder,
 )
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
+from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.hard_state import HARD_STATE_FILE
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.raft.configuration import Configuration, Member
@@ -109,8 +110,8 @@ def restore(
     )
     try:
         make_snapshot_folder(disk)
-        info = _write(disk, meta, replaces, rebuilt)
-        complete_directory(disk, meta, settings)
+        info = _write(disk, meta, replaces, rebuilt, settings.keyring)
+        meta = complete_directory(disk, meta, settings)
     except BaseException:
         _clear(disk)
         raise
@@ -139,11 +140,11 @@ def _clear(disk: IDisk) -> None:
             disk.remove(name)
 
 
-def _write(disk: IDisk, meta: Meta, replaces: SnapshotMeta, rebuilt: RebuiltState) -> SnapshotInfo:
+def _write(disk: IDisk, meta: Meta, replaces: SnapshotMeta, rebuilt: RebuiltState, keyring: Keyring) -> SnapshotInfo:
     def unreadable(error: BaseException) -> None:
         """Not called: only the new snapshot is read, by the writer that verifies it."""
 
-    directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=unreadable)
+    directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=unreadable, keyring=keyring)
     view = rebuilt.store.capture()
     try:
         writer = directory.create(replaces, rebuilt.store.revision)

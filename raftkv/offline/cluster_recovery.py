@@ -26,10 +26,13 @@ from raftkv.persistence.data_directory import (
     PendingConfiguration,
     load_existing_meta,
     load_joined,
+    mark_encrypted,
     refuse_removed,
     store_meta,
 )
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
+from raftkv.persistence.file_cipher import Keyring
+from raftkv.persistence.key_file import NO_KEY
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.persistence.storage import Storage
 from raftkv.raft.configuration import Configuration, Member
@@ -76,6 +79,7 @@ def read_survivor(disk: IDisk, *, node_id: str, settings: LogSettings) -> Surviv
     meta = load_existing_meta(disk)
     if meta.node_id != node_id:
         raise ConfigurationError(f"data directory {disk.root} belongs to node {meta.node_id!r}, not to {node_id!r}")
+    meta = _allow_encrypted_files(disk, meta, settings)
     if meta.founding is not None:
         meta = finish_recovery(disk, meta, settings)
     recovered, newest = _recover(disk, meta, settings)
@@ -117,6 +121,7 @@ def create_cluster_of_one(
         log_cluster_id=old.log_cluster_id or old.cluster_id,
         log_incarnation=old.log_incarnation or old.incarnation,
         former_cluster_id=old.cluster_id,
+        format_version=old.format_version,
         founding=PendingConfiguration(
             configuration=alone.encode().decode(), index=survivor.last_index + 1, term=survivor.term + 1
         ),
@@ -133,11 +138,16 @@ def finish_recovery(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
     founding = meta.founding
     if founding is None:
         return meta
+    meta = _allow_encrypted_files(disk, meta, settings)
     _append(disk, meta, founding, settings)
-    _adopt_snapshots(disk, meta)
+    _adopt_snapshots(disk, meta, settings.keyring)
     done = dataclasses.replace(meta, founding=None)
     store_meta(disk, done)
     return done
+
+
+def _allow_encrypted_files(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
+    return meta if settings.keyring.keys.active == NO_KEY else mark_encrypted(disk, is_encrypted=True)
 
 
 def _append(disk: IDisk, meta: Meta, founding: PendingConfiguration, settings: LogSettings) -> None:
@@ -159,12 +169,12 @@ def _append(disk: IDisk, meta: Meta, founding: PendingConfiguration, settings: L
         raise failures[0]
 
 
-def _adopt_snapshots(disk: IDisk, meta: Meta) -> None:
+def _adopt_snapshots(disk: IDisk, meta: Meta, keyring: Keyring) -> None:
     """Write the newest snapshot again with the new cluster id, and remove those of the old cluster.
 
     Members that join the new cluster would refuse the old file.
     """
-    former, own = _snapshots(disk, meta.former_cluster_id), _snapshots(disk, meta.cluster_id)
+    former, own = _snapshots(disk, meta.former_cluster_id, keyring), _snapshots(disk, meta.cluster_id, keyring)
     old, new = former.newest(), own.newest()
     if old is not None and (new is None or new.meta.index < old.meta.index):
         reader = former.open(old)
@@ -187,12 +197,12 @@ def _recover(disk: IDisk, meta: Meta, settings: LogSettings) -> tuple[Recovered,
     storage = _storage(disk, meta, settings)
     recovered = storage.recover()
     storage.stop()
-    return recovered, _newest_snapshot(disk, meta)
+    return recovered, _newest_snapshot(disk, meta, settings.keyring)
 
 
 def _storage(disk: IDisk, meta: Meta, settings: LogSettings) -> Storage:
     def newest_snapshot() -> Any:
-        newest = _newest_snapshot(disk, meta)
+        newest = _newest_snapshot(disk, meta, settings.keyring)
         return newest.meta if newest is not None else None
 
     return Storage(
@@ -206,18 +216,18 @@ def _storage(disk: IDisk, meta: Meta, settings: LogSettings) -> Storage:
     )
 
 
-def _newest_snapshot(disk: IDisk, meta: Meta) -> SnapshotInfo | None:
+def _newest_snapshot(disk: IDisk, meta: Meta, keyring: Keyring) -> SnapshotInfo | None:
     """Return the newest readable snapshot; also one of the former cluster, if it was not adopted yet."""
     ids = [meta.cluster_id, meta.former_cluster_id] if meta.founding is not None else [meta.cluster_id]
-    found = [info for cluster_id in ids if (info := _snapshots(disk, cluster_id).newest()) is not None]
+    found = [info for cluster_id in ids if (info := _snapshots(disk, cluster_id, keyring).newest()) is not None]
     return max(found, key=lambda info: info.meta.index, default=None)
 
 
-def _snapshots(disk: IDisk, cluster_id: str) -> SnapshotDirectory:
+def _snapshots(disk: IDisk, cluster_id: str, keyring: Keyring) -> SnapshotDirectory:
     def ignore(error: CorruptData) -> None:
         """Ignore a damaged snapshot: if the log does not cover its entries, the start is refused."""
 
-    return SnapshotDirectory(disk, cluster_id=cluster_id, unreadable=ignore)
+    return SnapshotDirectory(disk, cluster_id=cluster_id, unreadable=ignore, keyring=keyring)
 
 
 def _latest_configuration(disk: IDisk, recovered: Recovered) -> Configuration:

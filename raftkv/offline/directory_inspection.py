@@ -10,6 +10,7 @@ from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.persistence.data_directory import Meta, load_existing_meta
 from raftkv.persistence.file_access import read_whole
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateSlot, newest_slot
 from raftkv.persistence.log_record import LogRecord, RecordFlag, RecordType
 from raftkv.persistence.log_survey import Survey, Visit, survey_log
@@ -61,10 +62,10 @@ class DirectoryReport:
         return max((info.meta.index for info in self.snapshots), default=0)
 
 
-def inspect(disk: IDisk) -> DirectoryReport:
+def inspect(disk: IDisk, keyring: Keyring = NO_KEYS) -> DirectoryReport:
     """Read a data directory.
 
-    :raises raftkv.errors.ConfigurationError: it is not a data directory, or has another format version.
+    :raises raftkv.errors.ConfigurationError: it is not a data directory, or needs another version or key.
     :raises raftkv.errors.StorageError: the file ``meta`` cannot be read.
     """
     meta = load_existing_meta(disk)
@@ -74,11 +75,10 @@ def inspect(disk: IDisk) -> DirectoryReport:
         unreadable.append(f"{error.path}: {error.reason}")
 
     hard_state = newest_slot(read_whole(disk, HARD_STATE_FILE)) if disk.exists(HARD_STATE_FILE) else None
-    directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=note)
+    directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=note, keyring=keyring)
     snapshots = [info for info in directory.list() if _checks_out(directory, info, note)]
-    findings = DirectoryReport(
-        meta=meta, hard_state=hard_state, survey=survey_log(disk, meta.log_identity), snapshots=snapshots
-    )
+    survey = survey_log(disk, meta.log_identity, keyring=keyring)
+    findings = DirectoryReport(meta=meta, hard_state=hard_state, survey=survey, snapshots=snapshots)
     findings.damage += unreadable
     if hard_state is None:
         findings.damage.append(f"{disk.root}/{HARD_STATE_FILE}: no copy is valid, so the node's vote is unknown")
@@ -96,12 +96,12 @@ def inspect(disk: IDisk) -> DirectoryReport:
     return findings
 
 
-def records(disk: IDisk, visit: Visit) -> Survey:
+def records(disk: IDisk, visit: Visit, keyring: Keyring = NO_KEYS) -> Survey:
     """Read only the log, and call ``visit`` with each of its records.
 
     :raises raftkv.errors.ConfigurationError: as for :func:`inspect`; likewise :exc:`raftkv.errors.StorageError`.
     """
-    return survey_log(disk, load_existing_meta(disk).log_identity, visit)
+    return survey_log(disk, load_existing_meta(disk).log_identity, visit, keyring=keyring)
 
 
 def _checks_out(directory: SnapshotDirectory, info: SnapshotInfo, note: Callable[[CorruptData], None]) -> bool:

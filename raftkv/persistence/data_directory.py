@@ -13,7 +13,7 @@ creates it again (B44). Files that a new directory would not have are never over
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from raftkv.errors import ConfigurationError, CorruptData
@@ -30,6 +30,7 @@ from raftkv.persistence.file_access import (
     write_whole,
 )
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateFile, create_hard_state
+from raftkv.persistence.key_file import NO_KEY
 from raftkv.persistence.log_segment import HEADER_BYTES, log_identity, segment_name
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, create_log
 from raftkv.raft.configuration import Configuration
@@ -37,6 +38,7 @@ from raftkv.raft.messages import HardState
 
 META_FILE = "meta"
 FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no longer read it
+ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
 JOINED_FILE = "joined"
 REMOVED_FILE = "removed"
 FENCED_FILE = "fenced"
@@ -112,8 +114,7 @@ def open_directory(
     meta = Meta(cluster_id=new_cluster_id, node_id=node_id, incarnation=incarnation)
     make_snapshot_folder(disk)
     remove_temporary_files(disk, "")
-    complete_directory(disk, meta, settings)
-    return meta
+    return complete_directory(disk, meta, settings)
 
 
 def make_snapshot_folder(disk: IDisk) -> None:
@@ -123,11 +124,14 @@ def make_snapshot_folder(disk: IDisk) -> None:
         disk.sync_folder("")
 
 
-def complete_directory(disk: IDisk, meta: Meta, settings: LogSettings) -> None:
+def complete_directory(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
     """Create the missing files of a new directory: a hard state without a vote, an empty log, and finally ``meta``."""
+    if settings.keyring.keys.active != NO_KEY:
+        meta = replace(meta, format_version=ENCRYPTED_FORMAT_VERSION)
     create_hard_state(disk)
     create_log(disk, meta.log_identity, settings)
     store_meta(disk, meta)
+    return meta
 
 
 def _refuse_data_without_meta(disk: IDisk) -> None:
@@ -172,9 +176,9 @@ def decode_meta(data: bytes, path: str) -> Meta:
     :raises raftkv.errors.ConfigurationError: a newer version of the program wrote it.
     """
     value = decode_note(data, path)
-    if value["format_version"] != FORMAT_VERSION:
+    if value["format_version"] not in (FORMAT_VERSION, ENCRYPTED_FORMAT_VERSION):
         raise ConfigurationError(
-            f"{path} is of format version {value['format_version']}, this program reads version {FORMAT_VERSION}; "
+            f"{path} is of format version {value['format_version']}, which this program cannot read; "
             "start the version of raftkv that wrote it"
         )
     log_cluster_id, log_incarnation = value.get("log", ("", ""))
@@ -183,6 +187,7 @@ def decode_meta(data: bytes, path: str) -> Meta:
         cluster_id=value["cluster_id"],
         node_id=value["node_id"],
         incarnation=value["incarnation"],
+        format_version=value["format_version"],
         log_cluster_id=log_cluster_id,
         log_incarnation=log_incarnation,
         former_cluster_id=value.get("former_cluster_id", ""),
@@ -215,6 +220,16 @@ def load_existing_meta(disk: IDisk) -> Meta:
 def store_meta(disk: IDisk, meta: Meta) -> None:
     """Write the file ``meta`` atomically (B44)."""
     write_whole(disk, META_FILE, encode_meta(meta))
+
+
+def mark_encrypted(disk: IDisk, *, is_encrypted: bool) -> Meta:
+    """Record in ``meta`` whether the directory may have encrypted files, and return its new content."""
+    meta = load_existing_meta(disk)
+    version = ENCRYPTED_FORMAT_VERSION if is_encrypted else FORMAT_VERSION
+    if meta.format_version != version:
+        meta = replace(meta, format_version=version)
+        store_meta(disk, meta)
+    return meta
 
 
 def check_meta(meta: Meta, *, root: str, node_id: str, cluster_id: str | None) -> None:

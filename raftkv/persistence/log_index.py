@@ -17,12 +17,13 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv.errors import DamagedLog, InvariantViolation
 from raftkv.interfaces import IDisk
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.file_cipher import PLAIN, FileCipher
 from raftkv.persistence.log_record import (
     ALIGNMENT,
     HEADER_BYTES,
@@ -30,6 +31,7 @@ from raftkv.persistence.log_record import (
     RecordType,
     decode_header,
     payload_checks_out,
+    unsealed,
 )
 from raftkv.raft.log import ENTRY_OVERHEAD_BYTES, entry_size
 from raftkv.raft.messages import Entry, EntryKind
@@ -192,12 +194,14 @@ class Extent:
     :ivar start: offset of the first record.
     :ivar end: offset after the last record.
     :ivar first_index: of the entry at ``start``.
+    :ivar cipher: of the segment.
     """
 
     segment: str
     start: int
     end: int
     first_index: int
+    cipher: FileCipher = PLAIN
 
 
 class EntryMap:
@@ -209,7 +213,7 @@ class EntryMap:
         self._firsts: list[int] = []  # the first index of each extent
         self._last_index = 0
 
-    def note(self, index: int, segment: str, start: int, end: int) -> None:
+    def note(self, index: int, segment: str, start: int, end: int, cipher: FileCipher = PLAIN) -> None:
         """Add an entry that was written after all others."""
         with self._lock:
             newest = self._extents[-1] if self._extents else None
@@ -220,7 +224,7 @@ class EntryMap:
             ):
                 newest.end = end
             else:
-                self._extents.append(Extent(segment=segment, start=start, end=end, first_index=index))
+                self._extents.append(Extent(segment=segment, start=start, end=end, first_index=index, cipher=cipher))
                 self._firsts.append(index)
             self._last_index = index
 
@@ -246,8 +250,7 @@ class EntryMap:
                 return None
             found = self._extents[place - 1]
             stop = self._firsts[place] if place < len(self._firsts) else self._last_index + 1
-            copy = Extent(segment=found.segment, start=found.start, end=found.end, first_index=found.first_index)
-            return copy, stop
+            return replace(found), stop
 
 
 class EntryReader:
@@ -319,7 +322,9 @@ class EntryReader:
         payload = data[record.payload_start : record.payload_end]
         if not payload_checks_out(data, record, payload):
             raise self._damage(extent, record.start)
-        return Entry(index=record.index, term=record.term, kind=_KINDS[record.kind], payload=payload)
+        if (plain := unsealed(record, payload, extent.cipher)) is None:
+            raise self._damage(extent, record.start)
+        return Entry(index=record.index, term=record.term, kind=_KINDS[record.kind], payload=plain)
 
     def _damage(self, extent: Extent, offset: int) -> DamagedLog:
         path = f"{self._disk.root}/{extent.segment}"

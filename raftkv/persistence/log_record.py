@@ -14,13 +14,16 @@ offset      size  content
 32          1     type (:class:`RecordType`)
 33          1     kind of the entry
 34          2     flags (:class:`RecordFlag`)
-36          4     CRC-32C of the payload, which is equal on all nodes
+36          4     CRC-32C of the payload as it is stored
 40          4     header checksum of the previous record, which reveals missing and repeated blocks
 44          4     header checksum: CRC-32C of bytes 0 to 43, starting with the log's salt
 ==========  ====  ==========================================================================================
 
 The header has its own checksum, so that a scan recognises records after a damaged one. Each log has another salt, so a
 client cannot forge a record by storing the image of one as a value.
+
+**Encryption.** In an encrypted segment, entries have the flag ``SEALED``. Length, checksum and map describe the
+encrypted payload, so interrupted writes and damage are recognised without a key.
 
 **Zero sectors.** After a crash, sectors that were not written are all zeros. To distinguish them, the part of a record
 in one sector must not consist of zeros. Headers never do. If a payload has such parts, the flag ``ZEROS`` is set, and a
@@ -36,6 +39,7 @@ from enum import IntEnum, IntFlag
 from typing import Final, NamedTuple
 
 from raftkv import checksums
+from raftkv.persistence.file_cipher import PLAIN, FileCipher
 
 SECTOR_BYTES: Final = 512
 ALIGNMENT: Final = 16
@@ -46,6 +50,7 @@ MAX_PAYLOAD_BYTES: Final = 1 << 30  # a larger length is invalid
 
 _CHECKSUM: Final = struct.Struct("<I")
 _CHECKED_BYTES: Final = HEADER_BYTES - _CHECKSUM.size
+entry_context: Final = struct.Struct("<QQB").pack  #: index, term and kind, to which an encrypted payload is bound
 _MAP_CHECKSUM_BYTES: Final = 5  # 32 bits, seven to a byte
 _ZERO_SECTOR: Final = bytes(SECTOR_BYTES)
 _PADDING: Final = tuple(bytes(-length % ALIGNMENT) for length in range(ALIGNMENT))
@@ -64,10 +69,12 @@ class RecordType(IntEnum):
 class RecordFlag(IntFlag):
     LAST = 1  #: the last record of its batch
     ZEROS = 2  #: a map of the zero sectors precedes the payload
+    SEALED = 4  #: the payload is encrypted
 
 
 _LAST: Final = int(RecordFlag.LAST)  # enum flags are slow, and a start checks those of each record
 _ZEROS: Final = int(RecordFlag.ZEROS)
+_SEALED: Final = int(RecordFlag.SEALED)
 _NOTHING: Final[frozenset[int]] = frozenset()
 
 
@@ -174,6 +181,7 @@ def encode_record(
     kind: int,
     payload: bytes,
     last: bool,
+    cipher: FileCipher = PLAIN,
 ) -> tuple[list[bytes], int, int]:
     """Return a record in pieces, which avoids copying the payload; its size; and its header checksum.
 
@@ -181,9 +189,13 @@ def encode_record(
     :param salt: see the module.
     :param previous: header checksum of the previous record.
     :param last: whether it is the last record of its batch.
+    :param cipher: of the segment.
     """
-    length = len(payload)
     flags = _LAST if last else 0
+    if cipher is not PLAIN and record_type is RecordType.ENTRY:
+        payload = cipher.seal(payload, entry_context(index, term, kind))
+        flags |= _SEALED
+    length = len(payload)
     zeros = b""
     if length and zero_parts(payload, position + HEADER_BYTES):
         flags |= _ZEROS
@@ -262,6 +274,13 @@ def payload_checks_out(data: bytes, record: LogRecord, payload: bytes) -> bool:
     A damaged map does not matter here: it only serves to recognise interrupted writes.
     """
     return record.payload_end <= len(data) and checksums.value(payload) == record.payload_checksum
+
+
+def unsealed(record: LogRecord, payload: bytes, cipher: FileCipher) -> bytes | None:
+    """Return the payload of an entry as it was before its encryption; ``None`` if it cannot be decrypted."""
+    if cipher is PLAIN:
+        return None if record.flags & _SEALED else payload
+    return cipher.unseal(payload, entry_context(record.index, record.term, record.kind))
 
 
 def is_torn(data: bytes, start: int, salt: int) -> bool:

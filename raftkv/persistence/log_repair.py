@@ -19,12 +19,19 @@ from raftkv import checksums
 from raftkv.errors import CorruptData, InvariantViolation
 from raftkv.interfaces import EntriesAnswer, EntriesRequest, IDisk, IFile
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
+from raftkv.persistence.file_cipher import SEAL_BYTES, FileCipher
 from raftkv.persistence.hard_state import HardStateFile
-from raftkv.persistence.log_record import HEADER_BYTES as RECORD_HEADER_BYTES
-from raftkv.persistence.log_record import RecordType, aligned, encode_record, map_bytes
-from raftkv.persistence.log_segment import HEADER_BYTES, SegmentHeader, encode_segment_header, log_salt, segment_name
+from raftkv.persistence.log_record import RecordType, encode_record, entry_context
+from raftkv.persistence.log_segment import (
+    HEADER_BYTES,
+    SegmentHeader,
+    encode_segment_header,
+    key_salt,
+    log_salt,
+    segment_name,
+)
 from raftkv.persistence.log_survey import Survey, survey_log
-from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
+from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, size_bound
 from raftkv.persistence.surveyed_log import LogSlot
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 
@@ -50,7 +57,7 @@ class LogRepair:
         file = HardStateFile(disk)
         self._hard_state = file.newest
         file.close()
-        self.survey: Survey = survey_log(disk, identity)
+        self.survey: Survey = survey_log(disk, identity, keyring=settings.keyring)
         self._log = self.survey.log
         self._supplied: dict[int, Entry] = {}
         self._low = 0  # start of the entries to request before the last unconfirmed one; 0 if not chosen yet
@@ -180,6 +187,8 @@ class LogRepair:
 
     def _is_missing_one(self, entry: Entry) -> bool:
         slot = self._log.at(entry.index)
+        if slot.is_sealed:  # the checksum is that of the encrypted payload
+            return (slot.term, slot.kind, slot.length) == (entry.term, int(entry.kind), len(entry.payload) + SEAL_BYTES)
         return slot.term == entry.term and (
             slot.checksum < 0
             or (slot.kind, slot.length, slot.checksum)
@@ -252,8 +261,10 @@ class LogRepair:
 
     def _write_segment(self, lost_term: int) -> None:
         log, usual = self._log, self._settings.segment_bytes
+        keyring = self._settings.keyring
+        cipher = keyring.new_cipher(keyring.hold(LOG_FOLDER), key_salt(self._identity, self.survey.next_sequence))
         needed = HEADER_BYTES + sum(
-            aligned(RECORD_HEADER_BYTES + map_bytes(length) + length)
+            size_bound(length + cipher.added_bytes)
             for length in (
                 len(self._supplied[slot.index].payload) if slot.file == _IN_MEMORY else slot.length
                 for slot in log.slots
@@ -269,6 +280,7 @@ class LogRepair:
             identity=self._identity,
             begins=True,
             lost_term=lost_term,
+            label=cipher.label,
         )
         name = f"{LOG_FOLDER}/{segment_name(header.sequence)}"
         with storage_errors("create", f"{self._disk.root}/{name}"):
@@ -277,14 +289,14 @@ class LogRepair:
                 file.truncate(0)
                 file.allocate(header.capacity)
                 file.write_at(0, encode_segment_header(header))
-                self._write_entries(file, header)
+                self._write_entries(file, header, cipher)
                 file.sync()
             finally:
                 file.close()
             self._disk.rename(name + TEMPORARY_SUFFIX, name)
             self._disk.sync_folder(LOG_FOLDER)
 
-    def _write_entries(self, file: IFile, header: SegmentHeader) -> None:
+    def _write_entries(self, file: IFile, header: SegmentHeader, cipher: FileCipher) -> None:
         position, previous, batch = HEADER_BYTES, 0, header.next_batch
         salt = log_salt(self._identity)
         gathered: list[bytes] = []
@@ -305,6 +317,7 @@ class LogRepair:
                 kind=entry.kind,
                 payload=entry.payload,
                 last=is_last,
+                cipher=cipher,
             )
             start = start or position
             gathered += parts
@@ -328,6 +341,7 @@ class LogRepair:
                 payload = file.read_at(slot.offset, slot.length)
             finally:
                 file.close()
-        if checksums.value(payload) != slot.checksum:
+        plain = self.survey.ciphers[slot.file].unseal(payload, entry_context(slot.index, slot.term, slot.kind))
+        if checksums.value(payload) != slot.checksum or plain is None:
             raise CorruptData(path, slot.offset, f"the payload of entry {slot.index} is damaged")
-        return Entry(index=slot.index, term=slot.term, kind=_KINDS[slot.kind], payload=payload)
+        return Entry(index=slot.index, term=slot.term, kind=_KINDS[slot.kind], payload=plain)

@@ -24,6 +24,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from raftkv import checksums
 from raftkv.errors import ConfigurationError, DamagedLog
+from raftkv.persistence.file_cipher import LABEL_BYTES, SALT_BYTES
 from raftkv.persistence.log_record import (
     ALIGNMENT,
     MAGIC,
@@ -36,6 +37,7 @@ from raftkv.persistence.log_record import (
 
 SEGMENT_MAGIC: Final = b"RKVSEGM1"
 FORMAT_VERSION: Final = 2
+ENCRYPTED_VERSION: Final = 3  #: the same, with the label of a key after the fields of the header
 HEADER_BYTES: Final = SECTOR_BYTES  # the first record must not share a sector with the header
 
 _HEADER: Final = struct.Struct("<8sIIQQQQQQI16s")
@@ -60,6 +62,7 @@ class SegmentHeader:
     :ivar begins: whether the log begins here, and earlier segments are void, because a repair has rewritten the log.
     :ivar lost_term: entries of terms up to this one may have been lost after the node acknowledged them, unless the log
         has an entry of a later term; 0 for none.
+    :ivar label: of its key, see :mod:`~raftkv.persistence.file_cipher`; empty if it is not encrypted.
     """
 
     sequence: int
@@ -71,6 +74,7 @@ class SegmentHeader:
     identity: bytes
     begins: bool = False
     lost_term: int = 0
+    label: bytes = b""
 
     @property
     def salt(self) -> int:
@@ -89,6 +93,11 @@ def log_salt(identity: bytes) -> int:
     return salt
 
 
+def key_salt(identity: bytes, sequence: int) -> bytes:
+    """Return the salt for the key of a segment. It is derived, so that the records survive the loss of the header."""
+    return hashlib.blake2b(b"%b%d" % (identity, sequence), digest_size=SALT_BYTES).digest()
+
+
 def segment_name(sequence: int) -> str:
     """Return the file name of a segment; names sort by sequence."""
     return f"{sequence:016d}.segment"
@@ -98,7 +107,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
     """Return the first sector of a segment."""
     fields = _HEADER.pack(
         SEGMENT_MAGIC,
-        FORMAT_VERSION,
+        ENCRYPTED_VERSION if header.label else FORMAT_VERSION,
         _BEGINS if header.begins else 0,
         header.sequence,
         header.capacity,
@@ -108,7 +117,8 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
         header.lost_term,
         header.previous,
         header.identity,
-    ).ljust(_CHECKED_BYTES, b"\0")
+    )
+    fields = (fields + header.label).ljust(_CHECKED_BYTES, b"\0")
     return fields + _CHECKSUM.pack(checksums.value(fields))
 
 
@@ -133,7 +143,7 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
         or checksums.value(sector[:_CHECKED_BYTES]) != (_CHECKSUM.unpack_from(sector, _CHECKED_BYTES)[0])
     ):
         raise DamagedLog(path, 0, "the header of the segment is damaged")
-    if version != FORMAT_VERSION:
+    if version not in (FORMAT_VERSION, ENCRYPTED_VERSION):
         _refuse_version(path, version)
     return SegmentHeader(
         sequence=sequence,
@@ -145,6 +155,7 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
         identity=identity,
         begins=bool(flags & _BEGINS),
         lost_term=lost_term,
+        label=sector[_HEADER.size : _HEADER.size + LABEL_BYTES] if version == ENCRYPTED_VERSION else b"",
     )
 
 
@@ -188,7 +199,8 @@ def _is_version_1(sector: bytes) -> bool:
 def _refuse_version(path: str, version: int) -> NoReturn:
     age = "an older" if version < FORMAT_VERSION else "a newer"
     raise ConfigurationError(
-        f"{path} has format version {version}, which {age} raftkv wrote; this one reads version {FORMAT_VERSION}; "
+        f"{path} has format version {version}, which {age} raftkv wrote; "
+        f"this one reads versions {FORMAT_VERSION} and {ENCRYPTED_VERSION}; "
         "start the version that wrote it, or give this node an empty data directory"
     )
 

@@ -14,21 +14,25 @@ from typing import Final
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS, PLAIN, FileCipher, Keyring
 from raftkv.persistence.log_record import (
     ALIGNMENT,
     MAGIC,
     LogRecord,
+    RecordFlag,
     RecordType,
     decode_header,
     is_torn,
     mended_header,
     payload_checks_out,
+    unsealed,
 )
 from raftkv.persistence.log_segment import (
     HEADER_BYTES,
     SegmentHeader,
     begins_log,
     decode_segment_header,
+    key_salt,
     log_salt,
     mended_segment_header,
     used_bytes,
@@ -102,6 +106,7 @@ class Survey:
     :ivar last_batch: the highest batch number.
     :ivar lost_term: see :class:`~raftkv.persistence.log_segment.SegmentHeader`.
     :ivar next_sequence: number of the next segment.
+    :ivar ciphers: by the file of each segment with readable entries.
     """
 
     log: SurveyedLog = field(default_factory=lambda: SurveyedLog(0, 0))
@@ -112,23 +117,26 @@ class Survey:
     last_batch: int = 0
     lost_term: int = 0
     next_sequence: int = 1
+    ciphers: dict[str, FileCipher] = field(default_factory=dict)
 
 
-def survey_log(disk: IDisk, identity: bytes, visit: Visit | None = None) -> Survey:
+def survey_log(disk: IDisk, identity: bytes, visit: Visit | None = None, *, keyring: Keyring = NO_KEYS) -> Survey:
     """Read the whole log.
 
     :param identity: of the log; a segment of another log counts as damaged.
     :param visit: called with each record of a complete batch, in order.
-    :raises raftkv.errors.ConfigurationError: another version of the program wrote it.
+    :raises raftkv.errors.ConfigurationError: another version of the program wrote it, or a key is missing or wrong.
     :raises raftkv.errors.StorageError: the folder cannot be read.
     """
-    return _Surveyor(disk, identity, visit).survey()
+    return _Surveyor(disk, identity, visit, keyring).survey()
 
 
 class _Surveyor:
     """The state of one survey."""
 
-    def __init__(self, disk: IDisk, identity: bytes, visit: Visit | None) -> None:
+    def __init__(self, disk: IDisk, identity: bytes, visit: Visit | None, keyring: Keyring) -> None:
+        self._keyring = keyring
+        self._ciphers: list[FileCipher] = []  # those that the present segment may have
         self._disk = disk
         self._identity = identity
         self._salt = log_salt(identity)
@@ -155,6 +163,7 @@ class _Surveyor:
             found.next_sequence = sequence + 1
             data = read_all(self._disk, file, partial(self._report, file))
             header, reason = self._header(file, data)
+            self._ciphers = self._possible_ciphers(file, header, sequence)
             self._take_segment(file, data, header, reason, is_newest=name == names[-1])
         found.end_lost = found.log.gap_pending or not found.segments or found.segments[-1].header is None
         return found
@@ -172,6 +181,19 @@ class _Surveyor:
         if header.identity != self._identity:
             return None, "the segment belongs to another data directory"
         return header, ""
+
+    def _possible_ciphers(self, file: str, header: SegmentHeader | None, sequence: int) -> list[FileCipher]:
+        keyring = self._keyring
+        if header is not None:
+            return [keyring.cipher_of(header.label, f"{self._disk.root}/{file}")]
+        return [PLAIN, *(keyring.new_cipher(each, key_salt(self._identity, sequence)) for each in keyring.keys.by_id)]
+
+    def _decrypts(self, file: str, record: LogRecord, payload: bytes) -> bool:
+        for cipher in self._ciphers:
+            if unsealed(record, payload, cipher) is not None:
+                self._ciphers, self._found.ciphers[file] = [cipher], cipher
+                return True
+        return False
 
     def _gap(self, file: str, start: int, stop: int, reason: str) -> None:
         self._found.gaps.append(Gap(path=f"{self._disk.root}/{file}", start=start, stop=stop, reason=reason))
@@ -223,6 +245,7 @@ class _Surveyor:
             report.first_index = report.first_index or record.index
             report.first_term = report.first_term or record.term
             report.last_index, report.last_term = record.index, record.term
+            is_readable = is_readable and self._decrypts(file, record, payload)
             if not is_readable:
                 reason = f"the payload of entry {record.index} of term {record.term} is damaged"
                 self._report(file, record.payload_start, record.payload_end, reason)
@@ -234,6 +257,7 @@ class _Surveyor:
                 length=record.payload_end - record.payload_start,
                 file=file if is_readable else "",
                 offset=record.payload_start,
+                is_sealed=bool(record.flags & RecordFlag.SEALED),
             )
             self._apply(file, record.start, lambda: log.append(slot))
         elif record.type == RecordType.TRUNCATE:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from raftkv.config.node_config import DEFAULT_LOG_CACHE_BYTES, DEFAULT_SEGMENT_BYTES, MIB
 from raftkv.errors import DamagedLog, InvariantViolation, NoRoom, StorageError
@@ -22,9 +23,10 @@ from raftkv.persistence.file_access import (
     storage_error,
     storage_errors,
 )
+from raftkv.persistence.file_cipher import NO_KEYS, PLAIN, FileCipher, Keyring
 from raftkv.persistence.log_index import EXTENT_BYTES, EntryMap, EntryReader, LoadedLog
 from raftkv.persistence.log_record import HEADER_BYTES as RECORD_HEADER_BYTES
-from raftkv.persistence.log_record import LogRecord, RecordType, aligned, encode_record, map_bytes
+from raftkv.persistence.log_record import LogRecord, RecordType, aligned, encode_record, map_bytes, unsealed
 from raftkv.persistence.log_segment import (
     HEADER_BYTES,
     SegmentEnd,
@@ -32,6 +34,7 @@ from raftkv.persistence.log_segment import (
     begins_log,
     decode_segment_header,
     encode_segment_header,
+    key_salt,
     log_salt,
     read_segment,
     segment_name,
@@ -46,7 +49,7 @@ Progress = Callable[[int, int], None]  #: called with bytes read and total bytes
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSettings:
-    """Sizes of the log on disk.
+    """Sizes and keys of the log on disk.
 
     :ivar segment_bytes: size of a segment; one for a very large batch is larger.
     :ivar max_batch_bytes: maximum size of a batch, which one sync makes durable; a single larger record is a batch of
@@ -54,12 +57,14 @@ class LogSettings:
     :ivar cache_bytes: how much of the log a start loads into memory.
     :ivar zero_ahead_bytes: how many zeros are written after a small batch, so that the next syncs need not mark an
         extent of the file as written; 0 for none.
+    :ivar keyring: of the data directory.
     """
 
     segment_bytes: int = DEFAULT_SEGMENT_BYTES
     max_batch_bytes: int = 8 * MIB
     zero_ahead_bytes: int = MIB // 4
     cache_bytes: int = DEFAULT_LOG_CACHE_BYTES
+    keyring: Keyring = NO_KEYS
 
     @classmethod
     def sized(cls, segment_bytes: int) -> LogSettings:
@@ -78,6 +83,7 @@ class _Segment:
     sequence: int
     file: str = ""
     last_index: int = 0
+    cipher: FileCipher = PLAIN
 
     def __post_init__(self) -> None:
         self.file = f"{LOG_FOLDER}/{segment_name(self.sequence)}"
@@ -107,6 +113,7 @@ def create_log(disk: IDisk, identity: bytes, settings: LogSettings) -> None:
         next_batch=1,
         previous=0,
         identity=identity,
+        label=settings.keyring.new_cipher(salt=key_salt(identity, 1)).label,
     )
     _create_segment(disk, header).close()
 
@@ -136,6 +143,7 @@ class SegmentedLog:
         self._identity = identity
         self._salt = log_salt(identity)
         self._settings = settings
+        self._keyring = settings.keyring
         self._segments: list[_Segment] = []
         self._file: IFile | None = None
         self._path = ""
@@ -190,6 +198,7 @@ class SegmentedLog:
 
         :param durable_batch: number of a batch that is known to be on disk, with all earlier ones.
         :raises raftkv.errors.DamagedLog: the log needs a repair.
+        :raises raftkv.errors.KeyUnavailable: the key of a segment is missing or wrong.
         """
         folder = f"{self._disk.root}/{LOG_FOLDER}"
         remove_temporary_files(self._disk, LOG_FOLDER)
@@ -218,14 +227,20 @@ class SegmentedLog:
                 self._written_index, self._written_term = self.base_index, self.base_term
             elif (header.first_index, header.previous_term) != (self.last_index + 1, self.term_at(self.last_index)):
                 raise DamagedLog(path, 0, "the segment does not continue where the previous one ends")
-            self._segments.append(_Segment(sequence=header.sequence))
+            self._segments.append(
+                _Segment(sequence=header.sequence, cipher=self._keyring.cipher_of(header.label, path))
+            )
             visit = self._replay_into(loaded, path)
             end = read_segment(data, path=path, header=header, is_newest=number == len(names) - 1, visit=visit)
             progress(sum(sizes[: number + 1]), sum(sizes))
         if header is not None and end is not None:
             last_batch = b"" if end.next_batch - 1 <= durable_batch else data[end.batch_start : end.offset]
             self._open_newest(header, end, last_batch)
+        self._report_keys()
         return loaded
+
+    def _report_keys(self) -> None:
+        self._keyring.report(LOG_FOLDER, (segment.cipher.key_id for segment in self._segments))
 
     def _read_segment(self, name: str) -> bytes:
         try:
@@ -285,12 +300,14 @@ class SegmentedLog:
                 index, term = record.index, record.term
                 if index != terms.last_index + 1:
                     raise DamagedLog(path, record.start, f"entry {index} comes after entry {self.last_index}")
-                loaded.append(index, term, kinds[record.kind], payload)
+                if (plain := unsealed(record, payload, newest.cipher)) is None:
+                    raise DamagedLog(path, record.start, f"entry {index} was changed after its encryption")
+                loaded.append(index, term, kinds[record.kind], plain)
                 terms.append(term)
                 # Inlined _note_written, because a start does this for each entry.
                 self._written_index, self._written_term = index, term
                 newest.last_index = index
-                self._map.note(index, newest.file, record.start, record.end)
+                self._map.note(index, newest.file, record.start, record.end, newest.cipher)
                 return
             if record.type == RecordType.TRUNCATE and self.term_at(record.index) in (record.term, None):
                 self._truncate_after(record.index, record.term)
@@ -363,11 +380,14 @@ class SegmentedLog:
 
         :raises raftkv.errors.StorageError: it is unknown how much was written; the node has to stop (B43).
         """
+        if self._segments[-1].cipher.key_id != self._keyring.keys.active:
+            self._change_key()
+        added_bytes = self._segments[-1].cipher.added_bytes
         staged, self._staged = self._staged, []
         batch: list[_Staged] = []
         size = 0
         for record in staged:
-            bound = size_bound(len(record.payload))
+            bound = size_bound(len(record.payload) + added_bytes)
             if batch and size + bound > self._settings.max_batch_bytes:
                 self._write_batch(batch, size)
                 batch, size = [], 0
@@ -376,11 +396,24 @@ class SegmentedLog:
         if batch:
             self._write_batch(batch, size)
 
+    def _change_key(self) -> None:
+        """Continue in a new segment with the active key, unless the disk is full.
+
+        The reserve and the rest of this segment are needed for the writes that free space.
+        """
+        with storage_errors("statvfs", self._disk.root):
+            if self._disk.free_bytes() < 2 * self._settings.segment_bytes:
+                return
+        try:
+            self._rotate(0, self._keyring.hold(LOG_FOLDER), partial(_create_segment, self._disk))
+        except NoRoomForFile:
+            self._report_keys()  # the next commit tries again
+
     def _write_batch(self, batch: list[_Staged], size_bound: int) -> None:
         is_large = size_bound > self._settings.max_batch_bytes
         if self._end.offset + size_bound > self._capacity or (is_large and self._end.offset > HEADER_BYTES):
-            self._rotate(size_bound)
-        file = self._opened()
+            self._rotate(size_bound, self._segments[-1].cipher.key_id, self._create)
+        file, cipher = self._opened(), self._segments[-1].cipher
         start = self._end.offset
         position, previous, number = start, self._end.previous, self._end.next_batch
         pieces: list[bytes] = []
@@ -397,6 +430,7 @@ class SegmentedLog:
                 kind=record.kind,
                 payload=record.payload,
                 last=place == len(batch),
+                cipher=cipher,
             )
             pieces += parts
             position += size
@@ -431,19 +465,22 @@ class SegmentedLog:
         newest = self._segments[-1]
         if record_type == RecordType.ENTRY:
             newest.last_index = index
-            self._map.note(index, newest.file, start, end)
+            self._map.note(index, newest.file, start, end, newest.cipher)
             return
         kept = index if record_type == RecordType.TRUNCATE else 0
         self._map.truncate_after(kept)
         for segment in self._segments:
             segment.last_index = min(segment.last_index, kept)
 
-    def _rotate(self, batch_bytes: int) -> None:
+    def _rotate(self, batch_bytes: int, key_id: str, create: Callable[[SegmentHeader], IFile]) -> None:
         """Continue in a new segment, which is synced first."""
         usual = self._settings.segment_bytes
         needed = HEADER_BYTES + aligned(batch_bytes)
+        sequence = self._segments[-1].sequence + 1
+        cipher = self._keyring.new_cipher(key_id, key_salt(self._identity, sequence))
         header = SegmentHeader(
-            sequence=self._segments[-1].sequence + 1,
+            sequence=sequence,
+            label=cipher.label,
             capacity=usual if needed <= usual and batch_bytes <= self._settings.max_batch_bytes else usual + needed,
             first_index=self._written_index + 1,
             previous_term=self._written_term,
@@ -452,7 +489,7 @@ class SegmentedLog:
             identity=self._identity,
             lost_term=self.lost_term if self._written_term <= self.lost_term else 0,
         )
-        file = self._create(header)
+        file = create(header)
         self.close()
         self._file = file
         self._path = f"{self._disk.root}/{LOG_FOLDER}/{segment_name(header.sequence)}"
@@ -465,7 +502,7 @@ class SegmentedLog:
             previous=header.previous,
             torn_bytes=0,
         )
-        self._segments.append(_Segment(sequence=header.sequence))
+        self._segments.append(_Segment(sequence=sequence, cipher=cipher))
 
     def _create(self, header: SegmentHeader) -> IFile:
         """Create a segment, if necessary with reserved space.
@@ -496,6 +533,7 @@ class SegmentedLog:
                 self._disk.remove(file)
                 self._disk.sync_folder(LOG_FOLDER)
             self._forget_through(self._segments.pop(0).last_index)
+        self._report_keys()
 
     def _truncate_after(self, index: int, term: int) -> None:
         if index < self.base_index:

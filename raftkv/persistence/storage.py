@@ -40,6 +40,7 @@ class _Compact:
     """A request to remove the entries up to ``index``."""
 
     index: int
+    done: Callable[[], None] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,9 +209,9 @@ class Storage:
             raise InvariantViolation("storage got a read while it was not running")
         self._reader.submit(_Read(start, stop, max_bytes, done))
 
-    def compact(self, index: int) -> None:
+    def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
         self._sizes.forget_through(index)
-        self._submit(_Compact(index))
+        self._submit(_Compact(index, done))
 
     def snapshot_taken(self, index: int) -> None:
         self._sizes.snapshot_index = max(index, self._sizes.snapshot_index)
@@ -267,6 +268,8 @@ class Storage:
             if type(item) is Write:
                 write_id = item.write_id
                 self._queued_bytes -= self._with_segments(item.entries, bytes_of(item.entries))
+            elif type(item) is _Compact and item.done is not None:
+                item.done()
         if write_id is not None:
             self._durable(write_id)
 

@@ -17,7 +17,8 @@ class LogSlot:
     """The known facts about the entry at one index of a damaged log.
 
     :ivar term: ``None`` if unknown.
-    :ivar kind: -1 if unknown; likewise ``length`` and ``checksum`` (CRC-32C) of the payload.
+    :ivar kind: -1 if unknown; likewise ``length`` and ``checksum`` (CRC-32C) of the stored payload.
+    :ivar is_sealed: whether that is encrypted.
     :ivar file: the file that contains the payload at ``offset``; empty if the payload is not readable.
     """
 
@@ -28,6 +29,7 @@ class LogSlot:
     length: int = -1
     file: str = ""
     offset: int = 0
+    is_sealed: bool = False
 
     @property
     def is_readable(self) -> bool:

@@ -27,16 +27,19 @@ import msgpack
 import zstandard
 
 from raftkv import checksums
-from raftkv.errors import CorruptData, InvariantViolation, StorageError
+from raftkv.errors import CorruptData, InvariantViolation, KeyUnavailable, StorageError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, remove_temporary_files, storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.snapshot.snapshot_directory import SUFFIX as SNAPSHOT_SUFFIX
-from raftkv.snapshot.snapshot_file import FramedFile, SnapshotInfo, SnapshotReader, discard, open_reader
+from raftkv.snapshot.snapshot_file import FramedFile, SnapshotInfo, SnapshotReader, SnapshotWriter, discard, open_reader
 from raftkv.snapshot.snapshot_format import (
     DIGEST_BYTES,
     HeadFormat,
+    decode_head,
     encode_frame,
+    frame_context,
     new_digest,
 )
 
@@ -111,8 +114,9 @@ class ArchiveFolder:
     :ivar path: of the folder.
     """
 
-    def __init__(self, disk: IDisk, *, cluster_id: str, node_id: str) -> None:
+    def __init__(self, disk: IDisk, *, cluster_id: str, node_id: str, keyring: Keyring = NO_KEYS) -> None:
         self.disk = disk
+        self.keyring = keyring
         self._cluster_id = cluster_id
         self._node_id = node_id
         self.path = f"{cluster_id}/{node_id}"
@@ -142,7 +146,7 @@ class ArchiveFolder:
 
         :raises raftkv.errors.CorruptData: its head or tail is damaged.
         """
-        return open_reader(ArchiveReader, self.disk, f"{self.path}/{name}")
+        return open_reader(ArchiveReader, self.disk, f"{self.path}/{name}", self.keyring)
 
     def begin(self, *, first_index: int, previous_term: int) -> ArchiveWriter:
         """Create a file.
@@ -165,6 +169,8 @@ class ArchiveFolder:
         info = reader.info
         name = info.name.removesuffix(SNAPSHOT_SUFFIX) + SNAPSHOT_SUFFIX
         temporary = f"{self.path}/{name}{TEMPORARY_SUFFIX}"
+        if info.key_id != self.keyring.keys.active:
+            return self._rewrite_base(reader, temporary)
         path = f"{self.disk.root}/{temporary}"
         with storage_errors("create", path):
             file = self.disk.open(temporary, create=True)
@@ -175,7 +181,7 @@ class ArchiveFolder:
                     file.write_at(offset, reader.read_raw(offset, _COPY_BYTES))
                 file.sync()
                 file.forget_cached()
-            copy = SnapshotReader(file, path=path, name=name)
+            copy = SnapshotReader(file, path=path, name=name, keyring=self.keyring)
             copy.verify()
             if copy.info.digest != info.digest:
                 raise CorruptData(path, 0, "the copy differs from the snapshot")
@@ -183,6 +189,25 @@ class ArchiveFolder:
             file.close()
         self.install(temporary, name)
         return info
+
+    def _rewrite_base(self, reader: SnapshotReader, temporary: str) -> SnapshotInfo:
+        """Copy a snapshot with the active key instead of its own."""
+
+        def install(temporary: str, info: SnapshotInfo) -> SnapshotInfo:
+            self.install(temporary, info.name)
+            return info
+
+        name, head = reader.info.name, decode_head(reader.head)
+        writer = SnapshotWriter(
+            self.disk, temporary=temporary, name=name, head=head, install=install, keyring=self.keyring
+        )
+        try:
+            for chunk in reader.chunks():
+                writer.write(chunk)
+            return writer.commit()
+        except (StorageError, KeyUnavailable):
+            writer.abort()
+            raise
 
     def install(self, temporary: str, name: str) -> None:
         """Rename a synced file to its final name."""
@@ -216,6 +241,7 @@ class ArchiveWriter:
         self.raw_bytes = 0
         self._folder = folder
         self._head = head
+        self._cipher = folder.keyring.new_cipher()
         self._temporary = f"{folder.path}/{head.first_index:020d}{TEMPORARY_SUFFIX}"
         self._path = f"{folder.disk.root}/{self._temporary}"
         self._compressor = zstandard.ZstdCompressor(level=_COMPRESSION_LEVEL)
@@ -228,7 +254,7 @@ class ArchiveWriter:
         try:
             with storage_errors("truncate", self._path):
                 self._file.truncate(0)
-            self._put(HEAD.encode(asdict(head)))
+            self._put(HEAD.encode(asdict(head), self._cipher.label))
         except StorageError:
             self._file.close()
             raise
@@ -251,7 +277,8 @@ class ArchiveWriter:
                 )
             self._last_index, self._last_term = entry.index, entry.term
         data = encode_entries(entries)
-        self._put(encode_frame(self._compressor.compress(data), len(data)))
+        sealed = self._cipher.seal(self._compressor.compress(data), frame_context(self._digest))
+        self._put(encode_frame(sealed, len(data)))
         self._frames += 1
         self.raw_bytes += len(data)
 
@@ -271,7 +298,7 @@ class ArchiveWriter:
             self._file.sync()
             self._file.forget_cached()
         name = archive_name(self._head.first_index, tail.last_index, tail.digest)
-        reader = ArchiveReader(self._file, path=self._path, name=name)
+        reader = ArchiveReader(self._file, path=self._path, name=name, keyring=self._folder.keyring)
         for _ in reader.entries():
             pass
         reader.close()
@@ -299,8 +326,8 @@ class ArchiveReader(FramedFile):
     :raises raftkv.errors.CorruptData: head or tail is damaged, or the name does not match.
     """
 
-    def __init__(self, file: IFile, *, path: str, name: str) -> None:
-        super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size)
+    def __init__(self, file: IFile, *, path: str, name: str, keyring: Keyring = NO_KEYS) -> None:
+        super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size, keyring=keyring)
         head = ArchiveHead(**{each.name: self.head[each.name] for each in fields(ArchiveHead)})
         tail = decode_tail(self.tail, path, self.tail_offset)
         if archive_name(head.first_index, tail.last_index, tail.digest) != name:

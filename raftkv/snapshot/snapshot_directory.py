@@ -9,10 +9,12 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from raftkv.errors import CorruptData, InvariantViolation, StorageError
+from raftkv.errors import CorruptData, InvariantViolation, KeyUnavailable, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.persistence.data_directory import SNAPSHOT_FOLDER
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, remove_temporary_files, storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
+from raftkv.persistence.key_file import NO_KEY
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_file import (
     SnapshotInfo,
@@ -21,6 +23,7 @@ from raftkv.snapshot.snapshot_file import (
     SnapshotWriter,
     discard,
     open_reader,
+    read_label,
     verify_file,
 )
 from raftkv.snapshot.snapshot_format import SnapshotHead
@@ -47,7 +50,9 @@ class SnapshotDirectory:
     :param unreadable: called each time that a damaged file is found.
     """
 
-    def __init__(self, disk: IDisk, *, cluster_id: str, unreadable: Unreadable) -> None:
+    def __init__(self, disk: IDisk, *, cluster_id: str, unreadable: Unreadable, keyring: Keyring = NO_KEYS) -> None:
+        self.keyring = keyring
+        self._receiver: SnapshotReceiver | None = None  # the latest one
         self._disk = disk
         self._cluster_id = cluster_id
         self._unreadable = unreadable
@@ -55,8 +60,38 @@ class SnapshotDirectory:
         self._read_back = ""  # name of the file that was verified last
 
     def clean(self) -> None:
-        """Remove incomplete files, except received ones, whose transfer can continue."""
+        """Remove incomplete files, except received ones, whose transfer can continue.
+
+        :raises raftkv.errors.KeyUnavailable: the key of a snapshot is missing or wrong.
+        """
         remove_temporary_files(self._disk, SNAPSHOT_FOLDER)
+        self._report_keys()
+
+    def finish_rotation(self) -> None:
+        """Remove the file of an interrupted transfer, which may have any key, and report the keys of the others."""
+        if self._receiver is None or not self._receiver.is_open:
+            self._remove_partial_files(keep="")
+            self._sync_folder()
+        self._report_keys()
+
+    def _report_keys(self) -> None:
+        if not self.keyring.tracks_files:
+            self.keyring.report(SNAPSHOT_FOLDER, [NO_KEY])
+            return
+        with storage_errors("read", f"{self._disk.root}/{SNAPSHOT_FOLDER}"):
+            names = [name for name in self._disk.names(SNAPSHOT_FOLDER) if _NAME.match(name)]
+        key_ids = set()
+        for name in names:
+            file = f"{SNAPSHOT_FOLDER}/{name}"
+            label = read_label(self._disk, file)
+            is_complete = name.endswith(SUFFIX)
+            try:
+                if is_complete or label is not None:  # with a damaged head, it is not known to be encrypted
+                    key_ids.add(self.keyring.cipher_of(label or b"", f"{self._disk.root}/{file}").key_id)
+            except KeyUnavailable:
+                if is_complete:  # otherwise it was received, and waits for its key
+                    raise
+        self.keyring.report(SNAPSHOT_FOLDER, key_ids)
 
     def list(self) -> Sequence[SnapshotInfo]:
         """Return the readable snapshots, newest first; only head and tail are checked."""
@@ -83,7 +118,7 @@ class SnapshotDirectory:
         for name in self._names():
             try:
                 self._open(name).close()
-                return verify_file(self._disk, f"{SNAPSHOT_FOLDER}/{name}", name)
+                return verify_file(self._disk, f"{SNAPSHOT_FOLDER}/{name}", name, self.keyring)
             except CorruptData as error:
                 self._unreadable(error)
         return None
@@ -158,6 +193,8 @@ class SnapshotDirectory:
             name=name,
             head=SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision),
             install=self._install,
+            keyring=self.keyring,
+            key_id=self.keyring.hold(SNAPSHOT_FOLDER),
         )
 
     def receive(self, *, index: int, term: int, size_bytes: int, digest: str) -> SnapshotReceiver:
@@ -173,7 +210,7 @@ class SnapshotDirectory:
         name = snapshot_name(index, term)
         partial = f"{name}.{size_bytes}.{digest}{PARTIAL_SUFFIX}"
         self._remove_partial_files(keep=partial)
-        return SnapshotReceiver(
+        self._receiver = SnapshotReceiver(
             self._disk,
             partial=f"{SNAPSHOT_FOLDER}/{partial}",
             name=name,
@@ -183,7 +220,9 @@ class SnapshotDirectory:
             digest=digest,
             cluster_id=self._cluster_id,
             install=self._install,
+            keyring=self.keyring,
         )
+        return self._receiver
 
     def prune(self, keep: int) -> Sequence[str]:
         """Remove old snapshots; return their names.
@@ -225,7 +264,7 @@ class SnapshotDirectory:
         if name == self._read_back:
             return True
         try:
-            verify_file(self._disk, f"{SNAPSHOT_FOLDER}/{name}", name)
+            verify_file(self._disk, f"{SNAPSHOT_FOLDER}/{name}", name, self.keyring)
         except CorruptData as error:
             self._unreadable(error)
             return False
@@ -237,7 +276,7 @@ class SnapshotDirectory:
         return [name for name in names if _NAME.fullmatch(name)]
 
     def _open(self, name: str) -> SnapshotReader:
-        reader = open_reader(SnapshotReader, self._disk, f"{SNAPSHOT_FOLDER}/{name}")
+        reader = open_reader(SnapshotReader, self._disk, f"{SNAPSHOT_FOLDER}/{name}", self.keyring)
         meta = reader.info.meta
         if reader.info.cluster_id != self._cluster_id:
             reason = f"the snapshot belongs to another cluster, {reader.info.cluster_id}"
@@ -249,6 +288,7 @@ class SnapshotDirectory:
         raise CorruptData(reader.path, 0, reason)
 
     def _install(self, temporary: str, info: SnapshotInfo) -> SnapshotInfo:
+        self.keyring.hold(SNAPSHOT_FOLDER, info.key_id)
         with storage_errors("rename", f"{self._disk.root}/{temporary}"):
             self._disk.rename(temporary, f"{SNAPSHOT_FOLDER}/{info.name}")
         self._sync_folder()

@@ -16,11 +16,13 @@ import zstandard
 from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring, key_id_of
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_format import (
     FIXED_BYTES,
     FRAME,
     HEAD,
+    LABEL_FIELD,
     MAX_CHUNK_BYTES,
     TAIL,
     HeadFormat,
@@ -34,6 +36,7 @@ from raftkv.snapshot.snapshot_format import (
     encode_head,
     encode_tail,
     frame_checks_out,
+    frame_context,
     new_digest,
 )
 
@@ -54,6 +57,7 @@ class SnapshotInfo:
     :ivar chunks: number of chunks.
     :ivar raw_bytes: size of all chunks before compression.
     :ivar digest: hex; identifies the content, and is equal for all copies.
+    :ivar key_id: of the key that it is encrypted with.
     """
 
     name: str
@@ -64,6 +68,7 @@ class SnapshotInfo:
     chunks: int
     raw_bytes: int
     digest: str
+    key_id: str
 
 
 Install = Callable[[str, SnapshotInfo], SnapshotInfo]  #: renames a verified temporary file
@@ -76,11 +81,14 @@ class FramedFile:
     :param path: for errors.
     :param head: the format of the head.
     :param tail_bytes: length of the tail.
+    :param keyring: needed for the frames only.
+    :ivar label: of its key; empty if it is not encrypted.
     :ivar head: the metadata in the head.
     :ivar tail: the bytes of the tail, which begins at ``tail_offset``.
     """
 
-    def __init__(self, file: IFile, *, path: str, head: HeadFormat, tail_bytes: int) -> None:
+    def __init__(self, file: IFile, *, path: str, head: HeadFormat, tail_bytes: int, keyring: Keyring) -> None:
+        self._keyring = keyring
         self._file = file
         self.path = path
         with storage_errors("read", path):
@@ -88,6 +96,7 @@ class FramedFile:
         fixed = self.read_raw(0, FIXED_BYTES)
         self._first_frame = FIXED_BYTES + head.body_bytes(fixed, path)
         self.head = head.decode(fixed, self.read_raw(FIXED_BYTES, self._first_frame - FIXED_BYTES), path)
+        self.label: bytes = self.head.get(LABEL_FIELD, b"")
         self.tail_offset = max(self._first_frame, self.size_bytes - tail_bytes)
         self.tail = self.read_raw(self.tail_offset, tail_bytes)
 
@@ -101,7 +110,9 @@ class FramedFile:
         """Yield the offset and the data of each frame, and add all bytes before the tail to a digest.
 
         :raises raftkv.errors.CorruptData: a frame is damaged.
+        :raises raftkv.errors.KeyUnavailable: its key is missing or wrong.
         """
+        cipher = self._keyring.cipher_of(self.label, self.path)
         digest.update(self.read_raw(0, self._first_frame))
         offset = self._first_frame
         while offset < self.tail_offset:
@@ -110,9 +121,11 @@ class FramedFile:
             data = self.read_raw(offset + FRAME.size, head.length)
             if not frame_checks_out(head, data):
                 raise CorruptData(self.path, offset, "a part of the file is damaged")
+            if (compressed := cipher.unseal(data, frame_context(digest))) is None:
+                raise CorruptData(self.path, offset, "the file was changed after its encryption")
             digest.update(fixed)
             digest.update(data)
-            yield offset, decompress(data, head.raw_length, self.path, offset)
+            yield offset, decompress(compressed, head.raw_length, self.path, offset)
             offset += FRAME.size + len(data)
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
@@ -131,10 +144,10 @@ class SnapshotReader(FramedFile):
     :raises raftkv.errors.CorruptData: head or tail is damaged.
     """
 
-    def __init__(self, file: IFile, *, path: str, name: str) -> None:
-        super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size)
+    def __init__(self, file: IFile, *, path: str, name: str, keyring: Keyring = NO_KEYS) -> None:
+        super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size, keyring=keyring)
         self._expected = decode_tail(self.tail, path, self.tail_offset)
-        self.info = describe(name, decode_head(self.head), self._expected, self.size_bytes)
+        self.info = describe(name, decode_head(self.head), self._expected, self.size_bytes, key_id_of(self.label))
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks in order.
@@ -159,7 +172,7 @@ class SnapshotReader(FramedFile):
             pass
 
 
-def open_reader(reader: Callable[..., Reader], disk: IDisk, file: str) -> Reader:
+def open_reader(reader: Callable[..., Reader], disk: IDisk, file: str, keyring: Keyring = NO_KEYS) -> Reader:
     """Open a file with a class such as :class:`SnapshotReader`.
 
     :param file: its name with the folder.
@@ -169,10 +182,23 @@ def open_reader(reader: Callable[..., Reader], disk: IDisk, file: str) -> Reader
     with storage_errors("open", path):
         opened = disk.open(file)
     try:
-        return reader(opened, path=path, name=file.rpartition("/")[2])
+        return reader(opened, path=path, name=file.rpartition("/")[2], keyring=keyring)
     except StorageError:
         opened.close()
         raise
+
+
+def read_label(disk: IDisk, name: str) -> bytes | None:
+    """Return the label of a snapshot file, also of an incomplete one; ``None`` if its head is unreadable."""
+    path = f"{disk.root}/{name}"
+    with storage_errors("open", path):
+        file = disk.open(name)
+    try:
+        return FramedFile(file, path=path, head=HEAD, tail_bytes=0, keyring=NO_KEYS).label
+    except CorruptData:
+        return None
+    finally:
+        file.close()
 
 
 class SnapshotWriter:
@@ -183,11 +209,24 @@ class SnapshotWriter:
     :param name: final name, without the folder.
     :param head: metadata for the start of the file.
     :param install: renames the file.
+    :param key_id: of the key in ``keyring`` to encrypt it with; by default, of the active one.
     :ivar is_whole: whether the file was written and read back, so that only the rename is missing. An earlier error
         concerns this file only; a later one concerns the folder.
     """
 
-    def __init__(self, disk: IDisk, *, temporary: str, name: str, head: SnapshotHead, install: Install) -> None:
+    def __init__(
+        self,
+        disk: IDisk,
+        *,
+        temporary: str,
+        name: str,
+        head: SnapshotHead,
+        install: Install,
+        keyring: Keyring = NO_KEYS,
+        key_id: str | None = None,
+    ) -> None:
+        self._keyring = keyring
+        self._cipher = keyring.new_cipher(key_id)
         self._disk = disk
         self._temporary = temporary
         self._name = name
@@ -205,7 +244,7 @@ class SnapshotWriter:
         try:
             with storage_errors("truncate", self._path):
                 self._file.truncate(0)
-            self._put(encode_head(head))
+            self._put(encode_head(head, self._cipher.label))
         except StorageError:
             self.abort()
             raise
@@ -222,7 +261,8 @@ class SnapshotWriter:
         """
         if len(chunk) > MAX_CHUNK_BYTES:
             raise InvariantViolation(f"a chunk of {len(chunk)} bytes is larger than the format allows")
-        self._put(encode_frame(self._compressor.compress(chunk), len(chunk)))
+        sealed = self._cipher.seal(self._compressor.compress(chunk), frame_context(self._digest))
+        self._put(encode_frame(sealed, len(chunk)))
         self._chunks += 1
         self._raw_bytes += len(chunk)
 
@@ -237,7 +277,7 @@ class SnapshotWriter:
             self._file.sync()
             self._file.forget_cached()
             self._file.close()
-        info = verify_file(self._disk, self._temporary, self._name)
+        info = verify_file(self._disk, self._temporary, self._name, self._keyring)
         self.is_whole = True
         return self._install(self._temporary, info)
 
@@ -273,6 +313,7 @@ class SnapshotReceiver:
     :param cluster_id: of this node.
     :param install: renames the file.
     :ivar is_whole: as for :class:`SnapshotWriter`.
+    :ivar is_open: whether the transfer is in progress.
     """
 
     def __init__(
@@ -287,7 +328,10 @@ class SnapshotReceiver:
         digest: str,
         cluster_id: str,
         install: Install,
+        keyring: Keyring,
     ) -> None:
+        self._keyring = keyring
+        self.is_open = True
         self._disk = disk
         self._partial = partial
         self._name = name
@@ -327,6 +371,7 @@ class SnapshotReceiver:
 
     def pause(self) -> None:
         """Sync and close the incomplete file, so that the transfer can continue later."""
+        self.is_open = False
         with storage_errors("fdatasync", self._path):
             self._file.sync()
             self._file.forget_cached()
@@ -336,10 +381,11 @@ class SnapshotReceiver:
         """Check the complete file, and rename it.
 
         :raises raftkv.errors.CorruptData: it differs from the announced one, and was removed.
+        :raises raftkv.errors.KeyUnavailable: its key is missing or wrong; it is kept for the next attempt.
         """
         self.pause()
         try:
-            info = verify_file(self._disk, self._partial, self._name)
+            info = verify_file(self._disk, self._partial, self._name, self._keyring)
             found = (info.meta.index, info.meta.term, info.size_bytes, info.digest, info.cluster_id)
             if found != self._announced:
                 raise CorruptData(self._path, 0, "the received snapshot differs from the announced one")
@@ -351,11 +397,12 @@ class SnapshotReceiver:
 
     def abort(self) -> None:
         """Remove the file."""
+        self.is_open = False
         self._file.close()
         discard(self._disk, self._partial)
 
 
-def verify_file(disk: IDisk, place: str, name: str) -> SnapshotInfo:
+def verify_file(disk: IDisk, place: str, name: str, keyring: Keyring = NO_KEYS) -> SnapshotInfo:
     """Check a whole snapshot file, and return its metadata.
 
     :param place: name of the file in the data directory.
@@ -366,7 +413,7 @@ def verify_file(disk: IDisk, place: str, name: str) -> SnapshotInfo:
     with storage_errors("open", path):
         file = disk.open(place)
     try:
-        reader = SnapshotReader(file, path=path, name=name)
+        reader = SnapshotReader(file, path=path, name=name, keyring=keyring)
         reader.verify()
     finally:
         file.close()
@@ -380,7 +427,7 @@ def discard(disk: IDisk, name: str) -> None:
             disk.remove(name)
 
 
-def describe(name: str, head: SnapshotHead, tail: SnapshotTail, size_bytes: int) -> SnapshotInfo:
+def describe(name: str, head: SnapshotHead, tail: SnapshotTail, size_bytes: int, key_id: str) -> SnapshotInfo:
     """Return the metadata of a file."""
     return SnapshotInfo(
         name=name,
@@ -391,4 +438,5 @@ def describe(name: str, head: SnapshotHead, tail: SnapshotTail, size_bytes: int)
         chunks=tail.chunks,
         raw_bytes=tail.raw_bytes,
         digest=tail.digest.hex(),
+        key_id=key_id,
     )

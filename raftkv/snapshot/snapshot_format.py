@@ -8,6 +8,9 @@ A file consists of a head, frames and a tail. Numbers are little endian, checksu
   one chunk of the state machine, compressed with zstandard independently of the others.
 * **Tail**: mark, number of chunks, size before compression, BLAKE2b digest of all bytes before the tail, checksum of
   the tail. The digest identifies the content, and is equal for all copies.
+
+In an encrypted file, the head has the next format version and the label of the key, and the data of each frame is
+encrypted after its compression. Checksums and digest cover the encrypted bytes.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ import zstandard
 
 from raftkv import checksums
 from raftkv.errors import CorruptData
+from raftkv.persistence.file_cipher import LABEL_BYTES
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 
@@ -34,6 +38,7 @@ FRAME_MARK: Final = b"CHNK"
 TAIL_MARK: Final = b"TAIL"
 _FIXED: Final = struct.Struct("<8sIII")  # magic, version, length of the body, checksum of the body
 FIXED_BYTES: Final = _FIXED.size
+LABEL_FIELD: Final = "key"  #: of the body, in encrypted files
 _MAX_FIELDS: Final = 64  # maximum number of fields of a body
 
 
@@ -44,7 +49,7 @@ class HeadFormat:
     It consists of magic, format version, length and checksum of a body (20 bytes), and the body, a msgpack map.
 
     :ivar magic: eight bytes.
-    :ivar version: the only supported version.
+    :ivar version: of unencrypted files; encrypted ones have the next one.
     :ivar max_body_bytes: maximum size of the body.
     :ivar what: name of the kind of file for messages, such as ``"a snapshot file"``.
     """
@@ -54,10 +59,10 @@ class HeadFormat:
     max_body_bytes: int
     what: str
 
-    def encode(self, document: Mapping[str, Any]) -> bytes:
-        """Return a head with this body."""
-        body: bytes = msgpack.packb(document)
-        return _FIXED.pack(self.magic, self.version, len(body), checksums.value(body)) + body
+    def encode(self, document: Mapping[str, Any], label: bytes = b"") -> bytes:
+        """Return a head with this body, and the label of the file's key."""
+        body: bytes = msgpack.packb({**document, LABEL_FIELD: label} if label else document)
+        return _FIXED.pack(self.magic, self.version + bool(label), len(body), checksums.value(body)) + body
 
     def body_bytes(self, fixed: bytes, path: str) -> int:
         """Return the length of the body.
@@ -68,8 +73,8 @@ class HeadFormat:
         if len(fixed) < FIXED_BYTES or not fixed.startswith(self.magic):
             raise CorruptData(path, 0, f"this is not {self.what}")
         _, version, length, _ = _FIXED.unpack(fixed)
-        if version != self.version:
-            raise CorruptData(path, 0, f"{self.what} of format version {version}; this program reads {self.version}")
+        if version not in (self.version, self.version + 1):
+            raise CorruptData(path, 0, f"{self.what} of format version {version}, which this program cannot read")
         if length > self.max_body_bytes:
             raise CorruptData(path, 0, f"the head of {self.what} claims {length} bytes")
         return int(length)
@@ -85,6 +90,11 @@ class HeadFormat:
             document: dict[str, Any] = msgpack.unpackb(body, max_array_len=0, max_map_len=_MAX_FIELDS, max_ext_len=0)
         except Exception as error:  # msgpack raises several classes without a common base
             raise CorruptData(path, FIXED_BYTES, f"the head of {self.what} is malformed: {error!r}") from error
+        label = document.get(LABEL_FIELD, b"") if isinstance(document, dict) else None
+        if not isinstance(label, bytes) or len(label) != (
+            0 if _FIXED.unpack(fixed)[1] == self.version else LABEL_BYTES
+        ):
+            raise CorruptData(path, 0, f"the head of {self.what} does not match its format version")
         return document
 
 
@@ -133,7 +143,7 @@ def new_digest() -> hashlib.blake2b:
     return hashlib.blake2b(digest_size=DIGEST_BYTES)
 
 
-def encode_head(head: SnapshotHead) -> bytes:
+def encode_head(head: SnapshotHead, label: bytes = b"") -> bytes:
     return HEAD.encode(
         {
             "cluster_id": head.cluster_id,
@@ -142,7 +152,8 @@ def encode_head(head: SnapshotHead) -> bytes:
             "configuration": head.meta.configuration.encode(),
             "configuration_index": head.meta.configuration_index,
             "revision": head.revision,
-        }
+        },
+        label,
     )
 
 
@@ -158,6 +169,11 @@ def decode_head(value: Mapping[str, Any]) -> SnapshotHead:
         ),
         revision=value["revision"],
     )
+
+
+def frame_context(digest: hashlib.blake2b) -> bytes:
+    """Return what an encrypted frame is bound to: the digest of the head and all earlier frames."""
+    return digest.digest()
 
 
 def encode_frame(data: bytes, raw_length: int) -> bytes:

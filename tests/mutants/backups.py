@@ -136,10 +136,10 @@ MUTANTS = (
         edits=(
             Edit(
                 RESTORATION,
-                "        info = _write(disk, meta, replaces, rebuilt)\n"
-                "        complete_directory(disk, meta, settings)\n",
-                "        complete_directory(disk, meta, settings)\n"
-                "        info = _write(disk, meta, replaces, rebuilt)\n",
+                "        info = _write(disk, meta, replaces, rebuilt, settings.keyring)\n"
+                "        meta = complete_directory(disk, meta, settings)\n",
+                "        meta = complete_directory(disk, meta, settings)\n"
+                "        info = _write(disk, meta, replaces, rebuilt, settings.keyring)\n",
             ),
         ),
         hints=RESTORING_TESTS,

@@ -137,8 +137,8 @@ MUTANTS = (
         edits=(
             Edit(
                 REPAIR,
-                "                self._write_entries(file, header)\n                file.sync()\n",
-                "                self._write_entries(file, header)\n",
+                "                self._write_entries(file, header, cipher)\n                file.sync()\n",
+                "                self._write_entries(file, header, cipher)\n",
             ),
         ),
         hints=REPAIR_TESTS,

@@ -162,7 +162,7 @@ MUTANTS = (
         edits=(
             Edit(
                 RECOVERY,
-                "    _adopt_snapshots(disk, meta)\n    done",
+                "    _adopt_snapshots(disk, meta, settings.keyring)\n    done",
                 "    done",
             ),
         ),

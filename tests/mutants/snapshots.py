@@ -203,7 +203,7 @@ MUTANTS = (
         edits=(
             Edit(
                 WRITING,
-                "        info = verify_file(self._disk, self._temporary, self._name)\n",
+                "        info = verify_file(self._disk, self._temporary, self._name, self._keyring)\n",
                 "        info = SnapshotReader(\n"
                 "            self._disk.open(self._temporary), path=self._path, name=self._name\n"
                 "        ).info\n",

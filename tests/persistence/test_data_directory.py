@@ -110,10 +110,10 @@ class DirectoryTests(SynchronousTestCase):
             self.disk.flip_bit(META_FILE, offset)
 
     def test_newer_format(self) -> None:
-        """A directory of a newer program is refused with both versions."""
-        data = encode_meta(Meta(cluster_id="c", node_id="a", incarnation="f", format_version=2))
+        """A directory of a newer program is refused with its version."""
+        data = encode_meta(Meta(cluster_id="c", node_id="a", incarnation="f", format_version=9))
         error = self.assertRaises(ConfigurationError, decode_meta, data, "/data/a/meta")
-        self.assertIn("version 2, this program reads version 1", str(error))
+        self.assertIn("version 9, which this program cannot read", str(error))
 
     def test_data_without_meta(self) -> None:
         """A directory with a log, a vote or a snapshot but without meta does not count as new."""

@@ -396,13 +396,13 @@ class FormatTests(SynchronousTestCase):
         """A log of an older or newer version is refused with a message that does not call it damaged."""
         from raftkv.persistence import log_segment
 
-        self.patch(log_segment, "FORMAT_VERSION", 3)
+        self.patch(log_segment, "FORMAT_VERSION", 4)
         newer = encode_segment_header(self.HEADER)
         self.patch(log_segment, "FORMAT_VERSION", 2)
         error = self.assertRaises(ConfigurationError, decode_segment_header, newer, "log/3")
         self.assertEqual(
-            "log/3 has format version 3, which a newer raftkv wrote; this one reads version 2; start the version "
-            "that wrote it, or give this node an empty data directory",
+            "log/3 has format version 4, which a newer raftkv wrote; this one reads versions 2 and 3; start the "
+            "version that wrote it, or give this node an empty data directory",
             str(error),
         )
         fields = (log_segment.SEGMENT_MAGIC, 1, 0, 1, 4096, 1, 0, 1, 0, IDENTITY)

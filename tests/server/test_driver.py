@@ -121,7 +121,7 @@ class NotedStorage:
         self._events.append(("read", start, stop))
         self.read_done = done
 
-    def compact(self, index: int) -> None:
+    def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
         raise NotImplementedError
 
     def snapshot_taken(self, index: int) -> None:

@@ -53,8 +53,8 @@ class TracedStorage:
     def read(self, start: int, stop: int, max_bytes: int, done: Callable[[Sequence[Entry]], None]) -> None:
         self._inner.read(start, stop, max_bytes, done)
 
-    def compact(self, index: int) -> None:
-        self._inner.compact(index)
+    def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
+        self._inner.compact(index, done)
 
     def snapshot_taken(self, index: int) -> None:
         self._inner.snapshot_taken(index)

@@ -58,8 +58,8 @@ class LyingStorage:
     def read(self, start: int, stop: int, max_bytes: int, done: Callable[[Sequence[Entry]], None]) -> None:
         self.inner.read(start, stop, max_bytes, done)
 
-    def compact(self, index: int) -> None:
-        self.inner.compact(index)
+    def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
+        self.inner.compact(index, done)
 
     def snapshot_taken(self, index: int) -> None:
         self.inner.snapshot_taken(index)
