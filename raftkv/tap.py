@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
+from importlib import import_module
 
 from twisted.application.service import IService
 from twisted.logger import LogLevel
@@ -127,6 +128,8 @@ def makeService(options: Options) -> IService:
 
     from raftkv.composition import compose
 
+    if options.user.uid is not None:
+        import_module("raftkv.transport.tls_contexts")  # the node's user may be unable to read Python's files
     use_monotonic_clock(reactor)
     tune_interpreter()
     try:

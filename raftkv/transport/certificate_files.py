@@ -24,7 +24,7 @@ REVOCATION_FILE: Final = "crl.pem"
 Serial = tuple[x509.Name, int]
 
 _LIST: Final = re.compile(rb"-----BEGIN X509 CRL-----.*?(?:-----END X509 CRL-----|\Z)", re.DOTALL)
-_KINDS: Final = {x509.UniformResourceIdentifier: "uri", x509.DNSName: "dns", x509.IPAddress: "ip"}
+_KINDS: Final[dict[type, str]] = {x509.UniformResourceIdentifier: "uri", x509.DNSName: "dns", x509.IPAddress: "ip"}
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:

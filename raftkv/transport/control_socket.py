@@ -46,7 +46,7 @@ class ControlSocket(Service):
             address = min(str(self._path), os.path.relpath(self._path), key=len)  # at most 107 bytes
             if self._path.is_socket() and _is_abandoned(address):
                 self._path.unlink()
-            port = _ControlPort(address, self._factory, mode=0o600, reactor=self._reactor)
+            port = _ControlPort(address, self._factory, mode=0o600, reactor=self._reactor)  # type: ignore[arg-type]  # text works
             port.startListening()
         except (OSError, CannotListenError) as error:
             cause = error.socketError if isinstance(error, CannotListenError) else error

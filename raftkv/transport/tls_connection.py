@@ -15,7 +15,7 @@ from typing import Any, Final
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from raftkv.sending import send_at_once, set_up_socket
+from raftkv.sending import send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
 _SLICE_BYTES: Final = 4 * _RECORD_BYTES  # encrypted at once, since a memory BIO keeps its largest size
@@ -32,7 +32,7 @@ class TlsRefusal(Exception):
 def ssl_problem(error: OSError) -> str:
     """Return the reason of an error of ``ssl``, without its codes and source lines."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"certificate not accepted: {error.verify_message}"
+        return f"certificate verify failed: {error.verify_message}"
     return str(getattr(error, "reason", None) or error.strerror or error).lower().replace("_", " ")
 
 
@@ -50,6 +50,8 @@ class TlsConnection(Protocol):
     def __init__(self) -> None:
         self.protocol: Any = None
         self.session: Any = None
+        self._decrypt: Any = None
+        self._encrypt: Any = None
         self.is_open = False
         self.disconnecting = False
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -64,6 +66,8 @@ class TlsConnection(Protocol):
         :param host: the name that the server's certificate must have, if the context checks it.
         """
         self.session = context.wrap_bio(self._incoming, self._outgoing, server_side, host)
+        inner = getattr(self.session, "_sslobj", self.session)  # saves a Python call in each read and write
+        self._decrypt, self._encrypt = inner.read, inner.write
         self._continue_handshake(received)
 
     def received_before_open(self, data: bytes) -> None:
@@ -94,8 +98,7 @@ class TlsConnection(Protocol):
     # -- as the protocol of the socket --------------------------------------------------------------------------------
 
     def connectionMade(self) -> None:
-        """Set up the socket; called by Twisted."""
-        set_up_socket(self.transport)
+        """Offer the methods of the socket that TLS does not change; called by Twisted."""
         for name in _SOCKET_METHODS:  # __getattr__ would slow down every attribute of this class
             if hasattr(self.transport, name):
                 setattr(self, name, getattr(self.transport, name))
@@ -107,22 +110,24 @@ class TlsConnection(Protocol):
         if not self.is_open:
             self.received_before_open(data)
             return
-        incoming, read = self._incoming, self.session.read
-        incoming.write(data)
-        parts, has_ended = [], False
+        incoming, parts, has_ended = self._incoming, [], False
+        size_bytes = incoming.write(data) + 1  # enough, unless the record began earlier; small buffers are cheaper
         try:
-            while incoming.pending and not has_ended:  # cheaper than the exception of another read
-                part = read(_RECORD_BYTES)
+            while part := self._decrypt(size_bytes):
                 parts.append(part)
-                has_ended = not part
+                if len(part) < size_bytes and not incoming.pending:
+                    break  # saves the exception of another read
+                size_bytes = _RECORD_BYTES + 1
+            else:
+                has_ended = True
         except ssl.SSLWantReadError:
             # Only the refusal of a renegotiation is written during a read. Nothing else would limit their number.
             has_ended = bool(self._outgoing.pending) and self.session.version() == "TLSv1.2"
         except ssl.SSLError as error:
             self.fail(ssl_problem(error))
             return
-        if plain := b"".join(parts):
-            self.protocol.dataReceived(plain)
+        if parts:
+            self.protocol.dataReceived(b"".join(parts))
         if has_ended:
             self.transport.unregisterProducer()  # a paused one would keep the socket open
             self.loseConnection()
@@ -131,6 +136,7 @@ class TlsConnection(Protocol):
         """Report the end to the protocol; called by Twisted."""
         self.disconnecting = True
         protocol, self.protocol, self.session = self.protocol, None, None
+        self._decrypt = self._encrypt = None  # frees OpenSSL's buffers before the next garbage collection
         if protocol is not None:
             protocol.connectionLost(reason)
 
@@ -164,12 +170,12 @@ class TlsConnection(Protocol):
             self.write_before_open(data)
             return
         if 0 < len(data) <= _SLICE_BYTES:
-            self.session.write(data)
+            self._encrypt(data)
             send_at_once(self.transport, self._outgoing.read())
             return
         view, records = memoryview(data), []
         for start in range(0, len(data), _SLICE_BYTES):
-            self.session.write(view[start : start + _SLICE_BYTES])
+            self._encrypt(view[start : start + _SLICE_BYTES])
             records.append(self._outgoing.read())
         send_at_once(self.transport, b"".join(records))
 

@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv import wrongport
-from raftkv.sending import send_at_once
+from raftkv.sending import send_at_once, set_up_socket
 from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
@@ -74,6 +74,7 @@ class _NodeConnection(TlsConnection):
 
     def connectionMade(self) -> None:
         super().connectionMade()
+        set_up_socket(self.transport)
         self._host = host_of(self.transport)
         self._timer = self._tls.clock.callLater(self._tls.handshake_seconds, self._timed_out)
 

@@ -289,6 +289,16 @@ class UserTests(FunctionalTestCase):
             self.assertEqual(node.set(f"k{number}", "x" * 100_000).status, 200, node.log())
         self.assertGreater(len(list((node.data_dir / "log").iterdir())), 1)
 
+    def test_tls(self) -> None:
+        """The node's user must be able to read the key; root can use the control socket."""
+        node = self.make_node(tls=True)
+        node.options = ("-n", *self.options)
+        self.assert_refused(self.run_twistd(*node.options, "raftkv", "-c", node.path.name), "tls.key: cannot be read")
+        os.chown(self.certs.path / "n1" / "tls.key", 65534, 65534)
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual(node.control("POST", "/v1/reload").status, 200)
+
     def test_files(self) -> None:
         """All files belong to the user of the node, in the foreground and as a daemon; so do a pid file and a log in a
         folder of root (field-A2).

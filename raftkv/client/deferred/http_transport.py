@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -23,11 +22,9 @@ from twisted.internet.interfaces import (
     IProtocolFactory,
     IPushProducer,
     IStreamClientEndpoint,
-    ITransport,
 )
+from twisted.internet.protocol import Factory, connectionDone
 from twisted.internet.protocol import Protocol as TwistedProtocol
-from twisted.internet.protocol import connectionDone
-from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 from twisted.web import client as web_client
 from twisted.web.client import URI, Agent, HTTPConnectionPool, ResponseDone
@@ -39,9 +36,9 @@ from zope.interface import implementer
 from raftkv.client.addresses import UNIX_SCHEME, path_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.runtime import ExchangeFailed, set_tcp_options
+from raftkv.transport.tls_connection import TlsConnection
 
 _HELD_BYTES: Final = 256 * 1024  # buffered by a stream before it pauses its connection
-_READ_BYTES: Final = 64 * 1024  # from a TLS connection
 _IDLE_SECONDS: Final = 60  # how long an idle connection is kept
 
 # Only these errors mean that the request was not sent. A CancelledError does not say how far the request got.
@@ -191,7 +188,7 @@ class _WatchedEndpoint:
 
 def _set_tcp_options(protocol: Any) -> Any:
     transport = protocol.transport
-    if not isinstance(transport, ProtocolWrapper) and hasattr(transport, "getHandle"):  # TLS sets them itself
+    if not isinstance(transport, TlsConnection) and hasattr(transport, "getHandle"):  # TLS sets them itself
         set_tcp_options(transport.getHandle())
     return protocol
 
@@ -365,110 +362,44 @@ class TLSEndpoint:
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        connecting: Deferred[Any] = self._endpoint.connect(_TLSFactory(protocolFactory, self._context, self._host))
+        factory = Factory.forProtocol(lambda: _ClientConnection(protocolFactory, self._context, self._host))
+        factory.noisy = False
+        connecting: Deferred[Any] = self._endpoint.connect(factory)
         connecting.addCallback(lambda tls: tls.opened)
         return connecting.addTimeout(self._timeout_seconds, self._clock)
 
 
-class _TLSFactory(WrappingFactory):
-    noisy = False
-
-    def __init__(self, wrapped: IProtocolFactory, context: ssl.SSLContext, host: str) -> None:
-        super().__init__(wrapped)
-        self._context = context
-        self._host = host
-
-    def buildProtocol(self, addr: Any) -> ProtocolWrapper:
-        return _TLSProtocol(self, self.wrappedFactory.buildProtocol(addr), self._context, self._host)
-
-
-class _TLSProtocol(ProtocolWrapper):
+class _ClientConnection(TlsConnection):
     """Encrypts the connection of another protocol, which is connected after the handshake.
 
     :ivar opened: fires with that protocol, or fails with the reason.
     """
 
-    transport: Any
-
-    def __init__(self, factory: Any, wrapped: Any, context: ssl.SSLContext, host: str) -> None:
-        super().__init__(factory, wrapped)
+    def __init__(self, factory: IProtocolFactory, context: ssl.SSLContext, host: str) -> None:
+        super().__init__()
         self.opened: Deferred[IProtocol] = Deferred(self._cancelled)
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
-        self._is_open = False
+        self._factory = factory
+        self._context = context
+        self._host = host
 
-    def makeConnection(self, transport: ITransport) -> None:
-        """Begin the handshake."""
-        self.transport = transport
-        set_tcp_options(self.transport.getHandle() if hasattr(transport, "getHandle") else None)
-        self._shake_hands()
+    def connectionMade(self) -> None:
+        super().connectionMade()
+        _set_tcp_options(self)
+        self.begin_handshake(self._context, host=self._host)
 
-    def dataReceived(self, data: bytes) -> None:
-        """Decrypt."""
-        self._incoming.write(data)
-        if not self._is_open:
-            self._shake_hands()
-        try:
-            while self._is_open and not self.disconnecting and (plain := self._tls.read(_READ_BYTES)):
-                self.wrappedProtocol.dataReceived(plain)
-        except ssl.SSLWantReadError:
-            self._flush()  # TLS's own messages
-            return
-        except ssl.SSLError:
-            pass  # includes the regular end of the stream
-        if self._is_open:
-            self.loseConnection()
+    def handshake_done(self) -> None:
+        self.protocol = self._factory.buildProtocol(self.transport.getPeer())
+        self.protocol.makeConnection(self)
+        self.opened.callback(self.protocol)
 
-    def write(self, data: bytes) -> None:
-        """Encrypt."""
-        if data and not self.disconnecting:
-            self._tls.write(data)
-            self._flush()
-
-    def writeSequence(self, data: Any) -> None:
-        """Encrypt."""
-        self.write(b"".join(data))
-
-    def loseConnection(self) -> None:
-        """Send TLS's close notification, and close the connection."""
-        if not self.disconnecting:
-            with suppress(ssl.SSLError):  # the peer's notification is not awaited
-                self._tls.unwrap()
-            self._flush()
-        super().loseConnection()
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Report the end to the protocol, or the failure of the handshake."""
-        if self._is_open:
-            self._is_open = False
-            super().connectionLost(reason)
-        else:
-            self._refuse(str(reason.value))
-
-    def _shake_hands(self) -> None:
-        try:
-            self._tls.do_handshake()
-        except ssl.SSLWantReadError:
-            self._flush()
-        except ssl.SSLError as error:
-            self._flush()  # sends the reason to the peer
-            self._refuse(str(error))
-            super().loseConnection()
-        else:
-            self._flush()
-            self._is_open = True
-            super().makeConnection(self.transport)
-            self.opened.callback(self.wrappedProtocol)
-
-    def _flush(self) -> None:
-        data = self._outgoing.read()
-        if data:
-            self.transport.write(data)
-
-    def _refuse(self, reason: str) -> None:
+    def tls_failed(self, reason: str) -> None:
         if not self.opened.called:
             self.opened.errback(ExchangeFailed(f"no TLS connection: {reason}", maybe_received=False))
 
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        super().connectionLost(reason)
+        self.tls_failed(str(reason.value))
+
     def _cancelled(self, opened: Deferred[IProtocol]) -> None:
         opened.errback(ConnectingCancelledError(self.transport.getPeer()))
-        self.transport.abortConnection()
+        self.abortConnection()
