@@ -1,4 +1,4 @@
-"""The ways of the security page from an open cluster to a closed one, and back."""
+"""The ways of the security page from an open cluster to a closed one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from tests.functional.load import Load
 from tests.functional.processes import ROOT, Node, environment, free_port
 from tests.functional.test_cluster import ClusterTestCase
 from tests.functional.test_manual import commands_of
-from tests.functional.test_released import unpack_released
 
 T = TypeVar("T")
 
@@ -79,7 +78,7 @@ class PageTests(CommandTestCase):
                 self.assertEqual(printed.splitlines(), command.output)
 
 
-class ClosingTests(CommandTestCase, ClusterTestCase):
+class LoadTestCase(CommandTestCase, ClusterTestCase):
     """Clusters that change while clients write."""
 
     timeout = 300
@@ -123,6 +122,10 @@ class ClosingTests(CommandTestCase, ClusterTestCase):
             self.assertNotIn("Traceback", node.log())
         self.assert_same_state(self.nodes)
 
+
+class ClosingTests(LoadTestCase):
+    """The steps for a running cluster."""
+
     async def test_without_a_stop(self) -> None:
         """An open cluster gets TLS and is closed, without a restart or a failed write."""
         nodes = first, _, _ = self.make_cluster()
@@ -153,44 +156,3 @@ class ClosingTests(CommandTestCase, ClusterTestCase):
         for node in nodes:
             node.tls = None
             self.assertEqual(node.set("k", "v").json["error"]["code"], "tls_required")
-
-    def restart(self, node: Node, program: str | None) -> None:
-        """Restart a node with the program in a folder, or with this one."""
-        self.assertEqual(node.stop(), 0, node.log())
-        node.start(first_path=program)
-        self.wait_ready(node, limit_seconds=60)
-
-    async def test_b101_upgrade_and_downgrade(self) -> None:
-        """Released nodes are replaced one by one, use TLS and accounts, and are downgraded, all under load (B101)."""
-        old, peers = str(unpack_released(self)), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
-        nodes = first, _, last = [self.make_node(name, peers=peers) for name in peers]
-        for node in nodes:
-            node.start(first_path=old)
-        self.wait_ready(*nodes, limit_seconds=90)
-        await self.switch_load()
-        alice = {"roles": ["admin"], "password": PASSWORD}
-        for node in nodes:
-            self.use_tls(node, mode="migrating")
-            node.tls = None
-            await self.step(self.restart, node, None)
-            if node is not last:
-                await self.control(first, "PUT", "/v1/auth/users/alice", alice, status=409)
-        await self.control(first, "PUT", "/v1/auth/users/alice", alice)
-        await self.control(first, "PUT", "/v1/namespaces/shop", {})
-        await self.control(last, "POST", "/ns/shop/set", {"key": "k", "value": "v"})
-        await self.switch_load(user="alice", password=PASSWORD)
-        await self.control(first, "POST", "/v1/auth/close", {"plaintext": True})
-        await self.control(last, "POST", "/v1/snapshots")
-
-        await self.control(first, "POST", "/v1/cluster/feature-level", {"level": 0}, status=409)
-        await self.control(first, "POST", "/v1/auth/open")
-        await self.switch_load()
-        await self.control(first, "DELETE", "/v1/namespaces/shop?force=true")
-        await self.control(first, "DELETE", "/v1/auth/users/alice")
-        done = await self.step(self.raftkv, "feature-level", "0", "-a", first.url)
-        self.assertEqual(done.returncode, 0, done.stderr)
-        for node in nodes:
-            node.configure(tls=None)
-            await self.step(self.restart, node, old)
-            self.assertNotIn("feature_level", node.status())
-        await self.finish()

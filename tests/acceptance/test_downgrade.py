@@ -1,0 +1,53 @@
+"""An upgrade from a released revision, and the way back."""
+
+from __future__ import annotations
+
+from tests.functional.canaries import PASSWORD
+from tests.functional.processes import Node, free_port
+from tests.functional.test_closing import LoadTestCase
+from tests.functional.test_released import unpack_released
+
+
+class DowngradeTests(LoadTestCase):
+    """Three nodes."""
+
+    def restart(self, node: Node, program: str | None) -> None:
+        """Restart a node with the program in a folder, or with this one."""
+        self.assertEqual(node.stop(), 0, node.log())
+        node.start(first_path=program)
+        self.wait_ready(node, limit_seconds=60)
+
+    async def test_b101_upgrade_and_downgrade(self) -> None:
+        """Released nodes are replaced one by one, use TLS and accounts, and are downgraded, all under load (B101)."""
+        old, peers = str(unpack_released(self)), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        nodes = first, _, last = [self.make_node(name, peers=peers) for name in peers]
+        for node in nodes:
+            node.start(first_path=old)
+        self.wait_ready(*nodes, limit_seconds=90)
+        await self.switch_load()
+        alice = {"roles": ["admin"], "password": PASSWORD}
+        for node in nodes:
+            self.use_tls(node, mode="migrating")
+            node.tls = None
+            await self.step(self.restart, node, None)
+            if node is not last:
+                await self.control(first, "PUT", "/v1/auth/users/alice", alice, status=409)
+        await self.control(first, "PUT", "/v1/auth/users/alice", alice)
+        await self.control(first, "PUT", "/v1/namespaces/shop", {})
+        await self.control(last, "POST", "/ns/shop/set", {"key": "k", "value": "v"})
+        await self.switch_load(user="alice", password=PASSWORD)
+        await self.control(first, "POST", "/v1/auth/close", {"plaintext": True})
+        await self.control(last, "POST", "/v1/snapshots")
+
+        await self.control(first, "POST", "/v1/cluster/feature-level", {"level": 0}, status=409)
+        await self.control(first, "POST", "/v1/auth/open")
+        await self.switch_load()
+        await self.control(first, "DELETE", "/v1/namespaces/shop?force=true")
+        await self.control(first, "DELETE", "/v1/auth/users/alice")
+        done = await self.step(self.raftkv, "feature-level", "0", "-a", first.url)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        for node in nodes:
+            node.configure(tls=None)
+            await self.step(self.restart, node, old)
+            self.assertNotIn("feature_level", node.status())
+        await self.finish()
