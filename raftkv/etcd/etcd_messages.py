@@ -9,7 +9,12 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
+from raftkv.config import Limits
 from raftkv.etcd.protobuf_schema import MessageType, message_types
+
+SMALL_REQUEST_BYTES: Final = 16 * 1024  #: every method accepts this size
+FIELDS_PER_OPERATION: Final = 128  #: more than any valid transaction has, for each operation that is allowed
+_OPERATION_BYTES: Final = 1024  # likewise for its size without keys and values
 
 
 class SortOrder(IntEnum):
@@ -214,6 +219,15 @@ class EtcdMethod:
     response: MessageType
     streams_requests: bool
     streams_responses: bool
+
+    def max_request_bytes(self, limits: Limits) -> int:
+        """Return a size that no valid request exceeds. Watches and waits for locks keep theirs in memory."""
+        size_bytes = SMALL_REQUEST_BYTES + 2 * limits.max_key_bytes
+        if self.request.name == "TxnRequest":
+            size_bytes += limits.max_transaction_bytes + limits.max_transaction_operations * _OPERATION_BYTES
+        elif self.request.name in ("PutRequest", "CampaignRequest", "ProclaimRequest"):
+            size_bytes += limits.max_value_bytes
+        return min(size_bytes, limits.max_body_bytes)
 
 
 def _method(path: str, messages: str | None, *gateway_paths: str, streams: str = "") -> EtcdMethod:

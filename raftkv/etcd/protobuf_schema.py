@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 MAX_DEPTH: Final = 100
@@ -23,6 +24,8 @@ MAX_DEPTH: Final = 100
 _FIELD: Final = re.compile(r"(\d+) (?:(\w+)\.)?(\w+) (\w+)(\[\])?")
 _INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
 _FROM_URL_ALPHABET: Final = str.maketrans("-_", "+/", "\r\n")
+_VARINT, _DELIMITED = 0, 2  # wire types
+_FIXED_BYTES: Final = {1: 8, 5: 4}  # by wire type
 
 _Convert = Callable[[Any], Any]
 
@@ -135,6 +138,16 @@ def varint(number: int) -> bytearray:
     return encoded
 
 
+def _read_varint(data: bytes, start: int) -> tuple[int, int]:
+    """Return a number and the position after it."""
+    number = 0
+    for offset, byte in enumerate(data[start : start + 10]):
+        number |= (byte & 127) << 7 * offset
+        if byte < 128:
+            return number, start + offset + 1
+    raise DecodeError("a number has no end")
+
+
 class MessageType:
     """One type of message, in protobuf's binary form and in JSON.
 
@@ -150,6 +163,35 @@ class MessageType:
         self._writers: dict[str, _Convert] = {}
         self._sent_if_empty: set[str] = set()
         self._nested: dict[str, tuple[bytearray, MessageType]] = {}  # tag and type by name
+        self._nested_by_number: dict[int, MessageType] = {}
+
+    def exceeds_fields(self, data: bytes, limit: int) -> bool:
+        """Return whether a binary form has too many fields: decoded, an empty message of two bytes takes eighty.
+
+        Fields of the innermost types are not counted.
+
+        :raises DecodeError: it is malformed.
+        """
+        pending = [(self, 0, len(data))]
+        while pending:
+            kind, position, end = pending.pop()
+            while position < end and kind._nested:
+                limit -= 1
+                if limit < 0:
+                    return True
+                tag, position = _read_varint(data, position)
+                if tag & 7 == _DELIMITED:
+                    length, start = _read_varint(data, position)
+                    position = start + length
+                    if nested := kind._nested_by_number.get(tag >> 3):
+                        pending.append((nested, start, position))
+                elif tag & 7 == _VARINT:
+                    _, position = _read_varint(data, position)
+                else:
+                    position += _FIXED_BYTES.get(tag & 7, end)
+                if position > end:
+                    raise DecodeError("a field is incomplete or has an unknown wire type")
+        return False
 
     def encode(self, fields: Mapping[str, Any]) -> bytes:
         """Return the binary form of a message."""
@@ -253,7 +295,8 @@ def message_types(table: Mapping[str, str], enums: Iterable[type[IntEnum]]) -> d
         for field in fields:
             if nested := types.get(field.type_name):
                 types[name]._add_field(field, nested._read, nested.to_json, nested=True)
-                types[name]._nested[field.name] = (varint(field.number << 3 | 2), nested)
+                types[name]._nested[field.name] = (varint(field.number << 3 | _DELIMITED), nested)
+                types[name]._nested_by_number[field.number] = nested
             else:
                 types[name]._add_field(field, *converters[field.type_name], nested=False)
     return types

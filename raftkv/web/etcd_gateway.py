@@ -25,7 +25,7 @@ from raftkv.etcd.cluster_service import CLUSTER_VERSION, SERVER_VERSION
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
-from raftkv.etcd.etcd_messages import MESSAGES, METHODS, EtcdMethod
+from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.reading.range_reads import STEP_RECORDS
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
@@ -51,7 +51,6 @@ HTTP_STATUSES: Final = {
     etcd_errors.DEADLINE_EXCEEDED: 504,
 }
 _STREAM_HEADERS: Final[Headers] = (*JSON, (b"X-Accel-Buffering", b"no"))  # nginx would delay the messages
-_VALUES_PER_OPERATION: Final = 128  # more than the JSON of any transaction has, for each operation that is allowed
 _STEP_BYTES: Final = 512 * 1024
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _SPACE: Final = re.compile(r"\s*")
@@ -110,18 +109,22 @@ class EtcdGateway:
     def _requests(self, method: EtcdMethod, body: bytes) -> list[Request]:
         """Return the messages in a body, at least one."""
         # Converting millions of tiny values would block the node for seconds.
-        max_values = _VALUES_PER_OPERATION * self._limits.max_transaction_operations
+        max_values = FIELDS_PER_OPERATION * self._limits.max_transaction_operations
         if len(body) > max_values and body.count(b",") + body.count(b"{") > max_values:
             raise etcd_error(TooLarge())
         try:
             try:
-                return [method.request.from_json(orjson.loads(body))]
+                requests = [method.request.from_json(orjson.loads(body))]
             except orjson.JSONDecodeError:
                 requests = [method.request.from_json(each) for each in _documents(body)]
         except (ValueError, RecursionError) as error:
             raise EtcdError(etcd_errors.INVALID_ARGUMENT, f"invalid request: {error}") from None
         if len(requests) > 1 and not method.streams_requests:
             raise EtcdError(etcd_errors.INVALID_ARGUMENT, "invalid request: expected one JSON object, got several")
+        if len(body) > SMALL_REQUEST_BYTES:
+            max_bytes = method.max_request_bytes(self._limits)
+            if any(each.ByteSize() > max_bytes for each in requests):
+                raise etcd_error(TooLarge())
         return requests or [method.request.create()]
 
     def _respond(self, exchange: Exchange, method: EtcdMethod, outcome: Response | EtcdError) -> None:

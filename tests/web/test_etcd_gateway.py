@@ -54,6 +54,11 @@ class GatewayTests(WatchApiTestCase):
             self.assertEqual((response.status, response.json()["code"]), (400, 3))
             self.assertIn(reason, response.json()["error"])
 
+    def test_watch_of_huge_key(self) -> None:
+        """A watch cannot keep more memory than the longest keys need."""
+        response = self.post("watch", b'{"create_request":{"key":"%b"}}' % (b"a" * 100_000))
+        self.assertEqual((response.status, response.json()["error"]), (400, "etcdserver: request is too large"))
+
     def test_errors(self) -> None:
         """Errors of the store have etcd's status, code and text; in streams as an object."""
         for error, status, code, text in (

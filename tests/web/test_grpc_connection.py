@@ -146,6 +146,7 @@ class CallTests(GrpcTestCase):
 
     def test_larger_than_the_windows(self) -> None:
         """A request may be larger than the windows that the server announces."""
+        self.configure(max_value_bytes=5_000_000)
         self.client.call(PUT, value=b"v" * 5_000_000)
         self.assertEqual(len(self.calls[0].requests[0].value), 5_000_000)
 

@@ -5,13 +5,16 @@ from __future__ import annotations
 from random import Random
 
 import hpack
+from google.protobuf.message import DecodeError
 from twisted.logger import capturedLogs
 
+from raftkv.etcd.etcd_messages import METHODS
 from raftkv.http2 import http2_frames as frames
 from raftkv.http2.header_compression import encode_fields
 from raftkv.http2.http2_frames import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, Http2Code, frame
 from tests.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, RecordedCall, message, request_headers
 
+TXN = "/etcdserverpb.KV/Txn"
 PING = frame(frames.PING, 0, 0, bytes(8))
 
 
@@ -167,6 +170,23 @@ class ResourceTests(GrpcTestCase):
         for stream in (*announced, self.client.call(PUT, value=bytes(1024))):
             self.assertEqual(stream.status, (3, "etcdserver: request is too large"))
         self.assert_serves(self.client)
+
+    def test_message_larger_than_any_valid_one(self) -> None:
+        """A watch or a wait keeps its request, so each method accepts only the size that it can need."""
+        for path, size_bytes in ((WATCH, 30_000), ("/v3lockpb.Lock/Lock", 30_000), (PUT, 2**21), (TXN, 2**21)):
+            stream = self.client.send(self.client.open(path), size_bytes.to_bytes(5))
+            self.assertEqual(stream.status, (3, "etcdserver: request is too large"))
+
+    def test_many_tiny_operations(self) -> None:
+        """A transaction is not decoded if its fields, at any depth, would take forty times its size."""
+        many = {"compare": [{}] * 20_000}
+        for request in (many, {"failure": [{"request_txn": many}]}):
+            self.assertEqual(self.client.call(TXN, **request).status, (3, "etcdserver: request is too large"))
+        for malformed in (b"\xff" * 20_000, b"\x0b" * 20_000, b"\x12\xff\xff\x7f" * 5000):
+            self.assertRaises(DecodeError, METHODS[TXN].request.exceeds_fields, malformed, 20_000)
+        puts = [{"request_put": {"key": b"k", "value": bytes(6000), "lease": 2**62}}] * 128
+        self.client.call(TXN, compare=[{"key": b"k", "version": -1}] * 128, success=puts, failure=puts)
+        self.assertEqual([len(call.requests[0].failure) for call in self.calls], [128])
 
     def test_buffered_messages(self) -> None:
         """Past ``limits.maxBufferedBodyBytes``, the client with most of it loses its connection, another its call."""

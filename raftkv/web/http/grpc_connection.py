@@ -24,7 +24,7 @@ from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, server_error
-from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
+from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code, Http2Error
 from raftkv.http2.http2_session import Http2Session, Http2Stream
@@ -176,7 +176,7 @@ class GrpcCall(Http2Stream):
         if data[0]:
             raise EtcdError(codes.UNIMPLEMENTED, "compressed messages are not supported")
         size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
-        if size_bytes > self._connection.limits.max_body_bytes:
+        if size_bytes > self._method.max_request_bytes(self._connection.limits):
             raise server_error(codes.INVALID_ARGUMENT, "request is too large")
         return _PREFIX_BYTES + size_bytes
 
@@ -216,6 +216,11 @@ class GrpcCall(Http2Stream):
     def _decode(self, message: bytes) -> Any:
         """Return a request; ``None`` if the call has failed instead."""
         try:
+            if len(message) > SMALL_REQUEST_BYTES and self._method.request.exceeds_fields(
+                message, FIELDS_PER_OPERATION * self._connection.limits.max_transaction_operations
+            ):
+                self.fail(server_error(codes.INVALID_ARGUMENT, "request is too large"))
+                return None
             return self._method.request.decode(message)
         except DecodeError:
             self.fail(EtcdError(codes.INTERNAL, f"expected a {self._method.request.name}, got a malformed message"))
