@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -22,15 +22,15 @@ from raftkv.access.caller_access import Access
 from raftkv.access.caller_rights import CallerRights, tls_refusal
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials, proof_of
 from raftkv.access.local_accounts import LocalAccounts
-from raftkv.access.passwords import LoginAttempt, PasswordChecks, RunBlocking, remember
+from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, LoginAttempt, PasswordChecks, RunBlocking, remember
 from raftkv.config import NodeConfig
-from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError
+from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, IKeyValue, INode, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.transport.connection_facts import ConnectionFacts
 
-#: What a route or call requires: nothing; a user, or a role of ``anonymous``; the same and the rights to the keys
-#: that it touches; or a right to the cluster.
+#: What a route or call requires. ``public``: nothing. ``login``: any user, or ``anonymous`` if it has a role.
+#: ``keys``: also the rights to the keys of the request. The others are rights to the cluster.
 RouteRight = Literal["public", "login", "keys", "monitor", "operate", "backup", "admin"]
 Admitted = Callable[[Access | RaftKVError], None]
 
@@ -241,7 +241,7 @@ class Authorizer(Service):
         (self._local.confirm_if_possible if request.is_local else self._local.confirm)(confirmed)
 
     def _reason_to_distrust(self, request: _Admission, refusal: RaftKVError | None) -> RaftKVError | None:
-        """Return the error for a request that accounts which the leader has not confirmed cannot decide."""
+        """Return an error if this node's accounts may be too old to decide the request."""
         error, local = request.barrier_error, self._local
         if error is not None and refusal is not None:
             return NoLeader()  # the original message may name members and their addresses
@@ -310,6 +310,8 @@ class Authorizer(Service):
 
     def login(self, peer: ConnectionFacts, user: str, password: str) -> Deferred[dict[str, Any]]:
         """Check a password, and fire with the JSON of a token that lasts for ``auth.sessionTTL``."""
+        if max(len(user), len(password)) > MAX_PASSWORD_CHARACTERS:  # megabytes must not wait in the queue
+            return fail(Unauthenticated())
         admitted: Deferred[Access] = Deferred()
         # Only the password counts, not the connection. Its barrier is strict, since the token needs a leader anyway.
         channel = ConnectionFacts(host=peer.host, is_tls=peer.is_tls or peer.is_control)

@@ -281,3 +281,12 @@ class AdministrationTests(ServedClusterTestCase):
                         for value in (None, True, -1, 1e300, "\n", [[]], [{"rights": [{}], "prefix": ""}], {}):
                             body = {**valid.get(method.document, {}), field: value}
                             self.assertLess(self.ask(line, body=body, peer=CONTROL).status, 500, (line, body))
+
+
+class LoginSizeTests(ServedClusterTestCase):
+    size = 1
+
+    def test_huge_password(self) -> None:
+        """A login of megabytes does not wait in the queue, where 64 of them would take half a gigabyte."""
+        for body in ({"user": "root", "password": "x" * 10**6}, {"user": "x" * 10**6, "password": "x"}):
+            self.assertIn(b" 401 ", self.begin("POST /v1/auth/login", body=body).value())
