@@ -13,7 +13,7 @@ from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from raftkv.errors import BadRequest, ConfigurationError, RaftKVError
+from raftkv.errors import BadRequest, ConfigurationError, NoLeader, RaftKVError
 from raftkv.interfaces import INode
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail_with
@@ -120,6 +120,8 @@ class NodeRoutes:
     def reload(self, exchange: Exchange, parameters: Parameters) -> None:
         refuse_lock(exchange.headers)
         refuse_conditions(exchange.headers)
+        if not exchange.peer.is_control and not self._node.local_cluster()["members"]:
+            raise NoLeader("this node does not know the accounts of its cluster yet; use its control socket or SIGHUP")
         try:
             changes = self._reload()
         except ConfigurationError as error:

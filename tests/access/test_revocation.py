@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 
+from raftkv.access.authorizer import Authorizer
+from raftkv.server.unavailable_node import UnavailableNode
+from raftkv.web import Api, ApiSite
 from tests.access.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
 
 STALE = "GET /v1/kv?prefix=app/&consistency=stale"
@@ -144,6 +147,16 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.node.replica.state_machine.on_applied(applied)
         self.wait(lambda: sent)
         self.assertEqual([self.finish(each).status for each in sent], [401] * 3)
+
+    def test_reload_of_joining_node(self) -> None:
+        """A node without a state cannot know whether its cluster is open, so only its control socket can reload it."""
+        clock = self.node.clock
+        node = UnavailableNode(node_id="n9", reason=str, seconds=clock.seconds)
+        authorizer = Authorizer(node, node, clock=clock, wall_seconds=clock.seconds)
+        api = Api(authorizer=authorizer, node=node, limits=self.node.config.limits, clock=clock, wall_seconds=float)
+        self.node.site = ApiSite(reactor=clock, api=api)
+        self.expect(503, "POST /v1/reload")
+        self.expect(200, "POST /v1/reload", peer=CONTROL)
 
     def restart_alone(self) -> None:
         """Restart the node where it cannot reach a leader."""
