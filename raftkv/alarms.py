@@ -67,6 +67,12 @@ ALARMS: Final = (
         page="disks.md#full-disks",
     ),
     Alarm(
+        name="engine_damaged",
+        meaning="a file of the storage engine is damaged; the node replaces its state",
+        advice="check the disk",
+        page="storage-engines.md#failures",
+    ),
+    Alarm(
         name="log_incomplete",
         meaning="the node lost log entries and does not vote until it has caught up",
         advice="start the other nodes, if any are down; otherwise nothing",

@@ -36,11 +36,14 @@ from raftkv.daemon.node_process import (
 from raftkv.daemon.service_user import FileOwner, make_data_directory, refuse_foreign_files, starting_user
 from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
+from raftkv.engine.engine_directory import load_rocksdb
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import Identity, INode
 from raftkv.membership import Founding, Joining, join_request
 from raftkv.persistence.data_directory import (
+    COMMIT_FOLDER,
+    ENGINE_FOLDER,
     FENCED_FILE,
     JOINED_FILE,
     META_FILE,
@@ -68,6 +71,7 @@ from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.server.replica import Replica
+from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.startup_log import (
     OpenClusterWarning,
@@ -87,10 +91,11 @@ from raftkv.web.prometheus_metrics import DurationMetric
 Calls = Mapping[str, Callable[[Mapping[str, Any]], object]]
 
 _log = Logger()
+_ENGINE_FILES: Final = 2048
 #: Files and folders of the node in its data directory.
 _DATA_FILES: Final = (
     *(LOCK_FILE, META_FILE, JOINED_FILE, REMOVED_FILE, FENCED_FILE, HARD_STATE_FILE, RESERVE_FILE),
-    *(LOG_FOLDER, SNAPSHOT_FOLDER),
+    *(LOG_FOLDER, SNAPSHOT_FOLDER, COMMIT_FOLDER, ENGINE_FOLDER),
 )
 
 
@@ -117,7 +122,7 @@ def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None) -> IS
         live,
         reactor,
         supervisor.fatal,
-        open_files=lambda: raise_limit(descriptors_for(config.limits.max_connections)),
+        open_files=lambda: raise_limit(descriptors_for(config.limits.max_connections) + _engine_files(config)),
         process_services=process_services,
         node_changed=node_changed,
     )
@@ -154,6 +159,8 @@ def compose_node(
             "install another library: pip install crc32c"
         )
     config = live.current
+    if config.engine != "memory":
+        load_rocksdb(config.data_dir)  # a new node needs its package only after it has found its cluster
     make_data_directory(config.data_dir)
     refuse_foreign_files(config.data_dir, _DATA_FILES)
     disk = make_disk(config.data_dir)
@@ -225,6 +232,7 @@ def _add_node(
             log_worker=ThreadWorker(reactor, "raftkv-log", latency=sync_latency),
             log_reader=ThreadWorker(reactor, "raftkv-log-reader"),
             snapshot_worker=ThreadWorker(reactor, "raftkv-snapshot"),
+            engine=lambda: _engine(config, reactor, open_files()),
             transport=network.make_transport,
             forwarder=network.make_forwarder,
             make_id=_make_id,
@@ -388,6 +396,20 @@ def _make_id() -> str:
     return secrets.token_hex(16)
 
 
+def _engine_files(config: NodeConfig, open_files: int = 2**31) -> int:
+    """Return how many descriptors of the process are for the storage engine."""
+    return 0 if config.engine == "memory" else min(_ENGINE_FILES, open_files // 4)
+
+
+def _engine(config: NodeConfig, reactor: Any, open_files: int) -> EngineEnvironment:
+    table_files = _engine_files(config, open_files) // 2  # two tables are open at the end of a commit
+    return EngineEnvironment(
+        engine=load_rocksdb(config.data_dir, cache_bytes=config.engine_cache_bytes, open_files=table_files),
+        commit_worker=ThreadWorker(reactor, "raftkv-commit"),
+        export_worker=ThreadWorker(reactor, "raftkv-export"),
+    )
+
+
 def _archive(config: NodeConfig, reactor: Any) -> ArchiveEnvironment | None:
     if not config.archive_dir:
         return None
@@ -395,10 +417,13 @@ def _archive(config: NodeConfig, reactor: Any) -> ArchiveEnvironment | None:
 
 
 def _connection_quota(live: LiveConfig, open_files: Callable[[], int]) -> ConnectionQuota:
-    quota = ConnectionQuota.of_process(open_files())
+    def current() -> ConnectionQuota:
+        return ConnectionQuota.of_process(open_files() - _engine_files(live.current, open_files()))
+
+    quota = current()
 
     def reloaded(config: NodeConfig) -> None:
-        quota.limit = ConnectionQuota.of_process(open_files()).limit
+        quota.limit = current().limit
         log_reloadable_settings(config, port_limit=quota.port_limit, open_files=open_files())
 
     live.subscribe(reloaded)

@@ -138,6 +138,9 @@ class NodeConfig:
     snapshot_interval_seconds: float = 30.0
     snapshot_threshold_bytes: int = 64 * MIB
     max_snapshots: int = 5
+    engine: str = "memory"
+    engine_cache_bytes: int = 256 * MIB
+    engine_overlay_bytes: int = 256 * MIB
     snapshot_rate_bytes: int = 64 * MIB
     log_cache_bytes: int = DEFAULT_LOG_CACHE_BYTES
     log_segment_bytes: int = DEFAULT_SEGMENT_BYTES

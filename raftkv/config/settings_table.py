@@ -203,7 +203,27 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="raft.maxSnapshots",
         field="max_snapshots",
         kind=Integer(1, 1000),
-        doc="Number of snapshots to keep.",
+        doc="Number of snapshots to keep with the engine `memory`.",
+    ),
+    Setting(
+        key="raft.engine",
+        field="engine",
+        kind=Choice(("memory",)),
+        doc="Where the records are: all in `memory`, or on disk in `rocksdb`.",
+    ),
+    Setting(
+        key="raft.engineCacheBytes",
+        field="engine_cache_bytes",
+        kind=Size(MIB, 1024 * GIB),
+        unit="bytes",
+        doc="Memory for RocksDB's cache.",
+    ),
+    Setting(
+        key="raft.engineOverlayBytes",
+        field="engine_overlay_bytes",
+        kind=Size(MIB, 64 * GIB),
+        unit="bytes",
+        doc="Memory for changes that are not yet in RocksDB. At this limit the disk counts as full.",
     ),
     Setting(
         key="raft.snapshotRateLimit",

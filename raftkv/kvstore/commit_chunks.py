@@ -24,7 +24,7 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import SEGMENT_REVISIONS, History
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage
-from raftkv.kvstore.overlay import Overlay
+from raftkv.kvstore.overlay import EmptyBase, Overlay
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, CHUNK_RECORDS, SnapshotError
 from raftkv.kvstore.store import Store
@@ -80,6 +80,7 @@ class OverlayRecords(Records):
         """Keep nothing: the reader of the snapshot writes these records to the base."""
 
     def discard(self, limit: int) -> bool:
+        self.overlay.base = EmptyBase()  # closes its files
         left = [layer.discard(limit) for layer in self.overlay.layers]
         return any([*left, self.tombstones.discard(limit), self.history.discard(limit)])
 

@@ -18,9 +18,11 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
+from raftkv.engine.engine_directory import SavedStates
 from raftkv.errors import ConfigurationError, CorruptData, InvariantViolation
 from raftkv.interfaces import IBatchWorker, IDisk, Recovered
 from raftkv.persistence.data_directory import (
+    COMMIT_FOLDER,
     SNAPSHOT_FOLDER,
     Meta,
     PendingConfiguration,
@@ -140,6 +142,8 @@ def finish_recovery(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
         return meta
     meta = _allow_encrypted_files(disk, meta, settings)
     _append(disk, meta, founding, settings)
+    if disk.names(COMMIT_FOLDER):
+        _adopt_snapshots(disk, meta, settings.keyring, COMMIT_FOLDER)
     _adopt_snapshots(disk, meta, settings.keyring)
     done = dataclasses.replace(meta, founding=None)
     store_meta(disk, done)
@@ -169,12 +173,12 @@ def _append(disk: IDisk, meta: Meta, founding: PendingConfiguration, settings: L
         raise failures[0]
 
 
-def _adopt_snapshots(disk: IDisk, meta: Meta, keyring: Keyring) -> None:
-    """Write the newest snapshot again with the new cluster id, and remove those of the old cluster.
+def _adopt_snapshots(disk: IDisk, meta: Meta, keyring: Keyring, folder: str = SNAPSHOT_FOLDER) -> None:
+    """Write the newest snapshot or commit again with the new cluster id, and remove those of the old cluster.
 
     Members that join the new cluster would refuse the old file.
     """
-    former, own = _snapshots(disk, meta.former_cluster_id, keyring), _snapshots(disk, meta.cluster_id, keyring)
+    former, own = (_snapshots(disk, each, keyring).beside(folder) for each in (meta.former_cluster_id, meta.cluster_id))
     old, new = former.newest(), own.newest()
     if old is not None and (new is None or new.meta.index < old.meta.index):
         reader = former.open(old)
@@ -186,11 +190,11 @@ def _adopt_snapshots(disk: IDisk, meta: Meta, keyring: Keyring) -> None:
         finally:
             reader.close()
     obsolete = [info.name for info in former.list()]
-    obsolete += [n for n in disk.names(SNAPSHOT_FOLDER) if n.endswith((TEMPORARY_SUFFIX, PARTIAL_SUFFIX))]
-    with storage_errors("remove", f"{disk.root}/{SNAPSHOT_FOLDER}"):
+    obsolete += [n for n in disk.names(folder) if n.endswith((TEMPORARY_SUFFIX, PARTIAL_SUFFIX))]
+    with storage_errors("remove", f"{disk.root}/{folder}"):
         for name in obsolete:
-            disk.remove(f"{SNAPSHOT_FOLDER}/{name}")
-        disk.sync_folder(SNAPSHOT_FOLDER)
+            disk.remove(f"{folder}/{name}")
+        disk.sync_folder(folder)
 
 
 def _recover(disk: IDisk, meta: Meta, settings: LogSettings) -> tuple[Recovered, SnapshotInfo | None]:
@@ -219,7 +223,7 @@ def _storage(disk: IDisk, meta: Meta, settings: LogSettings) -> Storage:
 def _newest_snapshot(disk: IDisk, meta: Meta, keyring: Keyring) -> SnapshotInfo | None:
     """Return the newest readable snapshot; also one of the former cluster, if it was not adopted yet."""
     ids = [meta.cluster_id, meta.former_cluster_id] if meta.founding is not None else [meta.cluster_id]
-    found = [info for cluster_id in ids if (info := _snapshots(disk, cluster_id, keyring).newest()) is not None]
+    found = [info for each in ids if (info := SavedStates(disk, _snapshots(disk, each, keyring)).newest()) is not None]
     return max(found, key=lambda info: info.meta.index, default=None)
 
 

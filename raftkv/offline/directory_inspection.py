@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from raftkv.engine.commit_files import read_commit
+from raftkv.engine.engine_directory import load_rocksdb
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
-from raftkv.persistence.data_directory import Meta, load_existing_meta
+from raftkv.persistence.data_directory import COMMIT_FOLDER, Meta, load_existing_meta
 from raftkv.persistence.file_access import read_whole
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateSlot, newest_slot
@@ -23,6 +25,7 @@ from raftkv.snapshot.snapshot_file import SnapshotInfo
 class DirectoryReport:
     """The content of a data directory.
 
+    :ivar snapshots: the valid ones, and the commits of a storage engine, whose names include their folder.
     :ivar damage: one sentence for each problem outside of the log's records.
     """
 
@@ -77,6 +80,11 @@ def inspect(disk: IDisk, keyring: Keyring = NO_KEYS) -> DirectoryReport:
     hard_state = newest_slot(read_whole(disk, HARD_STATE_FILE)) if disk.exists(HARD_STATE_FILE) else None
     directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=note, keyring=keyring)
     snapshots = [info for info in directory.list() if _checks_out(directory, info, note)]
+    commits = directory.beside(COMMIT_FOLDER)
+    for info in commits.list():
+        if _checks_out(commits, info, note):
+            _check_table(disk, info, note)
+            snapshots.append(replace(info, name=f"{COMMIT_FOLDER}/{info.name}"))
     survey = survey_log(disk, meta.log_identity, keyring=keyring)
     findings = DirectoryReport(meta=meta, hard_state=hard_state, survey=survey, snapshots=snapshots)
     findings.damage += unreadable
@@ -115,6 +123,14 @@ def _checks_out(directory: SnapshotDirectory, info: SnapshotInfo, note: Callable
         note(error)
         return False
     return True
+
+
+def _check_table(disk: IDisk, commit: SnapshotInfo, note: Callable[[CorruptData], None]) -> None:
+    try:
+        for _ in load_rocksdb(disk.root).open(read_commit(disk, commit).table).items(b"", None):
+            pass
+    except CorruptData as error:
+        note(error)
 
 
 def facts(findings: DirectoryReport) -> dict[str, Any]:

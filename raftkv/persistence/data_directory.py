@@ -39,10 +39,13 @@ from raftkv.raft.messages import HardState
 META_FILE = "meta"
 FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no longer read it
 ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
+ENGINE_FORMAT_VERSION = 3  #: while the directory may have commits of a storage engine
 JOINED_FILE = "joined"
 REMOVED_FILE = "removed"
 FENCED_FILE = "fenced"
 SNAPSHOT_FOLDER = "snapshots"
+COMMIT_FOLDER = "commits"
+ENGINE_FOLDER = "engine"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,6 +145,8 @@ def _refuse_data_without_meta(disk: IDisk) -> None:
 
     if disk.names(SNAPSHOT_FOLDER):
         refuse(SNAPSHOT_FOLDER, "there are snapshots")
+    if disk.names(COMMIT_FOLDER):
+        refuse(COMMIT_FOLDER, "there are commits of a storage engine")
     segments = [name for name in disk.names(LOG_FOLDER) if name.endswith(".segment")]
     first = f"{LOG_FOLDER}/{segment_name(1)}"
     if segments and (segments != [segment_name(1)] or read_whole(disk, first)[HEADER_BYTES:].strip(b"\0")):
@@ -176,7 +181,7 @@ def decode_meta(data: bytes, path: str) -> Meta:
     :raises raftkv.errors.ConfigurationError: a newer version of the program wrote it.
     """
     value = decode_note(data, path)
-    if value["format_version"] not in (FORMAT_VERSION, ENCRYPTED_FORMAT_VERSION):
+    if value["format_version"] not in (FORMAT_VERSION, ENCRYPTED_FORMAT_VERSION, ENGINE_FORMAT_VERSION):
         raise ConfigurationError(
             f"{path} is of format version {value['format_version']}, which this program cannot read; "
             "start the version of raftkv that wrote it"

@@ -12,15 +12,20 @@ from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
 
-from raftkv.errors import CorruptData
+from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import IBatchWorker, Identity, IDisk, IForwarder, IPeerTransport, IStorage
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
+from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
 
 TransportFactory = Callable[[Identity, ISnapshotSource, ISnapshotSink, Callable[[], int]], IPeerTransport]
+
+
+def _no_engine() -> EngineEnvironment:
+    raise ConfigurationError("raft.engine: the environment of this node has no storage engine")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +41,7 @@ class Environment:
     :ivar log_worker: the thread that writes and syncs the log.
     :ivar log_reader: the thread that reads log entries from disk, so that reads do not delay writes.
     :ivar snapshot_worker: the thread for blocking calls on snapshot files, so that they do not delay log writes.
+    :ivar engine: creates the storage engine; called if the configuration or the data directory has one.
     :ivar transport: creates the transport to the other members from this node's identity, the source and the sink of
         snapshot files, and a function that returns the current term.
     :ivar forwarder: creates the client that forwards writes to the leader; called after ``transport``.
@@ -76,4 +82,5 @@ class Environment:
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
     machine: Callable[[], dict[str, Any]] = dict
     tls_status: Callable[[], dict[str, Any]] = dict
+    engine: Callable[[], EngineEnvironment] = _no_engine
     archive: ArchiveEnvironment | None = None

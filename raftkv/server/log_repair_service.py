@@ -25,6 +25,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raftkv.config import NodeConfig
+from raftkv.engine.engine_directory import SavedStates
 from raftkv.errors import DamagedLog, NoLeader, ProtocolViolation, RaftKVError, Removed
 from raftkv.interfaces import (
     EntriesAnswer,
@@ -303,7 +304,7 @@ def assemble_repair(
         config, joined, environment.disk, make_id=environment.make_id, settings=environment.log_settings
     )
     snapshots = SnapshotDirectory(environment.disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable)
-    newest = snapshots.newest_meta()
+    newest = SavedStates(environment.disk, snapshots).newest_meta()
     DiskReserve(
         environment.disk, size_bytes=config.disk_reserve_bytes
     ).release()  # the log is rewritten, and needs the space

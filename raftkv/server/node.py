@@ -11,11 +11,14 @@ from functools import partial
 from operator import attrgetter
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
+from raftkv.engine.engine_directory import SavedStates
 from raftkv.interfaces import Recovered
 from raftkv.kvstore import Restorer, SnapshotError, Store
 from raftkv.kvstore.commands import AUTHORS_HEAD
+from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.membership import (
     AddressAnnouncer,
@@ -28,6 +31,7 @@ from raftkv.membership import (
 from raftkv.offline.accounts_file import initial_commands
 from raftkv.offline.cluster_recovery import finish_recovery
 from raftkv.persistence.data_directory import (
+    ENGINE_FORMAT_VERSION,
     RemovedNode,
     load_fence,
     refuse_removed,
@@ -57,6 +61,7 @@ from raftkv.server.requests.level_changes import LevelChanges
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.server.requests.proposals import ClusterClock, Proposals
 from raftkv.server.requests.read_barriers import Reads, StateAge
+from raftkv.server.snapshots.engine_snapshotter import EngineSnapshotter
 from raftkv.server.snapshots.log_archiver import Archiver, ArchiveSettings
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink, SnapshotSource
@@ -68,6 +73,8 @@ from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.watching import Watches
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
+
+_log = Logger()
 
 
 def assemble(config: NodeConfig, environment: Environment) -> Replica:
@@ -108,6 +115,22 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level)
     snapshots = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable)
     snapshots.clean()
+    saved = SavedStates(disk, snapshots)
+    make_snapshotter: Callable[..., Snapshotter] = partial(Snapshotter, directory=snapshots)
+    if config.engine != "memory":
+        make_snapshotter = partial(
+            EngineSnapshotter,
+            environment.engine(),
+            saved=saved,
+            cluster_id=meta.cluster_id,
+            overlay_bytes=config.engine_overlay_bytes,
+            make_id=environment.make_id,
+            quarantine=lambda: quarantine.state_lost(),
+        )
+        saved.begin_engine(meta)
+    elif meta.format_version == ENGINE_FORMAT_VERSION:
+        _log.info("{setting} is memory: replacing the files of the engine by a snapshot", setting="raft.engine")
+        saved.end_engine(meta, environment.engine().engine, environment.make_id())
     segment_bytes = environment.log_settings.segment_bytes
     reserve = DiskReserve(disk, size_bytes=config.disk_reserve_bytes, segment_bytes=segment_bytes)
     reserve.fill()
@@ -117,7 +140,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             environment.log_worker,
             environment.log_reader,
             meta=meta,
-            newest_snapshot=snapshots.newest_meta,
+            newest_snapshot=saved.newest_meta,
             settings=replace(environment.log_settings, cache_bytes=config.log_cache_bytes),
             progress=environment.progress,
             release_reserve=reserve.release,
@@ -157,11 +180,10 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         joined=joined is not None and not joined.is_founder,
         lost_term=recovered.lost_term,
     )
-    snapshotter = Snapshotter(
+    snapshotter = make_snapshotter(
         node=raft,
         state_machine=lambda: state_machine,
         storage=storage,
-        directory=snapshots,
         calls=calls,
         clock=clock,
         settings=SnapshotSettings(
@@ -175,6 +197,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         is_trusted=is_trusted,
         compaction_limit=lambda index: index if archiver is None else archiver.compaction_limit(index),
     )
+    export = snapshotter.export if isinstance(snapshotter, EngineSnapshotter) else None
     archiver = None
     if environment.archive is not None:
         archiver = Archiver(
@@ -190,9 +213,10 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             ),
             may_copy=is_trusted,
             caught_up=snapshotter.tidy,
+            export=export,
         )
     state_machine = StateMachine(
-        store=Store(),
+        store=Store() if config.engine == "memory" else Store(OverlayRecords),
         clock=clock,
         load=snapshotter.load,
         discard=snapshotter.discard,
@@ -208,7 +232,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
 
     transport = environment.transport(
         identity,
-        SnapshotSource(snapshots, calls, found=snapshotter.found, may_send=is_trusted, fatal=fail),
+        SnapshotSource(snapshots, calls, found=snapshotter.found, may_send=is_trusted, fatal=fail, export=export),
         SnapshotSink(
             snapshots,
             calls,
@@ -371,7 +395,8 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         reserve=reserve,
         segment_bytes=segment_bytes,
         batch_bytes=environment.log_settings.max_batch_bytes,
-        snapshot_in_progress=lambda: snapshotter.is_busy,
+        snapshot_in_progress=lambda: snapshotter.is_writing,
+        is_overlay_full=snapshotter.is_overlay_full,
         snapshot_bytes=lambda: snapshotter.expected_bytes,
         snapshot_lacks_room=lambda: snapshotter.lacked_room,
         free_disk_space=snapshotter.free_disk_space,
@@ -401,6 +426,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         may_give=is_trusted,
         times_quarantined=lambda: quarantine.closed,
         archiver=archiver,
+        export=export,
     )
     replica = Replica(
         config,
@@ -430,7 +456,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             entries=LogEntriesSource(node=raft, storage=storage, is_removed=lambda: removal.is_removed),
             reserve=reserve,
             recovered_snapshot=recovered.snapshot,
-            accounts_index=_accounts_index(recovered, snapshots),
+            accounts_index=_accounts_index(recovered, saved.newest_folder),
             machine=environment.machine,
             tls_status=environment.tls_status,
         ),
@@ -467,6 +493,9 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         *leader_tasks,
     ):
         driver.add_participant(participant)
+    if isinstance(snapshotter, EngineSnapshotter):
+        driver.add_participant(snapshotter)
+        state_machine.on_unreadable(snapshotter.apply_failed)
     driver.in_each_turn(space.check_log_room)
     driver.on_configuration(removal.check_configuration)
     driver.deliver_reads_to(reads.resolved)

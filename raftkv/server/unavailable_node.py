@@ -169,6 +169,7 @@ class UnavailableNode:
             "version": __version__,
             "alarms": [],
             "unreachable": [],
+            "engine": {},
             "machine": {},
         }
 

@@ -14,6 +14,7 @@ from functools import partial
 from raftkv.simulation.account_simulation import run_account_seed
 from raftkv.simulation.address_changes import run_address_change_seed
 from raftkv.simulation.backup_simulation import run_backup_seed
+from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from raftkv.simulation.simulation import run_seed
@@ -30,7 +31,8 @@ def main(arguments: list[str] | None = None) -> int:
     :return: the exit status: 1 if a seed failed.
     """
     options = _parse(arguments)
-    seeds = range(options.start, options.start + options.seeds)
+    first = options.start + (FIRST_ENGINE_SEED if options.engines else 0)
+    seeds = range(first, first + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
     run = run_backup_seed if options.backups else run_address_change_seed if options.moves else run_seed
     if options.accounts:
@@ -54,6 +56,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--backups", action="store_true", help="include backups and archives")
     parser.add_argument("--accounts", action="store_true", help="change accounts and namespaces while users write")
+    parser.add_argument("--engines", action="store_true", help="use the seeds in which nodes have storage engines")
     parser.add_argument("--moves", action="store_true", help="restart nodes at other addresses")
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")
     parser.add_argument("--without", type=_numbers, default=frozenset(), help="faults to leave out, such as 2,5,1006")

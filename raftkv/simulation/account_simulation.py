@@ -233,7 +233,7 @@ class AccountSimulation(Simulation):
         for started in (self.workload, self.faults, self.churn, self.storage_faults, self.program_changes):
             started.start()
         accounts.step()
-        cluster.clock.run_until(self.fault_seconds)
+        self._run_until_faults_end()
         self.losses.end()
         self.storage_faults.end()
         self.faults.end_all()

@@ -32,7 +32,9 @@ def is_tolerable(operation: str, file: str, code: int) -> bool:
 
     These are snapshots that are not complete yet, and new files for which there is no space.
     """
-    is_snapshot = file.startswith("snapshots/") and file.endswith((".tmp", ".partial"))
+    if file.startswith("engine"):
+        return True  # the job may have been cancelled, and then its table is discarded
+    is_snapshot = file.startswith(("snapshots/", "commits/")) and file.endswith((".tmp", ".partial"))
     if is_snapshot and operation in ("create", "truncate", "write", "sync", "read"):
         return True
     needs_space = operation in ("allocate", "write") and (file == RESERVE_FILE or file.endswith(".tmp"))

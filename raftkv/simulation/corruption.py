@@ -134,11 +134,11 @@ def put_stray_key(store: Store, value: bytes) -> bool:
 def put_stray_value(store: Store, value: bytes, rng: random.Random) -> bool:
     """Change the value of a key; return whether that was possible."""
     records = store._records
-    keys = [key for key in sorted(records._by_key) if not key.startswith(b"stray")]
+    keys = [key for key in records.keys(b"", None, reverse=False) if not key.startswith(b"stray")]
     if records._captured_revision >= 0 or not keys:
         return False
     key = rng.choice(keys)
-    old = records._by_key[key]
+    [(_, old)] = store.scan(key, None, 1)
     new = (value, *old[1:])
     records.weight += digest.token(key) * (digest.weight(new) - digest.weight(old))
     records._by_key[key] = new

@@ -62,7 +62,7 @@ def flip_bits(cluster: CheckedCluster, name: str, rng: random.Random) -> int:
         return 0
     files = [
         f"{folder}/{file}"
-        for folder in ("log", "snapshots")
+        for folder in ("log", "snapshots", "commits")
         if node.disk.exists(folder)
         for file in node.disk.names(folder)
     ]

@@ -65,10 +65,11 @@ class LoggedFailures:
     def __init__(self, *, alarms_count: bool) -> None:
         self.events: list[LogEvent] = []
         self._alarms_count = alarms_count
+        # An archive that missed entries because of a full disk continues after a snapshot, and is checked separately.
+        self.expected_alarms = {"archive_behind"}
 
     def __call__(self, event: LogEvent) -> None:
-        # An archive that missed entries because of a full disk continues after a snapshot, and is checked separately.
-        is_excused = "alarm" in event and (not self._alarms_count or event["alarm"] == "archive_behind")
+        is_excused = "alarm" in event and (not self._alarms_count or event["alarm"] in self.expected_alarms)
         if event.get("log_level") in (LogLevel.error, LogLevel.critical) and not is_excused:
             self.events.append(event)
 

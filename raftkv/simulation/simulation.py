@@ -20,6 +20,7 @@ from raftkv.simulation.churn import Churn, draw_churn
 from raftkv.simulation.corruption import Corruption, draw_corruption
 from raftkv.simulation.disk_faults import StorageFaults, StorageFaultSettings, draw_storage_faults, with_reserve
 from raftkv.simulation.disk_losses import DiskLosses, DiskLossSettings, draw_disk_losses
+from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED, EngineFaults
 from raftkv.simulation.faults import Faults, draw_faults, draw_network
 from raftkv.simulation.final_checks import LoggedFailures, check_results, check_states, describe_event
 from raftkv.simulation.final_scenarios import (
@@ -136,6 +137,12 @@ class Simulation:
         self.survivor = draw_survivor(sources.shrinkage)
         self._shrinkage_rng = sources.shrinkage
         self._logged = LoggedFailures(alarms_count=not corruption.pause_seconds)
+        self.engine_faults: list[EngineFaults] = []
+        if seed >= FIRST_ENGINE_SEED:
+            may_damage = not (members_change or corruption.pause_seconds)
+            self.engine_faults.append(
+                EngineFaults(self.cluster, random=sources.engines, may_damage=may_damage, without=without)
+            )
 
     def _make_workload(self, sources: RandomSources, reduction: Reduction) -> Workload:
         settings = draw_operations(sources.operations, draw_workload(sources.main))
@@ -201,13 +208,20 @@ class Simulation:
         self.corruption.start()
         self.storage_faults.start()
         self.program_changes.start()
-        self.cluster.clock.run_until(self.fault_seconds)
+        self._run_until_faults_end()
         self.losses.end()
         self.storage_faults.end()
         self.faults.end_all()
         self.churn.end()
         self.corruption.end()
         self.program_changes.end()
+
+    def _run_until_faults_end(self) -> None:
+        for engines in self.engine_faults:
+            engines.start(self._logged.expected_alarms)
+        self.cluster.clock.run_until(self.fault_seconds)
+        for engines in self.engine_faults:
+            engines.end()
 
     def _require_progress(self) -> None:
         """Require that the cluster recovers and answers."""
@@ -249,7 +263,7 @@ class Simulation:
         cluster = self.cluster
         schedules = (
             *(self.faults, self.churn, self.losses, self.corruption, self.storage_faults),
-            self.program_changes,
+            *(self.program_changes, *self.engine_faults),
         )
         return Outcome(
             seed=self.seed,

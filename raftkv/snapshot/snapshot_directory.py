@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from copy import copy
 
 from raftkv.errors import CorruptData, InvariantViolation, KeyUnavailable, StorageError
 from raftkv.interfaces import IDisk
@@ -54,17 +55,24 @@ class SnapshotDirectory:
         self.keyring = keyring
         self._receiver: SnapshotReceiver | None = None  # the latest one
         self._disk = disk
+        self._folder = SNAPSHOT_FOLDER
         self._cluster_id = cluster_id
         self._unreadable = unreadable
         self._pinned: Counter[str] = Counter()
         self._read_back = ""  # name of the file that was verified last
+
+    def beside(self, folder: str) -> SnapshotDirectory:
+        """Return another folder of the node with files of the same format."""
+        other = copy(self)
+        other._folder, other._pinned, other._read_back = folder, Counter(), ""
+        return other
 
     def clean(self) -> None:
         """Remove incomplete files, except received ones, whose transfer can continue.
 
         :raises raftkv.errors.KeyUnavailable: the key of a snapshot is missing or wrong.
         """
-        remove_temporary_files(self._disk, SNAPSHOT_FOLDER)
+        remove_temporary_files(self._disk, self._folder)
         self._report_keys()
 
     def finish_rotation(self) -> None:
@@ -76,13 +84,13 @@ class SnapshotDirectory:
 
     def _report_keys(self) -> None:
         if not self.keyring.tracks_files:
-            self.keyring.report(SNAPSHOT_FOLDER, [NO_KEY])
+            self.keyring.report(self._folder, [NO_KEY])
             return
-        with storage_errors("read", f"{self._disk.root}/{SNAPSHOT_FOLDER}"):
-            names = [name for name in self._disk.names(SNAPSHOT_FOLDER) if _NAME.match(name)]
+        with storage_errors("read", f"{self._disk.root}/{self._folder}"):
+            names = [name for name in self._disk.names(self._folder) if _NAME.match(name)]
         key_ids = set()
         for name in names:
-            file = f"{SNAPSHOT_FOLDER}/{name}"
+            file = f"{self._folder}/{name}"
             label = read_label(self._disk, file)
             is_complete = name.endswith(SUFFIX)
             try:
@@ -91,7 +99,7 @@ class SnapshotDirectory:
             except KeyUnavailable:
                 if is_complete:  # otherwise it was received, and waits for its key
                     raise
-        self.keyring.report(SNAPSHOT_FOLDER, key_ids)
+        self.keyring.report(self._folder, key_ids)
 
     def list(self) -> Sequence[SnapshotInfo]:
         """Return the readable snapshots, newest first; only head and tail are checked."""
@@ -118,7 +126,7 @@ class SnapshotDirectory:
         for name in self._names():
             try:
                 self._open(name).close()
-                return verify_file(self._disk, f"{SNAPSHOT_FOLDER}/{name}", name, self.keyring)
+                return verify_file(self._disk, f"{self._folder}/{name}", name, self.keyring)
             except CorruptData as error:
                 self._unreadable(error)
         return None
@@ -189,12 +197,12 @@ class SnapshotDirectory:
         name = snapshot_name(meta.index, meta.term)
         return SnapshotWriter(
             self._disk,
-            temporary=f"{SNAPSHOT_FOLDER}/{name}{TEMPORARY_SUFFIX}",
+            temporary=f"{self._folder}/{name}{TEMPORARY_SUFFIX}",
             name=name,
             head=SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision),
-            install=self._install,
+            install=self.install,
             keyring=self.keyring,
-            key_id=self.keyring.hold(SNAPSHOT_FOLDER),
+            key_id=self.keyring.hold(self._folder),
         )
 
     def receive(self, *, index: int, term: int, size_bytes: int, digest: str) -> SnapshotReceiver:
@@ -212,14 +220,14 @@ class SnapshotDirectory:
         self._remove_partial_files(keep=partial)
         self._receiver = SnapshotReceiver(
             self._disk,
-            partial=f"{SNAPSHOT_FOLDER}/{partial}",
+            partial=f"{self._folder}/{partial}",
             name=name,
             index=index,
             term=term,
             size_bytes=size_bytes,
             digest=digest,
             cluster_id=self._cluster_id,
-            install=self._install,
+            install=self.install,
             keyring=self.keyring,
         )
         return self._receiver
@@ -241,7 +249,7 @@ class SnapshotDirectory:
         if removed and not self._is_sound(kept[0]):
             return []
         for name in removed:
-            discard(self._disk, f"{SNAPSHOT_FOLDER}/{name}")
+            discard(self._disk, f"{self._folder}/{name}")
         if removed:
             self._sync_folder()
         self._read_back = ""  # by the next call, the verification is too old
@@ -256,7 +264,7 @@ class SnapshotDirectory:
         self._open(kept).close()
         for name in self._names():
             if name != kept:
-                discard(self._disk, f"{SNAPSHOT_FOLDER}/{name}")
+                discard(self._disk, f"{self._folder}/{name}")
         self._sync_folder()
 
     def _is_sound(self, name: str) -> bool:
@@ -264,19 +272,19 @@ class SnapshotDirectory:
         if name == self._read_back:
             return True
         try:
-            verify_file(self._disk, f"{SNAPSHOT_FOLDER}/{name}", name, self.keyring)
+            verify_file(self._disk, f"{self._folder}/{name}", name, self.keyring)
         except CorruptData as error:
             self._unreadable(error)
             return False
         return True
 
     def _names(self) -> Sequence[str]:
-        with storage_errors("read", f"{self._disk.root}/{SNAPSHOT_FOLDER}"):
-            names = reversed(self._disk.names(SNAPSHOT_FOLDER))
+        with storage_errors("read", f"{self._disk.root}/{self._folder}"):
+            names = reversed(self._disk.names(self._folder))
         return [name for name in names if _NAME.fullmatch(name)]
 
     def _open(self, name: str) -> SnapshotReader:
-        reader = open_reader(SnapshotReader, self._disk, f"{SNAPSHOT_FOLDER}/{name}", self.keyring)
+        reader = open_reader(SnapshotReader, self._disk, f"{self._folder}/{name}", self.keyring)
         meta = reader.info.meta
         if reader.info.cluster_id != self._cluster_id:
             reason = f"the snapshot belongs to another cluster, {reader.info.cluster_id}"
@@ -287,19 +295,20 @@ class SnapshotDirectory:
         reader.close()
         raise CorruptData(reader.path, 0, reason)
 
-    def _install(self, temporary: str, info: SnapshotInfo) -> SnapshotInfo:
-        self.keyring.hold(SNAPSHOT_FOLDER, info.key_id)
+    def install(self, temporary: str, info: SnapshotInfo) -> SnapshotInfo:
+        """Rename a file that was synced and read back."""
+        self.keyring.hold(self._folder, info.key_id)
         with storage_errors("rename", f"{self._disk.root}/{temporary}"):
-            self._disk.rename(temporary, f"{SNAPSHOT_FOLDER}/{info.name}")
+            self._disk.rename(temporary, f"{self._folder}/{info.name}")
         self._sync_folder()
         self._read_back = info.name
         return info
 
     def _sync_folder(self) -> None:
-        with storage_errors("fsync", f"{self._disk.root}/{SNAPSHOT_FOLDER}"):
-            self._disk.sync_folder(SNAPSHOT_FOLDER)
+        with storage_errors("fsync", f"{self._disk.root}/{self._folder}"):
+            self._disk.sync_folder(self._folder)
 
     def _remove_partial_files(self, keep: str) -> None:
-        for name in self._disk.names(SNAPSHOT_FOLDER):
+        for name in self._disk.names(self._folder):
             if name.endswith(PARTIAL_SUFFIX) and name != keep:
-                discard(self._disk, f"{SNAPSHOT_FOLDER}/{name}")
+                discard(self._disk, f"{self._folder}/{name}")

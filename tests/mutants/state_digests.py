@@ -168,7 +168,7 @@ MUTANTS = (
         edits=(
             Edit(
                 RESYNC,
-                "first_index <= newest < min(trusted_index, quarantine.agreed_index)",
+                "first_index <= newest < min(trusted_index, agreed_index)",
                 "first_index <= newest",
             ),
             Edit(RESYNC, "            and snapshot.index < self._trusted_index\n", ""),

@@ -25,7 +25,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.errors import Conflict, ShuttingDown, StorageError
+from raftkv.errors import Conflict, RaftKVError, ShuttingDown, StorageError
 from raftkv.interfaces import IBatchWorker, IDisk, IStorage
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import Entry
@@ -78,6 +78,7 @@ class Archiver(Service):
     :param cluster_id: of the node.
     :param snapshot_calls: runs blocking operations on snapshots.
     :param may_copy: returns whether the node's snapshots can be trusted.
+    :param export: provides a snapshot with at least this index, on a node with a storage engine.
     :param caught_up: called when log that was kept for the archive can be removed.
     :ivar position: last archived index; ``None`` until the archive was read.
     :ivar archived_entries: number since the start; likewise ``files``, ``failures`` and ``gaps``.
@@ -98,7 +99,9 @@ class Archiver(Service):
         settings: ArchiveSettings,
         may_copy: Callable[[], bool],
         caught_up: Callable[[], object],
+        export: Callable[[int], Deferred[Any]] | None = None,
     ) -> None:
+        self._export = export
         self.position: int | None = None
         self.archived_entries = 0
         self.files = 0
@@ -325,6 +328,11 @@ class Archiver(Service):
             self._needs_base = True
 
     async def _copy_base(self) -> None:
+        if self._export is not None and self._may_copy():
+            try:
+                await self._export(self.position or 0)
+            except RaftKVError as error:
+                raise ArchiveGap(f"there is no snapshot to archive: {error}") from error
         if not self._may_copy():
             raise ArchiveGap("no snapshot is archived, because this node's state differs from the majority's")
         reader = await self._snapshot_calls.run(self._directory.open_pinned)

@@ -92,6 +92,7 @@ class Backups:
     :param may_give: returns whether the state, and so its snapshots, are known to be correct.
     :param times_quarantined: returns how often the node was in quarantine; reads of earlier backups fail after one.
     :param archiver: archives the log; ``None`` without an archive.
+    :param export: provides a snapshot with at least this index, on a node with a storage engine.
     """
 
     def __init__(
@@ -106,7 +107,9 @@ class Backups:
         may_give: Callable[[], bool],
         times_quarantined: Callable[[], int] = lambda: 0,
         archiver: Archiver | None = None,
+        export: Callable[[int], Deferred[SnapshotInfo]] | None = None,
     ) -> None:
+        self._export = export
         self._archiver = archiver
         self._node = node
         self._store = store
@@ -155,6 +158,8 @@ class Backups:
     async def _take(self, consistency: Consistency) -> SnapshotInfo:
         await self._until_readable(consistency)
         wanted = self._store().applied_index
+        if self._export is not None:
+            return await self._export(wanted)
         while True:
             await self._snapshotter.when_idle()
             if self._snapshotter.is_busy:
@@ -170,6 +175,8 @@ class Backups:
     async def _open(self, consistency: Consistency | None) -> IBackup:
         if consistency is not None:
             await self._take(consistency)
+        elif self._export is not None and self._node.snapshot_index:
+            await self._export(self._node.snapshot_index)
         reader = await self._run(self._directory.open_pinned)
         if reader is None:
             await self._take(consistency or "linearizable")

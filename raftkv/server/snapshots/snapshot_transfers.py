@@ -50,6 +50,7 @@ class SnapshotSource:
         none. If that is not the newest one, another has to be taken.
     :param may_send: returns whether the snapshots can be trusted.
     :param fatal: called after an error of our own disk.
+    :param export: provides the snapshot first, on a node with a storage engine.
     """
 
     def __init__(
@@ -60,7 +61,9 @@ class SnapshotSource:
         found: Callable[[int], None],
         may_send: Callable[[], bool] = lambda: True,
         fatal: Callable[[BaseException], None],
+        export: Callable[[], Deferred[SnapshotInfo]] | None = None,
     ) -> None:
+        self._export = export
         self._directory = directory
         self._calls = calls
         self._found = found
@@ -68,6 +71,11 @@ class SnapshotSource:
         self._fatal = fatal
 
     def newest(self) -> Deferred[ISnapshotFile | None]:
+        if self._export is not None and self._may_send():
+            return self._export().addCallback(lambda _: self._open_newest())
+        return self._open_newest()
+
+    def _open_newest(self) -> Deferred[ISnapshotFile | None]:
         if not self._may_send():
             return succeed(None)
         return self._calls.run(self._directory.open_newest).addCallbacks(self._opened, self._not_opened)

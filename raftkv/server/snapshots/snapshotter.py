@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
@@ -28,9 +29,9 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_policy import SnapshotTurn, compaction_index, snapshot_is_due, turn_of
 from raftkv.snapshot.snapshot_restorer import SnapshotRestorer
-from raftkv.snapshot.snapshot_taker import SliceSettings, SnapshotTaker
+from raftkv.snapshot.snapshot_taker import ChunkSource, SliceSettings, SnapshotTaker
 
-_DISCARDED_AT_ONCE = 5_000  # records of a replaced store that are freed in one turn: a few milliseconds of work
+DISCARDED_AT_ONCE = 5_000  # records of a replaced store that are freed in one turn: a few milliseconds of work
 _STABLE_LOOK_SECONDS = 0.005  # between two checks whether the log on disk has reached a snapshot's index
 _FORGOTTEN_AT_ONCE = 10_000  # entries of the log in memory that are freed in one turn
 _LAST_SNAPSHOT_SECONDS = 5.0  # maximum time for a snapshot during a stop: some supervisors kill a process after 10 s
@@ -128,6 +129,7 @@ class Snapshotter(Service):
     """
 
     _log = Logger()
+    _WHAT = "snapshot"
 
     def __init__(
         self,
@@ -216,13 +218,17 @@ class Snapshotter(Service):
         self._taker.hurry()
         if not self.is_busy:
             is_short = self._storage.log_bytes() < self._settings.relief_bytes
-            if is_short or self._state_machine().store.key_count > _LAST_SNAPSHOT_KEYS:
+            if is_short or self._takes_long:
                 return
             self._take_quietly()
         limit = self._clock.callLater(_LAST_SNAPSHOT_SECONDS, self.cancel)
         await self.when_idle()
         if limit.active():
             limit.cancel()
+
+    @property
+    def _takes_long(self) -> bool:
+        return self._state_machine().store.key_count > _LAST_SNAPSHOT_KEYS
 
     async def _stop(self) -> None:
         await self.give_up()
@@ -358,11 +364,11 @@ class Snapshotter(Service):
         meta = SnapshotMeta(
             index=index, term=term, configuration=configuration, configuration_index=configuration_index
         )
-        view, revision = store.capture(), store.revision
+        view, revision = self._capture(store), store.revision
         apply_seconds = self._state_machine().apply_seconds
 
         def write(_: None) -> Deferred[SnapshotInfo]:
-            return self._taker.take(view, meta, revision)
+            return self._write(view, meta, revision)
 
         def give_up(failure: Failure) -> Failure:
             view.close()
@@ -371,6 +377,13 @@ class Snapshotter(Service):
         taking: Deferred[SnapshotInfo] = self._when_stable(index).addCallbacks(write, give_up)
         taking.addCallback(self._took, apply_seconds)
         return taking.addErrback(self._did_not_take).addBoth(self._ended)
+
+    def _capture(self, store: Store) -> ChunkSource:
+        return store.capture()
+
+    def _write(self, view: Any, meta: SnapshotMeta, revision: int) -> Deferred[SnapshotInfo]:
+        """Write the result of :meth:`_capture`."""
+        return self._taker.take(view, meta, revision)
 
     def _when_stable(self, index: int) -> Deferred[None]:
         stable: Deferred[None] = Deferred()
@@ -397,7 +410,8 @@ class Snapshotter(Service):
         self._newest_bytes = info.size_bytes
         index = info.meta.index
         self._log.info(
-            "{node_id}: snapshot at index {index}, revision {revision}, {size_bytes} bytes",
+            "{node_id}: {what} at index {index}, revision {revision}, {size_bytes} bytes",
+            what=self._WHAT,
             node_id=self._node.node_id,
             index=index,
             revision=info.revision,
@@ -453,13 +467,16 @@ class Snapshotter(Service):
             previous_snapshot_index=previous,
             trailing_entries=0 if is_short else self._settings.trailing_entries,
         )
-        index = self._may_forget(index)
+        index = self._limit_compaction(index)
         if index >= self._node.first_index:
             self._compacted_index = max(self._compacted_index, index)
             self._storage.compact(index)
             # Freeing half a million entries at once would block the reactor.
             self._background_work.add(partial(self._forget_some, index))
         self._calls.run(partial(self._directory.prune, kept)).addErrback(self._disk_failed)
+
+    def _limit_compaction(self, index: int) -> int:
+        return self._may_forget(index)
 
     def _forget_some(self, index: int) -> bool:
         # If a snapshot was installed in the meantime, its entries are gone already.
@@ -484,7 +501,38 @@ class Snapshotter(Service):
             raise InvariantViolation(
                 f"the log begins after {self.min_snapshot_index}, the snapshot ends at {meta.index}"
             )
-        return self._calls.run(partial(self._directory.keep_only, meta))
+        return self._calls.run(partial(self._remove_others, meta))
+
+    def _remove_others(self, meta: SnapshotMeta) -> None:
+        self._directory.keep_only(meta)
+
+    # -- overridden for a storage engine -------------------------------------------------------------------------
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether files are being written that compete with the log for space."""
+        return self.is_busy
+
+    @property
+    def is_loading_engine(self) -> bool:
+        """Whether the content of the engine is being replaced, which may take minutes."""
+        return False
+
+    @property
+    def is_engine_damaged(self) -> bool:
+        """Whether the state is lost until it is replaced."""
+        return False
+
+    def is_overlay_full(self) -> bool:
+        """Return whether writes must be refused until a commit succeeds."""
+        return False
+
+    def engine_status(self) -> dict[str, int]:
+        """Return the figures of the engine."""
+        return {}
+
+    def send_at_least(self, index: int) -> None:
+        """Note that a member needs a snapshot with this index or a later one. The newest one has it."""
 
     # -- restoring -----------------------------------------------------------------------------------------------
 
@@ -516,4 +564,4 @@ class Snapshotter(Service):
 
     def discard(self, store: Store) -> None:
         """Free a replaced store in steps: a million records at once would block the reactor."""
-        self._background_work.add(partial(store.discard, _DISCARDED_AT_ONCE))
+        self._background_work.add(partial(store.discard, DISCARDED_AT_ONCE))

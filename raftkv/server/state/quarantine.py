@@ -358,6 +358,19 @@ class Quarantine:
             alarm="fenced",
         )
         self._store(index).addErrback(self._not_stored)
+        self._stop_serving()
+
+    def state_lost(self) -> None:
+        """Serve nothing until the state is replaced and compared, because its storage engine is damaged.
+
+        Nothing is stored: the commits are not wrong, and after a restart the engine detects the damage again.
+        """
+        self.replaced(0)
+        self._fenced_index = max(self._fenced_index, self._applied_index(), 1)
+        self.is_fenced, self.was_replaced = True, False
+        self._stop_serving()
+
+    def _stop_serving(self) -> None:
         self._interrupt(Fenced)
         self._wake()
 

@@ -100,6 +100,8 @@ class Resync:
             # The cause of the difference persists, so wait longer before each further attempt.
             self._differences = quarantine.repeated_differences
             self._wait_ticks = self._election_ticks * min(_PATIENCE * 2 ** (self._differences - 1), _MAX_BACKOFF)
+        if self._snapshotter.is_loading_engine:
+            self._wait_ticks = self._election_ticks
         if self._wait_ticks:
             self._wait_ticks -= 1
         elif not self._asking and node.leader not in (None, node.node_id):
@@ -119,6 +121,8 @@ class Resync:
             # cluster.
             "compare": self._quarantine.was_replaced,
         }
+        if self._snapshotter.is_engine_damaged:
+            document["lost"] = True
         self._asking = True
         self._wait_ticks = self._election_ticks
         asked: Deferred[Any] = self._forwarder.call(address, SEND_STATE, document)
@@ -147,6 +151,7 @@ class Resync:
             and self._snapshotter.min_snapshot_index <= snapshot.index <= self._node.last_applied
             and snapshot.index < self._trusted_index
             and not self._quarantine.was_replaced
+            and not self._snapshotter.is_loading_engine
         )
 
     def received(self, snapshot: SnapshotMeta) -> None:
@@ -178,7 +183,8 @@ class Resync:
 
         :param document: ``member`` and ``incarnation`` of the caller; ``from``: the smallest index that its log can
             continue from; ``trusted``: the index that we last announced, and after which it accepts no snapshot;
-            ``compare``: whether it already has a state and waits for the comparison.
+            ``compare``: whether it already has a state and waits for the comparison; ``lost``: whether its engine is
+            damaged. Then no digest contradicts ours, and it gets our snapshot like a follower that lags behind.
         :raises NotLeader: the caller has to ask another node.
         """
         node, quarantine = self._node, self._quarantine
@@ -190,17 +196,19 @@ class Resync:
             raise NotLeader(node.leader, node.current_term)
         newest = node.snapshot_index
         is_compared = document.get("compare") is True
-        is_sent = not is_compared and first_index <= newest < min(trusted_index, quarantine.agreed_index)
+        agreed_index = node.last_index + 1 if document.get("lost") is True else quarantine.agreed_index
+        is_sent = not is_compared and first_index <= newest < min(trusted_index, agreed_index)
         if is_compared:
             self._compare()
         elif is_sent:
             self.sent += 1
+            self._snapshotter.send_at_least(first_index)
             self._send_snapshot(member)
         elif newest < first_index:
             self._snapshotter.take().addCallbacks(lambda _: self._compare(), self._not_taken)
-        elif newest >= quarantine.agreed_index:
+        elif newest >= agreed_index:
             self._compare()
-        return {"trusted": quarantine.agreed_index, "sent": is_sent}
+        return {"trusted": agreed_index, "sent": is_sent}
 
     def _compare(self) -> None:
         if not self._quarantine.is_tied:

@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from raftkv.errors import InvariantViolation
 from raftkv.interfaces import Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
 
@@ -74,13 +75,15 @@ class StateMachine:
         self._backlog: deque[Entry] = deque()  # committed, and not applied yet
         self._next_slice: IDelayedCall | None = None
         self._stopped = False
+        self._is_suspended = False
+        self._unreadable: Callable[[BaseUnreadable], None] = fatal
         self._readers: list[tuple[int, int, Callable[[], None]]] = []
         self._numbers = count()
 
     @property
     def is_restoring(self) -> bool:
-        """Whether a snapshot is being loaded; until then, the store is outdated."""
-        return self._loading is not None
+        """Whether a snapshot is being loaded or awaited; until then, the store is outdated."""
+        return self._loading is not None or self._is_suspended
 
     @property
     def is_behind(self) -> bool:
@@ -112,6 +115,10 @@ class StateMachine:
         """Call ``listener`` with the index of each restored snapshot."""
         self._restored.append(listener)
 
+    def on_unreadable(self, listener: Callable[[BaseUnreadable], None]) -> None:
+        """Call ``listener`` if an entry was partly applied, because the storage engine failed to read."""
+        self._unreadable = listener
+
     def when_caught_up(self, go_on: Callable[[], None]) -> None:
         """Call ``go_on`` each time that all waiting entries have been applied."""
         self._caught_up = go_on
@@ -121,7 +128,7 @@ class StateMachine:
 
         :raises InvariantViolation: an entry is out of order or cannot be applied.
         """
-        if self._stopped:
+        if self._stopped or self._is_suspended:
             return
         self._backlog.extend(entries)
         if self._loading is None and self._next_slice is None:
@@ -155,7 +162,12 @@ class StateMachine:
         results: Sequence[Result] = ()
         is_recorded = not entry.index % self._digest_interval
         if entry.kind == EntryKind.COMMANDS:
-            results = self.store.apply(entry.index, entry.payload)
+            try:
+                results = self.store.apply(entry.index, entry.payload)
+            except BaseUnreadable as error:
+                self.suspend()
+                self._unreadable(error)
+                return
             self.applied_commands += len(results)
             is_recorded = is_recorded or not results
         else:
@@ -189,6 +201,7 @@ class StateMachine:
 
     def restore(self, snapshot: SnapshotMeta) -> None:
         """Replace the state by a snapshot. If another snapshot is still being read, it is cancelled (B47)."""
+        self._is_suspended = False
         if self._loading is not None:
             superseded, self._loading = self._loading, None
             superseded.cancel()
@@ -235,6 +248,11 @@ class StateMachine:
         """Cancel a running restore, and apply nothing more."""
         self._stopped = True
         self._readers.clear()
+        self.suspend()
+
+    def suspend(self) -> None:
+        """Cancel a running restore, and discard all entries until the next one."""
+        self._is_suspended = not self._stopped
         self._backlog.clear()
         if self._next_slice is not None:
             self._next_slice.cancel()

@@ -256,6 +256,7 @@ class StateRules:
         self._seen = seen
         self.suspects: set[str] = set()
         self.past_is_right = True
+        self.may_go_back: set[str] = set()  # nodes with a damaged engine
         self._right_from: dict[str, int] = {}
         self._digests: dict[int, tuple[str, int, str]] = {}
 
@@ -299,7 +300,7 @@ class StateRules:
 
     def restored(self, name: str, index: int) -> None:
         """A node has restored a snapshot: only a corrupted state may go back to an earlier index."""
-        if name in self.suspects:
+        if name in self.suspects or name in self.may_go_back:
             self._seen.nodes[name].applied_index = min(self._seen.nodes[name].applied_index, index)
 
     def state_is_right(self, name: str, state: StateView, *, as_of: int) -> None:

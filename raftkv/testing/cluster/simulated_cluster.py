@@ -22,11 +22,13 @@ from raftkv.server.log_repair_service import assemble_repair
 from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun, initial_configuration
 from raftkv.server.replica import Replica
+from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.clock import NodeClock, VirtualClock
 from raftkv.testing.cluster.bootstrap import SimulatedBootstrap
 from raftkv.testing.cluster.observer import ClusterObserver, ObservedStorage
 from raftkv.testing.cluster.settings import ClusterSettings, make_config
+from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.cluster.simulated_node import Life, SimulatedNode
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
@@ -195,6 +197,9 @@ class SimulatedCluster:
             unreadable=partial(self._snapshot_rejected, name),
             feature_level=node.feature_level,
             watch=watch,
+            engine=lambda: EngineEnvironment(
+                engine=SimulatedEngine(node.disk), commit_worker=worker(), export_worker=worker()
+            ),
             archive=self.archive_of(name, life.clock),
         )
 

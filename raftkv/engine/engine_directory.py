@@ -1,0 +1,111 @@
+"""The engine's part of a data directory: finds the newest state, and changes between ``memory`` and an engine.
+
+``meta`` has the engine's format version from before the first commit until the last one is removed, so that programs
+without engines refuse the directory. A change that a crash interrupts is repeated by the next start.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from raftkv.engine.commit_files import export_snapshot, read_commit, temporary_file
+from raftkv.engine.engine_interface import StorageEngine
+from raftkv.errors import ConfigurationError, CorruptData
+from raftkv.interfaces import IDisk
+from raftkv.persistence.data_directory import (
+    COMMIT_FOLDER,
+    ENGINE_FOLDER,
+    ENGINE_FORMAT_VERSION,
+    FORMAT_VERSION,
+    SNAPSHOT_FOLDER,
+    Meta,
+    store_meta,
+)
+from raftkv.persistence.file_access import storage_errors
+from raftkv.raft.messages import SnapshotMeta
+from raftkv.snapshot.snapshot_directory import SnapshotDirectory
+from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
+
+
+def load_rocksdb(root: str, **limits: int) -> StorageEngine:
+    """Return the engine ``rocksdb`` for a data directory.
+
+    :raises raftkv.errors.ConfigurationError: its package is not installed.
+    """
+    try:
+        from raftkv.engine.rocksdb_engine import RocksEngine  # the package is optional
+    except ImportError as error:
+        raise ConfigurationError(
+            "raft.engine: rocksdb needs the package rocksdict: pip install 'raftkv[rocksdb]'"
+        ) from error
+    return RocksEngine(root, **limits)
+
+
+class SavedStates:
+    """The snapshots and the commits of a data directory; a node without an engine has no commits."""
+
+    def __init__(self, disk: IDisk, snapshots: SnapshotDirectory) -> None:
+        self._disk = disk
+        self.snapshots = snapshots
+        self.commits = snapshots.beside(COMMIT_FOLDER)
+        self.newest_folder = snapshots  #: of the last result of :meth:`newest`
+
+    def newest(self) -> SnapshotInfo | None:
+        """Return the newest valid commit, or a newer snapshot. Older snapshots are not verified, which takes long."""
+        commit, snapshot = self.commits.newest(), None
+        if commit is None or any(info.name > commit.name for info in self.snapshots.list()):
+            snapshot = self.snapshots.newest()
+        is_commit = commit is not None and (snapshot is None or snapshot.name <= commit.name)
+        self.newest_folder = self.commits if is_commit else self.snapshots
+        return commit if is_commit else snapshot
+
+    def newest_meta(self) -> SnapshotMeta | None:
+        """Return index, term and configuration of :meth:`newest`."""
+        info = self.newest()
+        return None if info is None else info.meta
+
+    def unused_tables(self) -> list[str]:
+        """Return the tables that no readable commit names."""
+        used = set()
+        for info in self.commits.list():
+            try:
+                used.add(read_commit(self._disk, info).table)
+            except CorruptData:
+                continue  # no start can use this commit, and a start reports it
+        with storage_errors("read", f"{self._disk.root}/{ENGINE_FOLDER}"):
+            return [name for name in self._disk.names(ENGINE_FOLDER) if name not in used]
+
+    def remove_commits(self) -> None:
+        """Remove all commits, but not their tables."""
+        with storage_errors("remove", f"{self._disk.root}/{COMMIT_FOLDER}"):
+            for name in self._disk.names(COMMIT_FOLDER):
+                discard(self._disk, f"{COMMIT_FOLDER}/{name}")
+            self._disk.sync_folder(COMMIT_FOLDER)
+
+    def begin_engine(self, meta: Meta) -> None:
+        """Prepare the directory for commits; called at each start with an engine."""
+        with storage_errors("create", f"{self._disk.root}/{ENGINE_FOLDER}"):
+            self._disk.make_folder(COMMIT_FOLDER)
+            self._disk.make_folder(ENGINE_FOLDER)
+            self._disk.sync_folder("")
+        if meta.format_version != ENGINE_FORMAT_VERSION:
+            store_meta(self._disk, replace(meta, format_version=ENGINE_FORMAT_VERSION))
+        self.commits.clean()
+
+    def end_engine(self, meta: Meta, engine: StorageEngine, job_name: str) -> None:
+        """Replace the commits and their tables by a snapshot."""
+        self.begin_engine(meta)
+        commit, snapshot = self.commits.newest(), self.snapshots.newest()
+        if commit is not None and (snapshot is None or snapshot.name < commit.name):
+            written = engine.run(partial(export_snapshot, job_name, read_commit(self._disk, commit)))
+            self.snapshots.install(temporary_file(SNAPSHOT_FOLDER, job_name), written)
+        elif commit is None and (damaged := self._disk.names(COMMIT_FOLDER)):
+            path = f"{self._disk.root}/{COMMIT_FOLDER}/{damaged[-1]}"
+            raise CorruptData(path, 0, "no commit is readable; start with raft.engine: rocksdb to repair the state")
+        self.remove_commits()
+        for name in self.unused_tables():
+            engine.remove(name)
+        with storage_errors("fsync", f"{self._disk.root}/{ENGINE_FOLDER}"):
+            self._disk.sync_folder(ENGINE_FOLDER)
+        store_meta(self._disk, replace(meta, format_version=FORMAT_VERSION))

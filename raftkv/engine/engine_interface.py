@@ -1,0 +1,56 @@
+"""What a storage engine provides: sorted tables of bytes, each one derived from the previous one.
+
+All methods raise :exc:`raftkv.errors.CorruptData` for a damaged or missing file, :exc:`raftkv.errors.NoRoom` for a full
+disk, and :exc:`raftkv.errors.StorageError` for other failures of the disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Protocol, TypeVar
+
+from raftkv.interfaces import IDisk
+
+T = TypeVar("T")
+
+
+class EngineTable(Protocol):
+    """An open table, for any thread. It is closed with its last reference."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or ``None``."""
+
+    def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys of a range with their values, in order; ``None`` for no end."""
+
+
+class StorageEngine(Protocol):
+    """The tables in the folder ``engine`` of a data directory."""
+
+    @property
+    def disk(self) -> IDisk:
+        """The data directory."""
+
+    def open(self, name: str) -> EngineTable:
+        """Open a table, without writing to the disk."""
+
+    def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Create a table, and sync it. Only for jobs.
+
+        :param previous: the table with the initial content; empty for none.
+        :param changes: in the order of their keys; ``None`` deletes a key.
+        """
+
+    def remove(self, name: str) -> None:
+        """Remove a table, which may be incomplete or missing."""
+
+    def size_bytes(self) -> int:
+        """Return the disk space of all tables."""
+
+    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+        """Call a job of ``commit_files`` with this engine, possibly in another process, and return its result.
+
+        :param is_cancelled: returns whether the job may be ended early.
+        :raises raftkv.errors.SnapshotFailed: it was ended early, or could not start.
+        """

@@ -1,0 +1,130 @@
+"""Runs a job of an engine in a child process, where it cannot hold the interpreter's lock of the node.
+
+The job and its result pass as msgpack through the standard input and output of the child. The child ends when its
+input is closed, so it does not outlive a node that is killed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import selectors
+import signal
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from dataclasses import fields
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import msgpack
+
+from raftkv.engine.commit_files import EngineCommit, export_snapshot, ingest_snapshot, write_commit
+from raftkv.engine.engine_interface import StorageEngine
+from raftkv.errors import CorruptData, InvariantViolation, NoRoom, SnapshotFailed, StorageError
+from raftkv.raft.configuration import Configuration
+from raftkv.raft.messages import SnapshotMeta
+from raftkv.snapshot.snapshot_file import SnapshotInfo
+from raftkv.snapshot.snapshot_format import SnapshotHead
+
+T = TypeVar("T")
+
+_CANCEL_CHECK_SECONDS: Final = 0.05
+_JOBS: Final[tuple[Callable[..., Any], ...]] = (write_commit, ingest_snapshot, export_snapshot)
+_VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
+
+
+def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool]) -> T:
+    """Return the result of a job, or raise its error. The child has ended by then.
+
+    :param module: calls :func:`serve_job` when it is run.
+    :param root: the data directory.
+    :raises raftkv.errors.SnapshotFailed: the child could not start, or was killed or cancelled.
+    """
+    try:
+        child = subprocess.Popen(
+            [sys.executable, "-P", "-m", module, root],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+        )
+    except OSError as error:
+        raise SnapshotFailed(f"the process of the engine cannot start: {error}") from error
+    assert child.stdin is not None  # for mypy: both are pipes
+    assert child.stdout is not None
+    outcome: list[Any] | None = None
+    # These errors mean that the child has ended, which is reported with its status.
+    with contextlib.suppress(BrokenPipeError, msgpack.OutOfData), child:
+        try:
+            child.stdin.writelines(_pieces([_JOBS.index(job.func), *job.args], msgpack.Packer(default=_encode)))
+            child.stdin.flush()
+            with selectors.PollSelector() as selector:
+                selector.register(child.stdout, selectors.EVENT_READ)
+                while outcome is None and not is_cancelled():
+                    if selector.select(_CANCEL_CHECK_SECONDS):
+                        outcome = _read(child.stdout)
+        finally:
+            child.kill()
+    if outcome is None:
+        raise SnapshotFailed(f"the process of the engine ended with status {child.wait()}")
+    kind, *details = outcome
+    if kind:
+        raise {"damage": CorruptData, "full": NoRoom, "disk": StorageError, "bug": InvariantViolation}[kind](*details)
+    result: T = details[0]
+    return result
+
+
+def _pieces(value: object, packer: msgpack.Packer) -> Iterator[bytes]:
+    """Pack lists element by element: packing all chunks at once would hold the interpreter's lock for long."""
+    if isinstance(value, list):
+        yield packer.pack_array_header(len(value))
+        for element in value:
+            yield from _pieces(element, packer)
+    else:
+        yield packer.pack(value)
+
+
+def _encode(value: Any) -> msgpack.ExtType:
+    if isinstance(value, Configuration):
+        return msgpack.ExtType(0, value.encode())
+    content = {field.name: getattr(value, field.name) for field in fields(value)}
+    return msgpack.ExtType(_VALUES.index(type(value)), msgpack.packb(content, default=_encode))
+
+
+def _decode(code: int, data: bytes) -> object:
+    return _VALUES[code](**msgpack.unpackb(data, ext_hook=_decode)) if code else Configuration.decode(data)
+
+
+def _read(pipe: Any) -> Any:
+    # A buffered read would wait for more bytes than the message has.
+    return msgpack.Unpacker(pipe.raw, ext_hook=_decode, read_size=65536).unpack()
+
+
+def _exit_with_parent() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(1)
+
+
+def serve_job(make_engine: Callable[[str], StorageEngine]) -> None:
+    """Run the job of this child process, and exit."""
+    # Terminals and supervisors signal all processes of a node, and the node still commits while it stops.
+    for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(ignored, signal.SIG_IGN)
+    gc.disable()
+    try:
+        number, *arguments = _read(sys.stdin.buffer)
+        threading.Thread(target=_exit_with_parent, daemon=True).start()
+        outcome: object = ("", _JOBS[number](*arguments, make_engine(sys.argv[1])))
+    except CorruptData as error:
+        outcome = ("damage", error.path, error.offset, error.reason.partition(": ")[2])
+    except StorageError as error:
+        outcome = ("full" if isinstance(error, NoRoom) else "disk", error.operation, error.path, error.reason)
+    except Exception:  # stops the node
+        outcome = ("bug", f"a job of the engine failed: {traceback.format_exc()}")
+    with contextlib.suppress(BrokenPipeError):  # the node has ended
+        sys.stdout.buffer.write(msgpack.packb(outcome, default=_encode))
+        sys.stdout.buffer.flush()
+    os._exit(0)

@@ -1,0 +1,219 @@
+"""The engine ``rocksdb``. Each table is a closed database that shares files with the previous one by hard links.
+
+The node opens databases only for reading. A child process writes and compacts the next one, without RocksDB's own log.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import rocksdict
+
+from raftkv import checksums
+from raftkv.engine.job_process import run_in_child, serve_job
+from raftkv.errors import CorruptData, NoRoom, StorageError
+from raftkv.persistence.data_directory import ENGINE_FOLDER
+from raftkv.persistence.disk import LocalDisk
+from raftkv.persistence.file_access import read_note, read_whole, storage_errors, write_note
+
+T = TypeVar("T")
+
+_MIB: Final = 1024 * 1024
+_INVENTORY: Final = "inventory"  # RocksDB takes a truncated manifest for a crash, and silently opens an older state
+_SHARED_SUFFIX: Final = ".sst"  # these files never change
+_BATCH_BYTES: Final = _MIB
+_JOB_CACHE_BYTES: Final = 32 * _MIB
+_COMPACTION_SECONDS: Final = 1.0  # later compactions are left to the next commit, since the overlay grows meanwhile
+_MAX_UNSORTED_FILES: Final = 12  # with more files in level 0, compactions are not postponed
+_POLL_SECONDS: Final = 0.01
+
+
+def engine_error(operation: str, path: str, error: Exception) -> Exception:
+    """Return our error for one of rocksdict, which has only a text. Other errors are returned unchanged."""
+    text = str(error)
+    if type(error) is not Exception:
+        return error
+    if "No space left on device" in text or "quota exceeded" in text:
+        return NoRoom(operation, path, text)
+    if (text.startswith("IO error") or "(os error" in text) and "No such file" not in text:
+        return StorageError(operation, path, text)
+    return CorruptData(path, 0, text)
+
+
+class RocksTable:
+    """An :class:`~raftkv.engine.engine_interface.EngineTable`."""
+
+    def __init__(self, database: Any, path: str) -> None:
+        self._database = database
+        self._get: Callable[[bytes], bytes | None] = database.get_column_family("default").get
+        self._path = path
+
+    def get(self, key: bytes) -> bytes | None:
+        try:
+            return self._get(key)
+        except Exception as error:
+            raise engine_error("read", self._path, error) from None
+
+    def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        try:
+            cursor = self._database.iter()
+            if not reverse:
+                cursor.seek(start)
+            elif end is None:
+                cursor.seek_to_last()
+            else:
+                cursor.seek_for_prev(end)
+                if cursor.key() == end:
+                    cursor.prev()
+            step = cursor.prev if reverse else cursor.next
+            while (key := cursor.key()) is not None and key >= start and (end is None or key < end):
+                yield key, cursor.value()
+                step()
+            cursor.status()  # a damaged block looks like the end of the keys
+        except Exception as error:
+            raise engine_error("read", self._path, error) from None
+
+
+class RocksEngine:
+    """A :class:`~raftkv.engine.engine_interface.StorageEngine`. Open no table before a fork: threads do not survive it.
+
+    :param root: the data directory.
+    :param cache_bytes: for blocks of all open tables. Those of shared files stay valid for the next table.
+    :param open_files: the limit for each open table.
+    """
+
+    def __init__(self, root: str, cache_bytes: int = _JOB_CACHE_BYTES, open_files: int = 64) -> None:
+        self.disk = LocalDisk(root)
+        self._cache = rocksdict.Cache(cache_bytes)
+        self._open_files = open_files
+
+    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+        return run_in_child(__name__, self.disk.root, job, is_cancelled)
+
+    def open(self, name: str) -> RocksTable:
+        self._checked_files(name)
+        try:
+            return RocksTable(self._database(name, rocksdict.AccessType.read_only(False)), self._path(name))
+        except Exception as error:
+            raise engine_error("open", self._path(name), error) from None
+
+    def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        folder, path = f"{ENGINE_FOLDER}/{name}", self._path(name)
+        with storage_errors("write", path):
+            os.mkdir(path, 0o700)
+            for file in self._checked_files(previous) if previous else ():
+                copy: Callable[[str, str], object] = os.link if file.endswith(_SHARED_SUFFIX) else shutil.copyfile
+                copy(f"{self._path(previous)}/{file}", f"{path}/{file}")
+            try:
+                _change(self._database(name, rocksdict.AccessType.read_write()), changes)
+            except Exception as error:
+                raise engine_error("write", path, error) from None
+            inventory = self._inventory(name)
+            for file in inventory:
+                with contextlib.closing(self.disk.open(f"{folder}/{file}")) as opened:
+                    opened.sync()
+            write_note(self.disk, f"{folder}/{_INVENTORY}", inventory)
+            self.disk.sync_folder(ENGINE_FOLDER)
+
+    def remove(self, name: str) -> None:
+        with storage_errors("remove", self._path(name)), contextlib.suppress(FileNotFoundError):
+            shutil.rmtree(self._path(name))
+
+    def size_bytes(self) -> int:
+        sizes = {}
+        for folder, _, files in os.walk(self._path("")):
+            for file in files:
+                with storage_errors("read", folder), contextlib.suppress(FileNotFoundError):  # a job removed it
+                    status = os.stat(f"{folder}/{file}")
+                    sizes[status.st_ino] = status.st_size
+        return sum(sizes.values())
+
+    def _path(self, name: str) -> str:
+        return f"{self.disk.root}/{ENGINE_FOLDER}/{name}"
+
+    def _inventory(self, name: str) -> dict[str, int]:
+        """Return the size of each shared file, which has its own checksums, and the checksum of the other data."""
+        folder, inventory = f"{ENGINE_FOLDER}/{name}", {}
+        with storage_errors("read", self._path(name)):
+            for file in self.disk.names(folder):
+                if file.endswith(_SHARED_SUFFIX):
+                    inventory[file] = os.path.getsize(f"{self._path(name)}/{file}")
+                elif file.startswith(("CURRENT", "IDENTITY", "MANIFEST-")):
+                    inventory[file] = checksums.value(read_whole(self.disk, f"{folder}/{file}"))
+        return inventory
+
+    def _checked_files(self, name: str) -> list[str]:
+        found = self._inventory(name)
+        expected = read_note(self.disk, f"{ENGINE_FOLDER}/{name}/{_INVENTORY}") or {_INVENTORY: 0}
+        for file, number in expected.items():
+            if found.get(file) != number:
+                raise CorruptData(f"{self._path(name)}/{file}", 0, "the file is missing or has changed")
+        return list(expected)
+
+    def _database(self, name: str, access: rocksdict.AccessType) -> Any:
+        blocks = rocksdict.BlockBasedOptions()
+        blocks.set_block_cache(self._cache)
+        blocks.set_bloom_filter(10, False)
+        blocks.set_format_version(6)  # the first one with a checksum of the footer
+        # Indexes and filters are in the cache, in small parts, so that memory does not grow with the keys.
+        blocks.set_cache_index_and_filter_blocks(True)
+        blocks.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())
+        blocks.set_partition_filters(True)
+        options = rocksdict.Options(raw_mode=True)
+        options.set_block_based_table_factory(blocks)
+        options.set_compression_type(rocksdict.DBCompressionType.lz4())
+        options.set_max_open_files(self._open_files)
+        options.set_table_cache_num_shard_bits(0)
+        options.set_max_file_opening_threads(1)
+        options.set_skip_stats_update_on_db_open(True)
+        options.set_manifest_preallocation_size(0)
+        options.set_max_compaction_bytes(256 * _MIB)
+        # Without column_families, rocksdict silently uses saved options and a cache of 8 MiB.
+        return rocksdict.Rdict(self._path(name), options, {"default": options}, access)
+
+
+def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    """Write changes, compact the database, and close it."""
+    options = rocksdict.WriteOptions()
+    options.disable_wal = True
+    database.set_write_options(options)
+    batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
+    for key, value in changes:
+        if value is None:
+            batch.delete(key)
+        else:
+            batch.put(key, value)
+            size_bytes += len(value)
+        if size_bytes >= _BATCH_BYTES:
+            database.write(batch)
+            batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
+    database.write(batch)
+    database.flush(True)
+    _wait_for_compactions(database)
+    database.close()
+
+
+def _wait_for_compactions(database: Any) -> None:
+    def number(name: str) -> int:
+        return int(database.property_value(f"rocksdb.{name}"))
+
+    def wait_while(condition: Callable[[], object]) -> None:
+        while condition() and not number("background-errors"):
+            time.sleep(_POLL_SECONDS)
+
+    end = time.monotonic() + _COMPACTION_SECONDS
+    wait_while(lambda: time.monotonic() < end and (number("compaction-pending") or number("num-running-compactions")))
+    wait_while(lambda: number("num-files-at-level0") > _MAX_UNSORTED_FILES)
+    database.set_options({"disable_auto_compactions": "true"})
+    wait_while(lambda: number("num-running-compactions"))
+    database.write(rocksdict.WriteBatch(raw_mode=True))  # raises the error of a compaction
+
+
+if __name__ == "__main__":
+    serve_job(RocksEngine)

@@ -1,0 +1,62 @@
+"""A store whose commits a test writes and reads itself, without a node."""
+
+from __future__ import annotations
+
+from itertools import count
+
+from raftkv.engine import commit_files
+from raftkv.engine.commit_files import EngineCommit, temporary_file
+from raftkv.engine.engine_directory import SavedStates
+from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.table_base import TableBase
+from raftkv.kvstore import Store
+from raftkv.kvstore.commit_chunks import CommitView
+from raftkv.persistence.data_directory import COMMIT_FOLDER, SNAPSHOT_FOLDER, Meta, make_snapshot_folder
+from raftkv.raft.configuration import Configuration
+from raftkv.raft.messages import SnapshotMeta
+from raftkv.snapshot.snapshot_directory import SnapshotDirectory
+from raftkv.snapshot.snapshot_file import SnapshotInfo
+from raftkv.snapshot.snapshot_format import SnapshotHead
+
+
+def head_of(store: Store) -> SnapshotHead:
+    meta = SnapshotMeta(index=store.applied_index, term=1, configuration=Configuration(), configuration_index=0)
+    return SnapshotHead(cluster_id="c1", meta=meta, revision=store.revision)
+
+
+class Commits:
+    """The commits of one store; jobs run in this process."""
+
+    newest: EngineCommit
+
+    def __init__(self, engine: StorageEngine) -> None:
+        self.engine = engine
+        make_snapshot_folder(engine.disk)
+        self.saved = SavedStates(engine.disk, SnapshotDirectory(engine.disk, cluster_id="c1", unreadable=print))
+        self.saved.begin_engine(Meta(cluster_id="c1", node_id="n1", incarnation="1"))
+        self._names = map(str, count())
+
+    def commit(self, store: Store) -> None:
+        self.finish(CommitView(store), head_of(store))
+
+    def finish(self, view: CommitView, head: SnapshotHead) -> None:
+        name, chunks = next(self._names), [chunk for chunk in view if chunk]
+        info, blocks = commit_files.write_commit(name, getattr(self, "newest", None), head, chunks, self.engine)
+        self._install(name, info)
+        view.overlay.renew(TableBase(self.engine.open(name), blocks))
+
+    def _install(self, name: str, info: SnapshotInfo) -> None:
+        self.newest = EngineCommit(
+            info=self.saved.commits.install(temporary_file(COMMIT_FOLDER, name), info), table=name
+        )
+
+    def open(self) -> Store:
+        return commit_files.open_store(self.newest, self.engine)[0]
+
+    def export(self) -> SnapshotInfo:
+        info = commit_files.export_snapshot("export", self.newest, self.engine)
+        return self.saved.snapshots.install(temporary_file(SNAPSHOT_FOLDER, "export"), info)
+
+    def ingest(self, snapshot: SnapshotInfo) -> None:
+        name = next(self._names)
+        self._install(name, commit_files.ingest_snapshot(name, snapshot, self.engine))

@@ -1,0 +1,220 @@
+"""Simulated nodes with a storage engine: power cuts, full disks, damage, and whole seeds."""
+
+from __future__ import annotations
+
+import errno
+import random
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.errors import CorruptData, RaftKVError
+from raftkv.kvstore.commands import put
+from raftkv.kvstore.overlay import BaseUnreadable
+from raftkv.server.replica import Replica
+from raftkv.simulation.account_simulation import run_account_seed
+from raftkv.simulation.backup_simulation import run_backup_seed
+from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED
+from raftkv.simulation.simulation import run_seed
+from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
+from raftkv.testing.disk import MemoryDisk
+from raftkv.testing.network import NetworkSettings
+
+
+class EngineTestCase(SynchronousTestCase):
+    def begin(self, nodes: int = 1, disk: MemoryDisk | None = None, **config: Any) -> None:
+        """Start a cluster; the disk is that of ``n1``."""
+        settings = ClusterSettings(
+            nodes=nodes, trailing_entries=0, snapshot_interval_seconds=0.3, snapshot_threshold_bytes=200
+        )
+        self.cluster = SimulatedCluster(settings=settings, network_settings=NetworkSettings(), seed=1)
+        self.config = {"engine": "rocksdb", **config}
+        self.cluster.adapt = lambda usual: replace(usual, **self.config)
+        self.acknowledged: list[bytes] = []
+        self.disk = self.cluster.nodes["n1"].disk = disk or MemoryDisk("n1")
+        self.cluster.start_all()
+        self.until_ready(*self.cluster.names)
+
+    def replica(self, name: str = "n1") -> Replica:
+        life = self.cluster.nodes[name].life
+        assert life is not None
+        assert life.replica is not None
+        return life.replica
+
+    def advance(self, seconds: float) -> None:
+        self.cluster.clock.run_until(self.cluster.clock.seconds() + seconds)
+
+    def until(self, condition: Callable[[], object]) -> None:
+        for _ in range(600):
+            if condition():
+                return
+            self.advance(0.05)
+        self.fail(f"not within 30 s: {self.replica().status()}")
+
+    def until_ready(self, *names: str) -> None:
+        self.until(lambda: all(self.replica(name).is_ready()[0] for name in names))
+
+    def write(self, keys: int, name: str = "n1") -> str:
+        """Write new keys until one fails; return the code of its error."""
+        for _ in range(keys):
+            key = b"key%d" % len(self.acknowledged)
+            outcomes: list[Any] = []
+            self.replica(name).write([put(key, key)], outcomes.append)
+            self.until(partial(len, outcomes))
+            if isinstance(outcomes[0], RaftKVError):
+                return outcomes[0].code
+            self.acknowledged.append(key)
+        return ""
+
+    def assert_has(self, keys: list[bytes], name: str = "n1") -> None:
+        self.until_ready(name)
+        self.assertEqual([(self.replica(name).get(key) or [None])[0] for key in keys], keys)
+
+    def restart(self, **config: Any) -> None:
+        self.cluster.crash("n1", power_loss=True)
+        self.config |= config
+        self.cluster.start("n1")
+
+    def damage(self, folder: str = "engine") -> None:
+        for name in self.disk.names(folder):
+            self.disk.flip_bit(f"{folder}/{name}", 25)
+
+
+class PowerCutTests(EngineTestCase):
+    def test_each_step(self) -> None:
+        """B111: after a power cut at any step of commits, snapshots and conversions, either engine has all keys."""
+        self.begin(engine="memory")
+        self.write(10)
+        images: list[tuple[MemoryDisk, list[bytes]]] = []
+        step = self.disk.step
+
+        def cut_power_in_a_copy(operation: str, name: str, growth: int = 0) -> None:
+            if operation not in ("read", "write") and not name.startswith("log/"):
+                # Unlike MemoryDisk.copy, this keeps unsynced data apart. The callback refers to the whole cluster.
+                image = deepcopy(self.disk, {id(self.disk.on_error): None})
+                del image.step
+                image.crash(random.Random(len(images)))
+                images.append((image, list(self.acknowledged)))
+            step(operation, name, growth)
+
+        self.patch(self.disk, "step", cut_power_in_a_copy)
+        for engine, threshold_bytes in (("rocksdb", 200), ("rocksdb", 10**6), ("memory", 10**6)):
+            self.restart(engine=engine, snapshot_threshold_bytes=threshold_bytes)
+            self.until_ready("n1")
+            self.write(8)
+            self.advance(0.4)
+            self.write(1)
+            self.replica().snapshotter.take()
+            self.advance(0.1)
+        self.assertEqual(self.disk.names("engine") + self.disk.names("commits"), [])
+        self.assertGreater(len(images), 80)
+        for image, keys in images:
+            for engine in ("rocksdb", "memory"):
+                self.begin(disk=image.copy(), engine=engine)
+                self.assert_has(keys)
+
+
+class FullDiskTests(EngineTestCase):
+    def test_overlay_at_its_limit(self) -> None:
+        """B112: while commits lack space, reads continue and writes end at the limit; then commits resume."""
+        self.begin(engine_overlay_bytes=10_000)
+        for _ in range(1000):
+            self.disk.fail_next("write", "engine/", code=errno.ENOSPC)
+        self.assertEqual(self.write(100), "disk_full")
+        self.assertIn("snapshot_failed", self.replica().status()["alarms"])
+        self.assert_has(self.acknowledged)
+        self.disk.mend()
+        self.until(lambda: not self.replica().status()["alarms"])
+        self.assertEqual(self.write(40), "")
+        self.restart()
+        self.assert_has(self.acknowledged)
+        self.assertLessEqual(len(self.disk.names("engine")), 3)
+
+    def test_load_waits_for_space(self) -> None:
+        """B112: a snapshot that does not fit into the engine is loaded when there is space."""
+        self.begin(engine="memory")
+        self.write(20)
+        self.restart(engine="rocksdb")
+        for _ in range(3):
+            self.disk.fail_next("write", "engine/", code=errno.ENOSPC)
+        self.assert_has(self.acknowledged)
+        self.assertEqual(self.replica().snapshotter.failed, 3)
+
+    def test_other_error(self) -> None:
+        """B43: a failed sync of a table stops the node."""
+        self.begin()
+        replica = self.replica()
+        self.disk.fail_next("sync", "engine/")
+        replica.write([put(b"k", bytes(500))], lambda outcome: None)
+        self.until(lambda: replica.driver.failure)
+
+
+class DamageTests(EngineTestCase):
+    def repair(self, nodes: int) -> None:
+        self.begin(nodes)
+        for notice in (
+            lambda: self.assertRaises(BaseUnreadable, self.replica().get, b"key0"),
+            lambda: self.replica().write([put(b"key0", b"key0")], lambda outcome: None),
+            self.restart,
+        ):
+            self.assertEqual(self.write(20), "")
+            self.advance(1)
+            self.damage()
+            notice()
+            self.until(lambda: self.replica().quarantine.is_fenced)
+            self.assert_has(self.acknowledged)
+            self.assertEqual(self.replica().status()["alarms"], [])
+        self.assertEqual(self.replica().counters()["states_fetched"], int(nodes > 1))
+
+    def test_only_voter(self) -> None:
+        """B113: whether a read, a write or a start finds the damage, the only voter rebuilds its state."""
+        self.repair(1)
+
+    def test_two_members(self) -> None:
+        """B113: a member fetches the state, even if the others are no majority."""
+        self.repair(2)
+
+    def test_three_members(self) -> None:
+        """B113: the same with three."""
+        self.repair(3)
+
+    def test_before_the_first_snapshot(self) -> None:
+        """B113: until it has a snapshot, the only voter keeps its whole log."""
+        self.begin(snapshot_threshold_bytes=10**6, engine_overlay_bytes=4000)
+        self.write(30)
+        self.assertEqual(self.disk.names("snapshots"), [])
+        self.damage()
+        self.restart()
+        self.assert_has(self.acknowledged)
+
+    def test_commit_files(self) -> None:
+        """B113: without a readable commit, a start uses snapshot and log."""
+        self.begin()
+        self.write(30)
+        self.damage("commits")
+        self.restart()
+        self.assert_has(self.acknowledged)
+
+    def test_snapshot_damaged_too(self) -> None:
+        """B113: the only voter stops and keeps its files if it cannot rebuild the state."""
+        self.begin()
+        self.write(30)
+        self.advance(1)
+        self.damage()
+        self.damage("snapshots")
+        self.assertRaises(BaseUnreadable, self.replica().get, b"key0")
+        self.assertIn("restore a backup", str(self.assertRaises(CorruptData, self.advance, 5)))
+        self.assertEqual(len(self.disk.names("commits")), 2)
+
+
+class SeedTests(SynchronousTestCase):
+    def test_mixed_engines(self) -> None:
+        """B114: clusters with mixed engines pass all checks under all faults, also with accounts and backups."""
+        for number, run in enumerate((run_seed, run_seed, run_account_seed, run_backup_seed)):
+            outcome = run(FIRST_ENGINE_SEED + number)
+            self.assertEqual(outcome.failure, "", outcome.details)
+            self.assertIn("change_engine", outcome.faults)
