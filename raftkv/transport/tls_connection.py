@@ -1,24 +1,26 @@
 """TLS on one connection: a protocol for the socket's transport, and a transport for the protocol above it.
 
-It uses Python's ``ssl``, whose calls cost a fraction of those of Twisted's TLS. Data is encrypted when it is written,
-so the socket's transport has the only buffer, and its flow control applies unchanged. The caller provides the context,
-and judges the certificate.
+It uses Python's ``ssl``, whose calls cost a fraction of those of Twisted's TLS. It holds back at most one small write,
+so the flow control of the socket's transport applies unchanged. The caller provides the context, and judges the
+certificate.
 """
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
 from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.sending import send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
 _SLICE_BYTES: Final = 4 * _RECORD_BYTES  # encrypted at once, since a memory BIO keeps its largest size
+_BATCHED_BYTES: Final = 4096  # largest read or write that waits for its batch; no limit of a port counts these
 _SOCKET_METHODS: Final = (
     *("getPeer", "getHost", "getHandle"),
     *("registerProducer", "unregisterProducer", "pauseProducing", "resumeProducing", "stopProducing"),
@@ -42,6 +44,7 @@ class TlsConnection(Protocol):
     :ivar protocol: receives the decrypted data.
     :ivar session: ``None`` before the handshake begins.
     :ivar is_open: whether the handshake has succeeded.
+    :ivar batch: processes small reads and writes later in the turn; ``None`` for at once.
     :ivar disconnecting: whether further input and output is discarded.
     """
 
@@ -52,6 +55,9 @@ class TlsConnection(Protocol):
         self.session: Any = None
         self._decrypt: Any = None
         self._encrypt: Any = None
+        self.batch: TlsBatch | None = None
+        self._held = b""
+        self._has_ended = False
         self.is_open = False
         self.disconnecting = False
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -90,6 +96,7 @@ class TlsConnection(Protocol):
 
     def fail(self, reason: str) -> None:
         """Send the alert of TLS, if there is one, and abort."""
+        self._held = b""
         if not self.disconnecting:
             self._flush()
             self.tls_failed(reason)
@@ -110,8 +117,14 @@ class TlsConnection(Protocol):
         if not self.is_open:
             self.received_before_open(data)
             return
-        incoming, parts, has_ended = self._incoming, [], False
-        size_bytes = incoming.write(data) + 1  # enough, unless the record began earlier; small buffers are cheaper
+        if self._incoming.write(data) <= _BATCHED_BYTES and self.batch is not None:
+            self.batch.add(self.batch.readers, self)
+        else:
+            self._deliver(self._read_records())
+
+    def _read_records(self) -> bytes:
+        incoming, parts = self._incoming, []
+        size_bytes = incoming.pending + 1  # enough, unless the record began earlier; small buffers are cheaper
         try:
             while part := self._decrypt(size_bytes):
                 parts.append(part)
@@ -119,16 +132,18 @@ class TlsConnection(Protocol):
                     break  # saves the exception of another read
                 size_bytes = _RECORD_BYTES + 1
             else:
-                has_ended = True
+                self._has_ended = True
         except ssl.SSLWantReadError:
             # Only the refusal of a renegotiation is written during a read. Nothing else would limit their number.
-            has_ended = bool(self._outgoing.pending) and self.session.version() == "TLSv1.2"
+            self._has_ended = bool(self._outgoing.pending) and self.session.version() == "TLSv1.2"
         except ssl.SSLError as error:
             self.fail(ssl_problem(error))
-            return
-        if parts:
-            self.protocol.dataReceived(b"".join(parts))
-        if has_ended:
+        return b"".join(parts)
+
+    def _deliver(self, plain: bytes) -> None:
+        if plain and not self.disconnecting:
+            self.protocol.dataReceived(plain)
+        if self._has_ended and not self.disconnecting:
             self.transport.unregisterProducer()  # a paused one would keep the socket open
             self.loseConnection()
 
@@ -169,6 +184,12 @@ class TlsConnection(Protocol):
         if not self.is_open:
             self.write_before_open(data)
             return
+        if self._held:
+            data, self._held = self._held + data, b""
+        elif self.batch is not None and len(data) <= _BATCHED_BYTES:
+            self._held = data
+            self.batch.add(self.batch.writers, self)
+            return
         if 0 < len(data) <= _SLICE_BYTES:
             self._encrypt(data)
             send_at_once(self.transport, self._outgoing.read())
@@ -195,6 +216,9 @@ class TlsConnection(Protocol):
 
     def abortConnection(self) -> None:
         """Close at once."""
+        if self._held:
+            self._encrypt_held()
+            self._flush()
         self.disconnecting = True
         self.transport.abortConnection()
 
@@ -207,9 +231,66 @@ class TlsConnection(Protocol):
     def bufferSize(self, size_bytes: int) -> None:
         self.transport.bufferSize = size_bytes
 
+    def _encrypt_held(self) -> None:
+        held, self._held = self._held, b""
+        if held and not self.disconnecting:
+            try:
+                self._encrypt(held)
+            except ssl.SSLError as error:
+                self.fail(ssl_problem(error))
+
     def _notify_close(self) -> None:
+        self._encrypt_held()
         was_open, self.disconnecting = self.is_open and not self.disconnecting, True
         if was_open:
             with suppress(ssl.SSLError):  # the other side's notification is not awaited
                 self.session.unwrap()
             self._flush()
+
+
+class TlsBatch:
+    """Runs each step for all busy connections of a port before the next step: decrypt, serve, encrypt, send.
+
+    Alternating between OpenSSL, the interpreter and the kernel for each small request doubles the cost of TLS.
+
+    :param call_soon: calls a function before the reactor waits for events.
+    """
+
+    _log = Logger()
+
+    def __init__(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        self.readers: dict[TlsConnection, None] = {}
+        self.writers: dict[TlsConnection, None] = {}
+        self._call_soon = call_soon
+        self._is_due = False
+
+    def add(self, queue: dict[TlsConnection, None], connection: TlsConnection) -> None:
+        """Add a connection to ``readers`` or ``writers``."""
+        queue[connection] = None
+        if not self._is_due:
+            self._is_due = True
+            self._call_soon(self._run)
+
+    def _run(self) -> None:
+        readers, self.readers = self.readers, {}
+        try:
+            for connection, plain in [(each, each._read_records()) for each in readers if not each.disconnecting]:
+                try:
+                    connection._deliver(plain)
+                except Exception:
+                    self._abort(connection)
+        finally:
+            self._is_due = False
+        writers, self.writers = self.writers, {}
+        for connection in writers:
+            connection._encrypt_held()
+        for connection in writers:
+            try:
+                connection._flush()  # may pause its producer
+            except Exception:
+                self._abort(connection)
+
+    def _abort(self, connection: TlsConnection) -> None:
+        """Handle an error of a protocol as the reactor does, without affecting the other connections."""
+        self._log.failure("error in the protocol of a TLS connection")
+        connection.abortConnection()

@@ -29,7 +29,7 @@ from raftkv import wrongport
 from raftkv.sending import send_at_once, set_up_socket
 from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
-from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
+from raftkv.transport.tls_connection import TlsBatch, TlsConnection, TlsRefusal
 
 PortKind = Literal["raft", "rpc", "http"]
 
@@ -118,6 +118,9 @@ class TlsListener:
         self._tls = tls
         self._endpoint = endpoint
         self._kind = kind
+        # The other ports have few connections, which combine their messages themselves.
+        call_soon = getattr(tls.clock, "call_soon", None) if kind == "http" else None
+        self._batch = TlsBatch(call_soon) if call_soon else None
         self._waiting: deque[Callable[[], None]] = deque()
         self._next_turn: IDelayedCall | None = None
 
@@ -128,9 +131,11 @@ class TlsListener:
             protocol = protocolFactory.buildProtocol(address)
             if protocol is None:
                 return None
-            if self._tls.is_on:
-                return _AcceptedConnection(self._tls, protocol, self._kind, self._queue_handshake)
-            return _PlainConnection(self._tls, protocol)
+            if not self._tls.is_on:
+                return _PlainConnection(self._tls, protocol)
+            connection = _AcceptedConnection(self._tls, protocol, self._kind, self._queue_handshake)
+            connection.batch = self._batch
+            return connection
 
         return self._endpoint.listen(CallingFactory(build, f"{self._kind} port"))
 

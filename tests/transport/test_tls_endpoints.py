@@ -60,6 +60,33 @@ class DataTests(TlsTestCase):
         self.assertEqual((port.accepted[0].received, port.accepted[0].is_lost, dialled.is_lost), (b"last", True, True))
         self.assertEqual((self.clock.getDelayedCalls(), self.tls.encrypted), ([], {}))
 
+    def test_order_of_writes(self) -> None:
+        """Small writes that wait for their batch keep their place, also before a close or an abort."""
+        random, context, port = Random(2), self.context(), Port(self, self.tls, "http")
+        for end in ("loseConnection", "abortConnection", "loseWriteConnection") * 5:
+            server = port.accept(client := Client(context))
+            pieces = [random.randbytes(random.choice((0, 1, 4096, 4097, 70_000))) for _ in range(12)]
+            for piece in pieces:
+                if random.random() < 0.3:
+                    self.pump()
+                server.transport.write(piece)
+            getattr(server.transport, end)()
+            self.pump()
+            self.assertEqual(client.received, b"".join(pieces))
+
+    def test_failures_in_a_batch(self) -> None:
+        """A protocol that fails, and a connection that is closed meanwhile, do not affect the others of their batch."""
+        port, clients = Port(self, self.tls, "http"), [Client(self.context()) for _ in range(3)]
+        failing, closed, good = map(port.accept, clients)
+        failing.dataReceived = lambda data: (closed.transport.abortConnection(), 1 / 0)
+        for client, server in self.wires:
+            client.protocol.send(b"!")
+            server.protocol.dataReceived(client.value())
+            client.clear()
+        self.pump()
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+        self.assertEqual((failing.is_lost, closed.received, good.received), (True, b"hello", b"hello!"))
+
     def test_alpn(self) -> None:
         """Browsers get HTTP/1.1, and gRPC clients HTTP/2 (B107)."""
         for offered, chosen in ((["h2", "http/1.1"], "http/1.1"), (["grpc-exp", "h2"], "h2"), ([], None)):

@@ -22,6 +22,14 @@ from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import MemberDialer, PortKind, TlsListener
 
 
+class NodeClock(Clock):
+    """Has the additional method of a node's reactor."""
+
+    def call_soon(self, call: Any) -> None:
+        """Call a function in the next turn."""
+        self.callLater(0, call)
+
+
 class Recorder(Protocol):
     """Keeps what it receives."""
 
@@ -131,7 +139,7 @@ class TlsTestCase(SynchronousTestCase):
     """A CA, and the node n1. OpenSSL reads the real time, so the test's clock begins there."""
 
     def setUp(self) -> None:
-        self.clock = Clock()
+        self.clock = NodeClock()
         self.now = datetime.now(UTC)
         self.wires: list[tuple[End, End]] = []
         self.refusals: list[str] = []
@@ -189,6 +197,7 @@ class TlsTestCase(SynchronousTestCase):
 
     def pump(self, piece_bytes: int = 65536) -> None:
         """Deliver data and the ends of connections, until nothing is left."""
+        self.clock.advance(0)
         while any(end.value() or end.disconnecting for wire in self.wires for end in wire):
             for wire in list(self.wires):
                 for source, target in (wire, wire[::-1]):
