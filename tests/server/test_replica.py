@@ -422,6 +422,6 @@ class StatusTests(ReplicaTestCase):
         self.run_for(3)
         wanted = (
             "node_id cluster_id role term leader commit_index applied_index first_index last_index snapshot_index "
-            "revision compact_revision keys digest feature_level open uptime version alarms unreachable machine"
+            "revision compact_revision keys digest feature_level open uptime version alarms unreachable machine engine"
         )
         self.assertEqual(sorted(self.replica.status()), sorted(wanted.split()))
