@@ -21,6 +21,9 @@ class EngineTable(Protocol):
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or ``None``."""
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Do the same for several keys, without holding the interpreter's lock."""
+
     def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys of a range with their values, in order; ``None`` for no end."""
 

@@ -60,6 +60,12 @@ class RocksTable:
         except Exception as error:
             raise engine_error("read", self._path, error) from None
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        try:
+            return list(self._database.get(keys))
+        except Exception as error:
+            raise engine_error("read", self._path, error) from None
+
     def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         try:
             cursor = self._database.iter()
@@ -109,7 +115,8 @@ class RocksEngine:
             os.mkdir(path, 0o700)
             for file in self._checked_files(previous) if previous else ():
                 copy: Callable[[str, str], object] = os.link if file.endswith(_SHARED_SUFFIX) else shutil.copyfile
-                copy(f"{self._path(previous)}/{file}", f"{path}/{file}")
+                with storage_errors("hard link or copy", f"{path}/{file}"):
+                    copy(f"{self._path(previous)}/{file}", f"{path}/{file}")
             try:
                 _change(self._database(name, rocksdict.AccessType.read_write()), changes)
             except Exception as error:
@@ -174,6 +181,11 @@ class RocksEngine:
         options.set_skip_stats_update_on_db_open(True)
         options.set_manifest_preallocation_size(0)
         options.set_max_compaction_bytes(256 * _MIB)
+        # RocksDB would block writes until a compaction succeeds, which on a full disk is never.
+        options.set_level_zero_slowdown_writes_trigger(2**20)
+        options.set_level_zero_stop_writes_trigger(2**20)
+        options.set_soft_pending_compaction_bytes_limit(0)
+        options.set_hard_pending_compaction_bytes_limit(0)
         # Without column_families, rocksdict silently uses saved options and a cache of 8 MiB.
         return rocksdict.Rdict(self._path(name), options, {"default": options}, access)
 

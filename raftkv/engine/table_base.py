@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import threading
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from itertools import accumulate, islice
 from typing import Final
 
-from msgpack import unpackb
+from msgpack import Packer, unpackb
 
 from raftkv.engine.engine_interface import EngineTable
 from raftkv.errors import StorageError
@@ -15,6 +16,26 @@ from raftkv.kvstore.digest import Record
 
 BLOCK_KEYS: Final = 128  #: keys in a new block; it is split at twice this size
 _RUN_BYTES: Final = 256 * 1024
+_MAX_PREFETCHED_KEYS: Final = 16384
+_PACKED_NONE: Final = b"\xc0"
+
+
+class _Prefetch:
+    """Records that are read together, by the first thread that calls :meth:`read`; a second one waits for it."""
+
+    def __init__(self, table: EngineTable, keys: list[bytes]) -> None:
+        self.records: dict[bytes, Record | None] = {}
+        self._table = table
+        self._keys = keys
+        self._lock = threading.Lock()
+
+    def read(self) -> dict[bytes, Record | None]:
+        with self._lock:
+            if not self.records:
+                packed = [value or _PACKED_NONE for value in self._table.get_many(self._keys)]
+                records = unpackb(b"".join([Packer().pack_array_header(len(packed)), *packed]), use_list=False)
+                self.records = dict(zip(self._keys, records, strict=True))
+        return self.records
 
 
 class TableBase:
@@ -36,13 +57,24 @@ class TableBase:
             _, firsts, sizes = unpackb(chunk)
             self._firsts += firsts
             self._ranks += accumulate(sizes, initial=self._ranks.pop())
+        self._prefetched: dict[bytes, _Prefetch] = {}
         self._last_run: dict[bytes, bytes] = {}  # a range asks for the record of each key that it gets
 
     def __len__(self) -> int:
         return self._ranks[-1]
 
+    def prefetch(self, keys: list[bytes]) -> Callable[[], object]:
+        """Expect reads of some keys; return a function with which another thread may read them in advance."""
+        if len(self._prefetched) >= _MAX_PREFETCHED_KEYS:
+            self._prefetched.clear()  # their entries were replaced, or are applied much later
+        prefetch = _Prefetch(self._table, keys)
+        self._prefetched.update(dict.fromkeys(keys, prefetch))
+        return prefetch.read
+
     def get(self, key: bytes) -> Record | None:
         try:
+            if prefetch := self._prefetched.pop(key, None):
+                return (prefetch.records or prefetch.read())[key]
             packed = self._last_run.get(key) or self._table.get(key)
         except StorageError as error:
             raise self.failed(error) from None

@@ -7,16 +7,19 @@ base. The records are the same before and after, so the state does not depend on
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import Final, Protocol
 
 from raftkv.errors import Fenced
+from raftkv.kvstore.commands import DELETE, INCREMENT, PUT, SESSION, unpack_batch
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import OrderedKeys
 
 _CHANGE_BYTES: Final = 300  # memory of a change, without the bytes of its key and value
-_FIRST_RUN_KEYS: Final = 8  # many ranges end early; each further run is twice as long
+_FIRST_RUN_KEYS: Final = 12  # many ranges end early, so the runs begin short
 _LONGEST_RUN_KEYS: Final = 512
+_MAX_GAPS: Final = 16
+_SIMPLE_CODES: Final = (PUT, DELETE, INCREMENT)
 
 
 class BaseUnreadable(Fenced):
@@ -97,12 +100,15 @@ class Overlay:
     :ivar layers: the newest first; all others are frozen.
     """
 
-    __slots__ = ("_top", "base", "layers")
+    __slots__ = ("_gaps", "_top", "base", "layers")
 
     def __init__(self) -> None:
         self.base: RecordBase = EmptyBase()
         self._top = OverlayLayer()
         self.layers = [self._top]
+        # Start and end of some ranges without keys. A queue, or the removal of a namespace, reads and deletes the first
+        # keys of a range repeatedly, and would pass all deleted keys of the base each time.
+        self._gaps: dict[bytes, bytes] = {}
 
     @property
     def size_bytes(self) -> int:
@@ -140,11 +146,25 @@ class Overlay:
             del self[key]
         return record
 
+    def base_keys(self, payload: bytes) -> list[bytes]:
+        """Return the keys that the simple commands of an entry will read from the base."""
+        try:
+            commands = [each[4] if each[0] == SESSION else each for each in unpack_batch(payload)[1]]
+            keys = [each[2] for each in commands if each[0] in _SIMPLE_CODES and type(each[2]) is bytes]
+        except (ValueError, TypeError, LookupError):
+            return []  # a malformed entry is reported when it is applied
+        for layer in self.layers:
+            keys = list(filterfalse(layer.__contains__, keys))
+        return keys
+
     # -- in order ------------------------------------------------------------------------------------------------
 
     def add(self, key: bytes) -> None:
         """Add an absent key to the order."""
         self._top.count_key(key, 1)
+        for start, end in self._gaps.items():
+            if start <= key < end:
+                self._gaps[start] = key
 
     def remove(self, key: bytes) -> None:
         """Remove a present key from the order."""
@@ -157,27 +177,37 @@ class Overlay:
 
     def runs(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[list[bytes]]:
         """Yield the keys of a range in order, as lists. Writes and commits may happen between two lists."""
-        limit = _FIRST_RUN_KEYS
+        limit, first, is_leading = _FIRST_RUN_KEYS, start, not reverse
+        start = self._gaps.get(start, start)
         while end is None or start < end:
-            keys, has_more = self.base.run(start, end, limit, reverse=reverse)
-            edges = keys[-1:] if has_more else []  # after each, the keys of one layer are unknown
-            for layer in reversed(self.layers):
-                if layer.signs:
-                    runs = layer.ordered[1].runs_back if reverse else layer.ordered[1].runs
-                    added = list(islice(chain.from_iterable(runs(start, end)), limit))
-                    edges += added[limit - 1 :]
-                    keys = [key for key in keys if key not in layer.signs] + added
-            keys.sort(reverse=reverse)
-            if not edges:
+            keys, edge = self._run(start, end, limit, reverse=reverse)
+            if is_leading and start > first:
+                self._gaps[first] = keys[0] if keys else start
+                if len(self._gaps) > _MAX_GAPS:
+                    del self._gaps[next(iter(self._gaps))]
+            if keys:
+                is_leading = False
                 yield keys
+            if edge is None:
                 return
-            if reverse:
-                end = max(edges)
-                yield [key for key in keys if key >= end]
-            else:
-                start = min(edges) + b"\x00"
-                yield [key for key in keys if key < start]
-            limit = min(2 * limit, _LONGEST_RUN_KEYS)
+            start, end = (start, edge) if reverse else (edge + b"\x00", end)
+            limit = min(8 * limit, _LONGEST_RUN_KEYS)
+
+    def _run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bytes | None]:
+        """Return the first keys of a range, and the key up to which they are complete; ``None`` if they are all."""
+        keys, has_more = self.base.run(start, end, limit, reverse=reverse)
+        edges = keys[-1:] if has_more else []
+        for layer in reversed(self.layers):
+            if layer.signs:
+                runs = layer.ordered[1].runs_back if reverse else layer.ordered[1].runs
+                added = list(islice(chain.from_iterable(runs(start, end)), limit))
+                edges += added[limit - 1 :]
+                keys = [key for key in keys if key not in layer.signs] + added
+        keys.sort(reverse=reverse)
+        if not edges:
+            return keys, None
+        edge = max(edges) if reverse else min(edges)
+        return list(filter(edge.__le__ if reverse else edge.__ge__, keys)), edge
 
     def runs_back(self, start: bytes, end: bytes | None) -> Iterator[list[bytes]]:
         """Yield the same keys from the last one to the first."""

@@ -49,6 +49,14 @@ class Gatherer(Protocol):
         """Pass the requests that have arrived since the last turn to the core."""
 
 
+@runtime_checkable
+class AppendObserver(Protocol):
+    """A participant that also sees new entries."""
+
+    def appended(self, entries: Sequence[Entry]) -> None:
+        """Entries are about to be written to the log. They may never be committed."""
+
+
 class Applier(Protocol):
     """The methods of the state machine that the driver calls."""
 
@@ -106,6 +114,7 @@ class Driver(Service):
         self._fatal = fatal
         self._participants: list[Participant] = []
         self._gatherers: list[Callable[[], None]] = []
+        self._append_observers: list[AppendObserver] = []
         self._checks: list[Callable[[], None]] = []  # called in each turn, before the output of the core is taken
         self._beginnings: list[Callable[[], None]] = []  # called once, in the next turn
         self._check_configuration: Callable[[], None] = lambda: None
@@ -139,6 +148,8 @@ class Driver(Service):
         self._participants.append(participant)
         if isinstance(participant, Gatherer):
             self._gatherers.append(participant.gather)
+        if isinstance(participant, AppendObserver):
+            self._append_observers.append(participant)
 
     def deliver_reads_to(self, receiver: Callable[[tuple[ReadState, ...]], None]) -> None:
         """Set the receiver of read states."""
@@ -369,6 +380,8 @@ class Driver(Service):
         if ready.configuration_changed:
             self._connect()
         if ready.write is not None:
+            for observer in self._append_observers:
+                observer.appended(ready.write.entries)
             # Write first, so that the log thread works while this one sends. A follower may wait for its disk, since no
             # other node depends on it alone. A leader continues with the other nodes while its own disk hangs.
             self._storage.write(ready.write, may_wait=self.node.role is Role.FOLLOWER)

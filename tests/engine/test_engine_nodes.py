@@ -16,6 +16,7 @@ from raftkv.errors import CorruptData, RaftKVError
 from raftkv.kvstore.commands import put
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.replica import Replica
+from raftkv.server.snapshots import engine_jobs
 from raftkv.simulation.account_simulation import run_account_seed
 from raftkv.simulation.backup_simulation import run_backup_seed
 from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED
@@ -214,6 +215,7 @@ class DamageTests(EngineTestCase):
 class SeedTests(SynchronousTestCase):
     def test_mixed_engines(self) -> None:
         """B114: clusters with mixed engines pass all checks under all faults, also with accounts and backups."""
+        self.patch(engine_jobs, "_MIN_PREFETCH_KEYS", 1)
         for number, run in enumerate((run_seed, run_seed, run_account_seed, run_backup_seed)):
             outcome = run(FIRST_ENGINE_SEED + number)
             self.assertEqual(outcome.failure, "", outcome.details)

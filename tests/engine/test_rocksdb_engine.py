@@ -8,13 +8,13 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine.commit_files import export_snapshot
+from raftkv.engine.commit_files import export_snapshot, open_store
 from raftkv.engine.job_process import run_in_child
 from raftkv.engine.rocksdb_engine import RocksEngine, engine_error
 from raftkv.errors import CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import put
-from raftkv.kvstore.commit_chunks import OverlayRecords
+from raftkv.kvstore.commands import in_session, pack_batch, put
+from raftkv.kvstore.commit_chunks import OverlayRecords, overlay_of
 from tests.engine.engine_stores import Commits
 from tests.kvstore.helpers import apply
 
@@ -60,6 +60,24 @@ class TableTests(SynchronousTestCase):
                         detected += 1
             path.write_bytes(data)
         self.assertGreater(detected, 150)
+
+    def test_prefetch(self) -> None:
+        """B110, B113: prefetched records are those of the table, and a damaged block is not taken for missing keys."""
+        store, commits = Store(OverlayRecords), Commits(self.engine)
+        apply(store, put(b"a", b"1"), put(b"b", b"2"))
+        commits.commit(store)
+        apply(store, put(b"b", b"3"))
+        payload = pack_batch(0, 0, [in_session(b"c", 1, put(b"a", b"")), put(b"b", b""), put(b"new", b"")])
+        keys = overlay_of(store).base_keys(payload)
+        self.assertEqual(keys, [b"a", b"new"])
+        _, base = open_store(commits.newest, RocksEngine(self.root))
+        base.prefetch(keys)
+        self.assertEqual([base.get(key) for key in keys], [(b"1", 1, 1, 1, 0), None])
+        [path] = Path(self.root).glob(f"engine/{commits.newest.table}/*.sst")
+        path.write_bytes(b"damage" + path.read_bytes()[6:])
+        _, base = open_store(commits.newest, RocksEngine(self.root))
+        self.assertRaises(CorruptData, base.prefetch(keys))
+        self.assertRaises(CorruptData, base.get, b"a")
 
     def test_damage_in_compaction(self) -> None:
         """B113: a compaction reports a damaged block that no read has touched."""

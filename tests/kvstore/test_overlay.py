@@ -7,15 +7,19 @@ from itertools import chain
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.kvstore import overlay as overlay_module
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.overlay import Overlay
 
 
 class DictionaryBase(dict[bytes, Record]):
+    runs = 0
+
     def between(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> list[bytes]:
         return sorted((key for key in self if start <= key and (end is None or key < end)), reverse=reverse)
 
     def run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bool]:
+        self.runs += 1
         keys = self.between(start, end, reverse=reverse)
         return keys[:limit], len(keys) >= limit
 
@@ -26,6 +30,7 @@ class DictionaryBase(dict[bytes, Record]):
 class OverlayTests(SynchronousTestCase):
     def test_like_a_dictionary(self) -> None:
         """B110: records, ranges and counts do not depend on commits, whether they succeed, fail or still run."""
+        self.patch(overlay_module, "_FIRST_RUN_KEYS", 1)
         rng, overlay, model, frozen = random.Random(1), Overlay(), DictionaryBase(), DictionaryBase()
         keys = [b"%d" % number + b"\x00" * zeros for number in range(60) for zeros in (0, 1)]
         for step in range(4000):
@@ -48,6 +53,16 @@ class OverlayTests(SynchronousTestCase):
             self.assertEqual(list(chain.from_iterable(overlay.runs(start, end, reverse=reverse))), expected)
             self.assertEqual((overlay.count(start, end), len(overlay)), (len(expected), len(model)))
             self.assertEqual(overlay.get(start), model.get(start))
+
+    def test_queue(self) -> None:
+        """Reading the first key does not get slower with each first key that was deleted."""
+        overlay = Overlay()
+        overlay.base = base = DictionaryBase({b"%03d" % number: (b"", 1, 1, 1, 0) for number in range(300)})
+        for key in base:
+            self.assertEqual(next(overlay.runs(b"", None))[0], key)
+            del overlay[key]
+            overlay.remove(key)
+        self.assertLess(base.runs, 310)
 
     def test_size(self) -> None:
         """An overwritten value does not count, and a commit frees all that was frozen."""

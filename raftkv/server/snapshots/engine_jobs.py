@@ -22,10 +22,11 @@ from raftkv.engine.commit_files import EngineCommit, temporary_file
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.table_base import TableBase
-from raftkv.errors import CorruptData, NoRoom, SnapshotFailed, StorageError
+from raftkv.errors import CorruptData, NoRoom, ShuttingDown, SnapshotFailed, StorageError
 from raftkv.interfaces import IBatchWorker
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import CommitView
+from raftkv.kvstore.overlay import Overlay
 from raftkv.persistence.data_directory import COMMIT_FOLDER, SNAPSHOT_FOLDER
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
@@ -34,6 +35,7 @@ from raftkv.snapshot.snapshot_format import SnapshotHead
 T = TypeVar("T")
 
 _SLICE_SECONDS: Final = 0.003
+_MIN_PREFETCH_KEYS: Final = 16  # fewer are not worth a switch of threads
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +88,7 @@ class EngineJobs:
         self._clock = clock
         self._make_id = make_id
         self._disk_failed = disk_failed
+        self._is_exporting = False
         self._jobs: list[_Job] = []
 
     def start(self) -> None:
@@ -108,6 +111,14 @@ class EngineJobs:
         """Cancel all jobs. One whose file is being renamed still succeeds."""
         for job in self._jobs:
             job.is_cancelled = True
+
+    def prefetch(self, overlay: Overlay, payload: bytes) -> None:
+        """Read the old records of an entry while it is replicated, in the worker of the exports if that is idle."""
+        if isinstance(overlay.base, TableBase) and len(keys := overlay.base_keys(payload)) >= _MIN_PREFETCH_KEYS:
+            read = overlay.base.prefetch(keys)
+            if not self._is_exporting:
+                # After an error, the state machine repeats the read and reports it.
+                self._export_calls.run(read).addErrback(Failure.trap, StorageError, ShuttingDown)
 
     async def commit(self, view: CommitView, head: SnapshotHead) -> tuple[EngineCommit, TableBase]:
         """Write the commit after the current one, and close the view."""
@@ -151,9 +162,11 @@ class EngineJobs:
                 job.check()
                 raise CorruptData(f"{COMMIT_FOLDER}/{commit.info.name}", 0, "the commit is missing or damaged")
             pinned.close()
+            self._is_exporting = True
             try:
                 info = await self._run(job, self._export_calls, partial(commit_files.export_snapshot, job.name, commit))
             finally:
+                self._is_exporting = False
                 self._calls.run(partial(commits.unpin, pinned)).addErrback(self._disk_failed)
             temporary = temporary_file(SNAPSHOT_FOLDER, job.name)
             return await self._calls.run(partial(self._saved.snapshots.install, temporary, info))

@@ -23,13 +23,14 @@ from raftkv.errors import CorruptData, Fenced, RaftKVError, ShuttingDown, Snapsh
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords, overlay_of
 from raftkv.kvstore.overlay import BaseUnreadable
-from raftkv.raft.messages import SnapshotMeta
+from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment, EngineJobs
 from raftkv.server.snapshots.snapshotter import DISCARDED_AT_ONCE, Snapshotter
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import SnapshotHead
 
 _KEPT_COMMITS: Final = 2
+_PREFETCHED_ENTRIES: Final = 32
 _RETRY_SECONDS: Final = 5.0  # after a job that lacked space; at most one snapshot interval
 _CATCH_UP_SECONDS: Final = 3600.0  # for how long the log after an exported snapshot is kept for followers that need it
 
@@ -150,6 +151,13 @@ class EngineSnapshotter(Snapshotter):
     def soft_state_changed(self, state: object) -> None:
         """Nothing to do."""
 
+    def appended(self, entries: Sequence[Entry]) -> None:
+        """Prefetch the records of entries that are applied soon; called by the driver."""
+        store = self._state_machine().store
+        for entry in entries:
+            if entry.kind is EntryKind.COMMANDS and entry.index <= store.applied_index + _PREFETCHED_ENTRIES:
+                self._jobs.prefetch(overlay_of(store), entry.payload)
+
     def tick(self) -> None:
         """Commit a large overlay, and take care of the snapshot of the only voter; called by the driver."""
         state_machine, now = self._state_machine(), self._clock.seconds()
@@ -220,10 +228,10 @@ class EngineSnapshotter(Snapshotter):
 
     def _is_export_due(self) -> bool:
         """Return whether the log after the newest snapshot is incomplete, or long compared with that snapshot."""
-        index, size_bytes = (self._snapshot.meta.index, self._snapshot.size_bytes) if self._snapshot else (0, 0)
+        index, size_bytes = (self._snapshot.meta.index, self._snapshot.raw_bytes) if self._snapshot else (0, 0)
         if index >= self._node.snapshot_index:
             return False
-        is_long = self._storage.log_bytes_behind(index) >= max(self._settings.threshold_bytes, size_bytes // 2)
+        is_long = self._storage.log_bytes_behind(index) >= max(self._settings.threshold_bytes, size_bytes // 4)
         return is_long or self._is_short or index < self.min_snapshot_index
 
     def _note_snapshots(self) -> None:

@@ -37,6 +37,9 @@ class SimulatedTable:
         self._checked()
         return self._values.get(key)
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return list(map(self.get, keys))
+
     def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self._checked()
         found = [item for item in self._values.items() if start <= item[0] and (end is None or item[0] < end)]
