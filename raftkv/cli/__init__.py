@@ -36,6 +36,7 @@ COMMANDS = {
         "lease": ("lease_commands", "Grant, renew and revoke leases."),
         "lock": ("lease_commands", "Run a command while holding a lock."),
         "elect": ("lease_commands", "Run a command as the leader of an election."),
+        "service": ("service_commands", "Register a program as a service, and list services."),
     },
     "Accounts": {
         "login": ("auth_commands", "Log in with a password, for later commands."),
@@ -146,7 +147,8 @@ class LazyCommands(click.Group):
 
 @click.group(cls=LazyCommands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.version_option(__version__, prog_name="raftkv")
-def main() -> None:
+@click.option("--discover", metavar="SOURCE", help="Find the nodes in DNS, etcd or Consul.")
+def main(discover: str | None) -> None:
     """A replicated, linearizable key-value store.
 
     To try it, run "raftkv cluster" in any folder.

@@ -40,7 +40,7 @@ def login(calls: ClusterCalls, user: str | None) -> None:
         session = calls.request("POST", "/v1/auth/login", document)
     except Unauthenticated as error:
         raise Failure("wrong user or password", error.code) from None
-    store_token(calls.urls, session.pop("token"))
+    store_token(calls.login_names, session.pop("token"))
     calls.show(session, f"logged in as {session['user']}")
     for variable in filter(os.environ.get, (TOKEN_VARIABLE, "RAFTKV_TOKEN_FILE", "RAFTKV_CERT")):
         calls.note(f"{variable} takes precedence over this login; unset it.")
@@ -50,12 +50,12 @@ def login(calls: ClusterCalls, user: str | None) -> None:
 @cluster_command
 def logout(calls: ClusterCalls) -> None:
     """Revoke the token of "raftkv login", and remove it from this machine."""
-    token = stored_token(calls.urls)
+    token = stored_token(calls.login_names)
     if token is not None:
         calls.settings = calls.settings._replace(token=token)
         with suppress(Unauthenticated):  # it has expired
             calls.request("POST", "/v1/auth/logout")
-        store_token(calls.urls, None)
+        store_token(calls.login_names, None)
     calls.show({"logged_out": token is not None}, "logged out" if token else "not logged in at these addresses")
 
 

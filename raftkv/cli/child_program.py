@@ -1,4 +1,4 @@
-"""Runs a user's program for ``raftkv lock`` and ``elect``, so that it does not outlive the lock."""
+"""Runs a user's program for ``raftkv lock``, ``elect`` and ``service run``, so that it does not outlive its lease."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ def exit_status(return_code: int) -> int:
 
 
 @contextmanager
-def caught_signals() -> Iterator[list[int]]:
+def caught_signals(*more: int) -> Iterator[list[int]]:
     """Collect the signals that would end this process in a list. Ignored ones stay ignored, as nohup requires."""
     caught: list[int] = []
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, *more)
     before = {
         number: signal.signal(number, lambda number, _: caught.append(number))
         for number in numbers
@@ -70,7 +70,7 @@ def run_while(
     # In a process group of its own, a program could not read from the terminal.
     has_group = not _has_terminal()
     with (
-        caught_signals() as signals,
+        caught_signals(signal.SIGUSR1, signal.SIGUSR2) as signals,
         subprocess.Popen(
             ["/bin/sh", "-c", _GUARD],
             stdin=subprocess.PIPE,

@@ -14,7 +14,9 @@ Errors of the client need no handling: ``raftkv.cli`` reports them as text or JS
 
 from __future__ import annotations
 
+import os
 import re
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, update_wrapper
@@ -31,6 +33,7 @@ from raftkv.cli.printing import json_line, print_table
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
     from raftkv.client import Cluster, Fence
+    from raftkv.client.discovered_route import ClientSource
     from raftkv.client.sync import KVClient
 
 P = ParamSpec("P")
@@ -41,6 +44,7 @@ DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
+_SOURCE_TOKEN_VARIABLE = "RAFTKV_DISCOVER_TOKEN_FILE"
 _TABLE_ROWS = 10_000  # a longer list is printed as several tables, so that it need not fit into memory
 _MEMBERS_SECONDS = 2.0
 _URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:[1-5]?\d{1,4})?", re.ASCII)
@@ -89,6 +93,13 @@ _address_option = click.option(
     help="HTTP address of a node, or unix:PATH of its control socket. Can be repeated, or set in RAFTKV_ADDRESSES.  "
     "[default: ports 8080, 8180 and 8280 of 127.0.0.1]",
 )
+_discover_option = click.option(
+    "--discover",
+    envvar="RAFTKV_DISCOVER",
+    show_envvar=True,
+    metavar="SOURCE",
+    help="Instead of -a: dns:NAME, etcd:URL/PREFIX or consul:URL/SERVICE.",
+)
 _timeout_option = click.option(
     "--timeout",
     type=Duration(0.1, 600),
@@ -105,6 +116,7 @@ class ClusterCalls:
     :param urls: of nodes; empty for the default ones.
     :param timeout_seconds: for each call of the client.
     :param patience_seconds: how long to wait for a node that accepts connections.
+    :param source: in which ``urls`` were found. Clients ask it again if they fail.
     """
 
     def __init__(
@@ -115,19 +127,26 @@ class ClusterCalls:
         timeout_seconds: float,
         patience_seconds: float,
         as_json: bool = False,
+        source: ClientSource | None = None,
     ) -> None:
         self.urls = tuple(urls or (url.replace("http", settings.scheme, 1) for url in DEFAULT_ADDRESSES))
         self._settings = settings
         self.timeout_seconds = timeout_seconds
         self.as_json = as_json
-        self._has_default = not urls
+        self.has_default_urls = not urls
+        self._source = source
         self._patience_seconds = patience_seconds
 
     @cached_property
     def settings(self) -> ConnectionSettings:
         """Those that were given; without credentials in them, with the token of ``raftkv login``."""
         given = self._settings
-        return given if given.token or given.cert else given._replace(token=stored_token(self.urls))
+        return given if given.token or given.cert else given._replace(token=stored_token(self.login_names))
+
+    @property
+    def login_names(self) -> Sequence[str]:
+        """The names under which ``raftkv login`` stores a token: the addresses, or the source, which outlasts them."""
+        return self.urls if self._source is None else [self._source.full_text]
 
     @property
     def is_control(self) -> bool:
@@ -149,7 +168,7 @@ class ClusterCalls:
         try:
             return connect(self.urls, self.settings, patience_seconds=self._patience_seconds)
         except NoNodeAnswers as error:
-            if self._has_default and not error.is_tls_failure:
+            if self.has_default_urls and not error.is_tls_failure:
                 where = ", ".join(url.removeprefix("http://") for url in self.urls)
                 advice = "start one, for example with 'raftkv cluster', or give the HTTP address of a node with -a"
             else:
@@ -176,6 +195,8 @@ class ClusterCalls:
             with self.client_of([node.url], timeout=_MEMBERS_SECONDS) as client, suppress(RaftKVError):
                 # Without an answer, or without the right to ask, the given addresses have to do.
                 urls += self.member_urls(client.cluster()).values()
+        if self._source is not None:
+            settings["discover"] = self._source
         return self.client_of(list(dict.fromkeys(urls)), **settings)
 
     def client_of(self, urls: Sequence[str], **settings: Any) -> KVClient:
@@ -198,6 +219,8 @@ class ClusterCalls:
     def variables(self) -> dict[str, str]:
         """Return the environment variables with which the commands of a child process use the same cluster."""
         # Without the token of a login, which has to stay bound to its addresses.
+        if self._source is not None:
+            return {"RAFTKV_ADDRESSES": "", "RAFTKV_DISCOVER": self._source.full_text, **self.settings.variables()}
         return {"RAFTKV_ADDRESSES": ",".join(self.urls), **self._settings.variables()}
 
     def note(self, text: str) -> None:
@@ -229,7 +252,7 @@ class ClusterCalls:
 
 def cluster_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that :func:`take_calls` reads, except ``--timeout``."""
-    return json_option(_address_option(connection_options(command)))
+    return json_option(_address_option(_discover_option(connection_options(command))))
 
 
 def take_calls(options: dict[str, Any], *, is_patient: bool = False) -> ClusterCalls:
@@ -238,13 +261,54 @@ def take_calls(options: dict[str, Any], *, is_patient: bool = False) -> ClusterC
     :param is_patient: whether to wait for the whole time-out for a node that accepts connections.
     """
     settings, timeout = take_settings(options), options.pop("timeout")
+    urls: Sequence[str] = node_urls(options.pop("addresses", None) or (), settings.scheme)
+    source = None
+    if name := _chosen_source(options.pop("discover", None), has_addresses=bool(urls)):
+        source, urls = _discover(name, settings, patience_seconds=timeout if is_patient else 0)
     return ClusterCalls(
-        node_urls(options.pop("addresses", None) or (), settings.scheme),
+        urls,
         settings,
         timeout_seconds=timeout,
         patience_seconds=timeout if is_patient else PATIENCE_SECONDS,
         as_json=options.pop("as_json", False),
+        source=source,
     )
+
+
+def _chosen_source(name: str | None, *, has_addresses: bool) -> str | None:
+    """Return the source to use. An option overrides a variable; of the two variables, that of the addresses counts."""
+    typed = {}
+    context = click.get_current_context(silent=True)
+    for each in (context.find_root(), context) if context is not None else ():
+        for option in ("discover", "addresses"):
+            if each.get_parameter_source(option) is click.core.ParameterSource.COMMANDLINE:
+                typed[option] = each.params[option]
+    if len(typed) > 1:
+        raise click.UsageError("Expected either -a or --discover, not both.")
+    if typed.get("discover") == "":
+        raise click.UsageError("--discover is empty.")
+    return typed.get("discover") or (None if has_addresses else name)
+
+
+def _discover(name: str, settings: ConnectionSettings, *, patience_seconds: float) -> tuple[ClientSource, list[str]]:
+    """Return a source, and at least one URL from it."""
+    from raftkv.client.discovered_route import Discovery, client_source
+    from raftkv.discovery.source_model import SourceFailed
+
+    try:
+        given = Discovery(name, token_file=os.environ.get(_SOURCE_TOKEN_VARIABLE))
+    except ValueError as error:
+        raise click.UsageError(f"--{error}") from None
+    source = client_source(given, has_tls=settings.scheme == "https", ca=settings.ca)
+    assert source is not None
+    look_up, deadline = source.looking_up("http"), time.monotonic() + patience_seconds
+    while True:
+        try:
+            return source, look_up()
+        except SourceFailed as error:
+            if time.monotonic() + 1 > deadline:
+                raise Failure(f"no addresses from {name}: {error}", "unreachable") from None
+        time.sleep(1)
 
 
 def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> Callable[..., None]:

@@ -50,7 +50,7 @@ def _machine(calls: ClusterCalls, path: str) -> Iterator[Finding]:
         for mistake in checked.mistakes:
             yield problem("configuration", str(mistake), "correct the file")
         return
-    if click.get_current_context().get_parameter_source("addresses") is click.core.ParameterSource.DEFAULT:
+    if calls.has_default_urls:
         calls.urls = (
             f"{'https' if checked.config.tls_mode == 'required' else calls.scheme}://{checked.config.http_advertised_addr}",
         )

@@ -19,6 +19,7 @@ Twisted is imported only when :class:`KVClient` or :class:`NativeClient` is used
 
 from typing import TYPE_CHECKING
 
+from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import (
     Counter,
     DeletedRange,
@@ -111,6 +112,7 @@ __all__ = [
     "DeleteRange",
     "Deleted",
     "DeletedRange",
+    "Discovery",
     "DiskFull",
     "ElectionInfo",
     "Event",

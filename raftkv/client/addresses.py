@@ -45,7 +45,7 @@ def split_namespace(addresses: Iterable[str], namespace: str | None) -> tuple[li
         names.add(path.removeprefix("/ns/") or namespace or "default")
     if len(names) > 1:
         raise ValueError(f"namespace: found {' and '.join(sorted(names))}, expected the same for all addresses")
-    return bare, None if names == {"default"} else names.pop()
+    return bare, None if names <= {"default"} else names.pop()
 
 
 def url_of_socket(address: str) -> str:

@@ -44,7 +44,7 @@ from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
 from raftkv.client.results import Cluster, Consistency, Deleted, Record, Status, Written, check_consistency, key_bytes
 from raftkv.client.runtime import Flag, Runtime, seconds_or_forever
-from raftkv.client.validation import lease_number
+from raftkv.client.validation import lease_number, service_instance
 
 
 class RangeIteration:
@@ -583,6 +583,25 @@ class Calls(RangeIteration):
         :param timeout: seconds for each of the calls; ``None``: the client's.
         """
         return RegistrationProgram(self._engine, key, value, ttl=ttl, timeout=timeout)
+
+    def register_service(
+        self,
+        name: str,
+        *,
+        address: str,
+        ttl: float = 10.0,
+        id: str | None = None,  # noqa: A002  # like the option --id
+        meta: Mapping[str, Any] | None = None,
+        timeout: float | None = None,
+    ) -> RegistrationProgram:
+        """Register an instance of a service during a ``with`` block, like :meth:`register`.
+
+        The key is ``services/NAME/ID``, and the value a JSON object with ``address``, ``port`` and ``meta``.
+
+        :param address: ``host:port`` of the instance.
+        :param id: of the instance; ``None``: a random one.
+        """
+        return self.register(*service_instance(name, id, address, meta), ttl=ttl, timeout=timeout)
 
     async def grant_lease(self, ttl: float, *, timeout: float | None = None) -> GrantedLease:
         """Grant a lease that the client does not keep alive.

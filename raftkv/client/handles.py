@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar
 
 from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
+from raftkv.client.discovered_route import ClientSource, Discovery, client_source
 from raftkv.client.http_call import Core
 from raftkv.client.model import Fence
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
@@ -275,8 +276,9 @@ class ClientHandle(CallsHandle):
 
     def __init__(
         self,
-        addresses: str | Iterable[str],
+        addresses: str | Iterable[str] = (),
         *more_addresses: str,
+        discover: str | Discovery | None = None,
         timeout: float | None = 10.0,
         attempt_timeout: float | None = 4.0,
         connect_timeout: float | None = 1.0,
@@ -297,6 +299,7 @@ class ClientHandle(CallsHandle):
             partial(self._runtime_class, tls=tls_context(tls, ca=ca, cert=cert, key=key)),
             addresses,
             *more_addresses,
+            source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca),
             timeout=timeout,
             attempt_timeout=attempt_timeout,
             connect_timeout=connect_timeout,
@@ -322,6 +325,7 @@ def make_engine(
     random: Random | None,
     entropy: Callable[[int], bytes],
     write: WriteLine = write_to_logging,
+    source: ClientSource | None = None,
 ) -> Engine:
     """Make the engine of a client; the parameters are those of :class:`raftkv.client.KVClient`.
 
@@ -338,6 +342,7 @@ def make_engine(
         ),
         follow_leader=follow_leader,
         credentials=credentials,
+        source=source,
         random=random,
     )
     connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)

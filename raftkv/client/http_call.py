@@ -15,6 +15,7 @@ from typing import Final, Generic, TypeVar
 from raftkv.client.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
 from raftkv.client.answers import Answer
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
+from raftkv.client.discovered_route import ClientSource, DiscoveredRoute
 from raftkv.client.operations import Operation
 from raftkv.client.results import ClientClosed, NotReached
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route
@@ -63,6 +64,7 @@ class Core:
     :param follow_leader: see :class:`~raftkv.client.retry.Route`.
     :param random: for the back-off; ``None``: the system's.
     :param entropy: returns random bytes for the client ID.
+    :param source: of further addresses.
     :ivar token: for the next requests; empty without credentials, and ``None`` if the engine has to get one first.
     """
 
@@ -75,9 +77,15 @@ class Core:
         random: Random | None,
         entropy: Callable[[int], bytes],
         credentials: ClientCredentials = NO_CREDENTIALS,
+        source: ClientSource | None = None,
     ) -> None:
-        nodes, namespace = split_namespace(parse_addresses(addresses), credentials.namespace)
-        self.route = Route(nodes, follow_leader=follow_leader)
+        given = parse_addresses(addresses) if addresses or source is None else ()
+        nodes, namespace = split_namespace(given, credentials.namespace)
+        if source is None:
+            self.route = Route(nodes, follow_leader=follow_leader)
+        else:
+            source = source.with_tls() if any(node.startswith("https:") for node in nodes) else source
+            self.route = DiscoveredRoute(nodes, source, "http", follow_leader=follow_leader)
         self.credentials = replace(credentials, namespace=namespace)
         self.token = None if credentials.has_secret else ""
         self.session = ClientSession(entropy=entropy)

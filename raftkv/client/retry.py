@@ -58,12 +58,15 @@ class Route:
     :param addresses: those that the user gave; at least one.
     :param follow_leader: whether to use a leader's address that a server returns and that is not in ``addresses``. Set
         it to ``False`` if clients cannot reach the advertised addresses.
+    :param may_be_empty: for a subclass that finds addresses itself.
+    :ivar source_problem: why it has found none, or no newer ones.
     """
 
-    def __init__(self, addresses: Sequence[str], *, follow_leader: bool = True) -> None:
-        if not addresses:
+    def __init__(self, addresses: Sequence[str], *, follow_leader: bool = True, may_be_empty: bool = False) -> None:
+        if not addresses and not may_be_empty:
             raise ValueError("at least one address is needed")
         self.addresses = tuple(dict.fromkeys(addresses))
+        self.source_problem = ""
         self._follow_leader = follow_leader
         self._current = 0
         self._leader: str | None = None
@@ -79,6 +82,10 @@ class Route:
     def preferred(self) -> str:
         """The address that the next call uses: the leader's, if it is known."""
         return self._leader or self.addresses[self._current]
+
+    def find_addresses(self, now: float) -> bool:
+        """Return whether there are addresses, which the other methods need. If not, call it again a moment later."""
+        return True
 
     def candidates(self, now: float, *, prefer_leader: bool) -> list[str]:
         """Return all addresses, best first."""
@@ -363,6 +370,8 @@ class RetryState:
         if self._answer is not None:
             address, cause = self._answer
             reason = f"; the last answer, from {address}: {cause}{reason}"
+        if self._route.source_problem:
+            reason += f"; no addresses from {self._route.source_problem}"
         timeout = RequestTimeout(message + reason, "unknown" if self._maybe_received else "not_applied")
         timeout.__cause__ = cause
         return timeout

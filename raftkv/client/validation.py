@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 from collections.abc import Mapping
 from typing import Any, Final, Protocol, TypeVar
 
@@ -21,6 +23,7 @@ from raftkv.client.requests import (
     TransactionOperation,
 )
 from raftkv.client.results import key_bytes, text_bytes, value_bytes
+from raftkv.discovery.source_model import split_address
 from raftkv.errors import BadRequest
 
 T = TypeVar("T")
@@ -180,3 +183,27 @@ def positive(name: str, number: int) -> int:
     if isinstance(number, bool) or not isinstance(number, int) or not 0 < number <= MAX_INTEGER:
         raise BadRequest(f"{name}: found {number!r}, expected an integer from 1")
     return number
+
+
+def service_instance(
+    name: str, instance_id: str | None, address: str, meta: Mapping[str, object] | None
+) -> tuple[str, str]:
+    """Return the key and the value for the arguments of ``register_service``.
+
+    :raises BadRequest: one of them is invalid.
+    """
+    instance_id = os.urandom(8).hex() if instance_id is None else instance_id
+    for argument, part in (("name", name), ("id", instance_id)):
+        if not isinstance(part, str) or not part or "/" in part:
+            raise BadRequest(f"{argument}: found {part!r}, expected a text without a slash")
+    try:
+        host, port = split_address(address)
+    except ValueError:
+        host, port = "", 0
+    if not port or host in ("0.0.0.0", "::"):
+        raise BadRequest(f"address: found {address!r}, expected host:port that others can connect to")
+    try:
+        document = {"address": host, "port": port, "meta": {**(meta or {})}}
+        return f"services/{name}/{instance_id}", json.dumps(document, separators=(",", ":"), allow_nan=False)
+    except (TypeError, ValueError) as error:
+        raise BadRequest(f"meta: expected a mapping that can be written as JSON: {error}") from None

@@ -211,6 +211,7 @@ class KVClient(ClientHandle):
 
     lease = returns(Lease, Calls.lease)
     register = returns(Registration, Calls.register)
+    register_service = returns(Registration, Calls.register_service)
     grant_lease = coroutine(Calls.grant_lease)
     keep_alive = coroutine(Calls.keep_alive)
     revoke_lease = coroutine(Calls.revoke_lease)

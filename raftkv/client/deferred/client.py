@@ -16,6 +16,7 @@ from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
 from raftkv.client.deferred.http_transport import Requester
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
+from raftkv.client.discovered_route import Discovery, client_source
 from raftkv.client.handles import (
     CacheHandle,
     CallsHandle,
@@ -198,6 +199,7 @@ class KVClient(CallsHandle):
 
     :param addresses: the nodes' URLs: a string such as ``"http://localhost:8080"``, several separated by commas,
         several strings, or a list. A URL can end with ``/ns/NAME``; ``"unix:PATH"`` is the control socket of a node.
+    :param discover: a source of addresses, such as ``"dns:kv.example"``. It is asked again when an address fails.
     :param reactor: ``None``: the global reactor.
     :param timeout: seconds for a whole call, including retries; at most 600, or ``None`` for that.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
@@ -222,8 +224,9 @@ class KVClient(CallsHandle):
 
     def __init__(
         self,
-        addresses: str | Iterable[str],
+        addresses: str | Iterable[str] = (),
         *more_addresses: str,
+        discover: str | Discovery | None = None,
         reactor: Any = None,
         timeout: float | None = 10.0,
         attempt_timeout: float | None = 4.0,
@@ -251,6 +254,7 @@ class KVClient(CallsHandle):
             ),
             addresses,
             *more_addresses,
+            source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca),
             timeout=timeout,
             attempt_timeout=attempt_timeout,
             connect_timeout=connect_timeout,
@@ -289,6 +293,7 @@ class KVClient(CallsHandle):
 
     lease = returns(Lease, Calls.lease)
     register = returns(Registration, Calls.register)
+    register_service = returns(Registration, Calls.register_service)
     grant_lease = deferred(Calls.grant_lease)
     keep_alive = deferred(Calls.keep_alive)
     revoke_lease = deferred(Calls.revoke_lease)

@@ -20,6 +20,7 @@ from raftkv.client.client_credentials import ClientCredentials, FilePath, Secret
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.http_transport import TLSEndpoint
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
+from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
 from raftkv.client.handles import returns
 from raftkv.client.model import (
     Counter,
@@ -91,6 +92,7 @@ class NativeClient:
 
     :param addresses: the nodes' ``rpcAddr``: a string such as ``"localhost:8081"``, several separated by commas,
         several strings, or a list.
+    :param discover: a source of addresses, such as ``"dns:kv.example"``. It is asked again when an address fails.
     :param reactor: ``None``: the global reactor.
     :param timeout: seconds for a whole call, including retries; at most 600, or ``None`` for that.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
@@ -109,8 +111,9 @@ class NativeClient:
 
     def __init__(
         self,
-        addresses: str | Iterable[str],
+        addresses: str | Iterable[str] = (),
         *more_addresses: str,
+        discover: str | Discovery | None = None,
         reactor: Any = None,
         timeout: float | None = 10.0,
         attempt_timeout: float | None = 4.0,
@@ -131,12 +134,16 @@ class NativeClient:
     ) -> None:
         if not isinstance(max_outstanding, int) or max_outstanding < 1:
             raise ValueError(f"max_outstanding: found {max_outstanding!r}, expected at least 1")
-        first = [addresses] if isinstance(addresses, str) else addresses
+        given = [*([addresses] if isinstance(addresses, str) else addresses), *more_addresses]
+        source = client_source(discover, has_tls=bool(tls or ca or cert), ca=ca)
+        if source is not None and source.uses_tls:
+            tls = tls or True
         self._reporter = Reporter(write_to_twisted)
         self._runtime = partial(TwistedRuntime, without_global(reactor))  # for the waits of imports and exports
         make_pipeline = partial(
             _make_pipeline,
-            parse_rpc_addresses([*first, *more_addresses]),
+            parse_rpc_addresses(given) if given or source is None else (),
+            source=source,
             reactor=without_global(reactor),
             policy=RetryPolicy(
                 timeout_seconds=time_limit("timeout", timeout),
@@ -586,6 +593,7 @@ def _joined(parts: list[Page]) -> Page:
 def _make_pipeline(
     addresses: tuple[str, ...],
     *,
+    source: ClientSource | None,
     session: ClientSession,
     reactor: Any,
     policy: RetryPolicy,
@@ -599,7 +607,10 @@ def _make_pipeline(
     reporter: Reporter,
 ) -> Pipeline:
     reactor = own_reactor(reactor)
-    route = Route(addresses, follow_leader=follow_leader)
+    if source is None:
+        route = Route(addresses, follow_leader=follow_leader)
+    else:
+        route = DiscoveredRoute(addresses, source, "rpc", follow_leader=follow_leader)
     drawn = SystemRandom() if random is None else random
     now = reactor_clock(reactor)
     context = ssl.create_default_context() if tls is True else tls

@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from raftkv.client.addresses import parse_rpc_address_or_none
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
+from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import NotReached
 from raftkv.client.retry import RetryPolicy, Route, worth_retrying
 from raftkv.errors import RaftKVError, Unauthenticated
@@ -133,6 +134,9 @@ class LeaderConnector:
 
     def _connect_next(self) -> None:
         self._timer = None
+        if not self._route.find_addresses(self._now()):
+            self._timer = self._reactor.callLater(LOOKUP_CHECK_SECONDS, self._connect_next)
+            return
         address = self._route.choose(self._now(), prefer_leader=True)
         attempt = self._attempt = self._connect(address).connect(ProtocolFactory(lambda: self._build(address)))
         attempt.addCallbacks(self._connected, self._not_connected, callbackArgs=(address,), errbackArgs=(address,))

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from raftkv.client.answers import Answer
+from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
@@ -108,6 +109,9 @@ class Engine:
         :raises Stopped: ``stop`` was set.
         """
         while (left := until - self._parts.runtime.now()) > 0:
+            if not self._parts.core.route.addresses:
+                await self.rest(self._await_addresses(call), stop, until=until)
+                continue
             if call.needs_token:
                 try:
                     await self._get_token(min(call.deadline, until), stop)
@@ -265,6 +269,11 @@ class Engine:
             parts.admission.leave(place)
 
     async def _attempts(self, call: HTTPCall[Any], stop: Flag) -> Any:
+        while not self._parts.core.route.addresses:
+            try:
+                await self.rest(self._await_addresses(call), stop)
+            except Stopped:
+                raise call.abandoned(under_way=False) from None
         under_way = True
         while True:
             verdict: Finished[Any] | RetryAfter | GiveUp | None = await self._attempt(call, stop)
@@ -280,6 +289,13 @@ class Engine:
                     continue
                 under_way = False
             raise call.abandoned(under_way=under_way)
+
+    def _await_addresses(self, call: HTTPCall[Any]) -> RetryAfter | GiveUp:
+        """Return how a call proceeds before the first result of ``discover``."""
+        now = self._parts.runtime.now()
+        if self._parts.core.route.find_addresses(now):
+            return RetryAfter(0.0)
+        return RetryAfter(LOOKUP_CHECK_SECONDS) if now < call.deadline else GiveUp(call.too_late())
 
     async def _attempt(self, call: HTTPCall[Any], stop: Flag) -> Finished[Any] | RetryAfter | GiveUp | None:
         """Make one attempt.

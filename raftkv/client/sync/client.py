@@ -221,6 +221,7 @@ class KVClient(ClientHandle):
 
     lease = returns(Lease, Calls.lease)
     register = returns(Registration, Calls.register)
+    register_service = returns(Registration, Calls.register_service)
     grant_lease = blocking(Calls.grant_lease)
     keep_alive = blocking(Calls.keep_alive)
     revoke_lease = blocking(Calls.revoke_lease)

@@ -1,0 +1,149 @@
+"""Clients that get the addresses of their cluster from DNS, etcd or Consul."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass, replace
+from queue import SimpleQueue
+from threading import Thread
+from typing import Final, Literal
+
+from raftkv.client.client_credentials import FilePath
+from raftkv.client.retry import Route
+from raftkv.discovery import open_source
+from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
+
+#: How often a client without any address checks for the result of the lookup. The thread calls nothing in the client,
+#: whose event loop may have ended.
+LOOKUP_CHECK_SECONDS: Final = 0.01
+_LOOKUP_SECONDS: Final = 1.0  # at least, between two lookups
+_TLS_PREFIX: Final = "https+"
+_DEFAULT_PORTS: Final = {"http": 8080, "rpc": 8081}
+
+
+@dataclass(frozen=True, slots=True)
+class Discovery:
+    """The keyword ``discover`` of a client, for a source that needs more than its name.
+
+    :ivar source: ``dns:NAME``, ``etcd:URL/PREFIX`` or ``consul:URL/SERVICE``; after ``https+`` if the nodes use TLS.
+    :ivar token_file: has ``user:password`` for etcd, or an ACL token for Consul.
+    :ivar ca: trusted for an ``https`` source, besides the system's authorities; ``None``: the client's ``ca``.
+    :raises ValueError: the source is invalid.
+    """
+
+    source: str
+    _: KW_ONLY
+    token_file: FilePath | None = None
+    ca: FilePath | None = None
+
+    def __post_init__(self) -> None:
+        try:
+            SourceName.parse(str(self.source).removeprefix(_TLS_PREFIX))
+        except ValueError as expected:  # without the value, which may have a password
+            raise ValueError(f"discover: expected {expected}") from None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientSource:
+    """A source as one client uses it. It can be pickled.
+
+    :ivar uses_tls: for all discovered nodes; a source cannot change that (B83).
+    """
+
+    text: str
+    access: SourceAccess
+    uses_tls: bool
+
+    @property
+    def full_text(self) -> str:
+        """The name of the source, with the prefix for TLS."""
+        return _TLS_PREFIX + self.text if self.uses_tls else self.text
+
+    def looking_up(self, port: Literal["http", "rpc"]) -> Callable[[], list[str]]:
+        """Return a blocking function that returns URLs, or RPC addresses, or raises ``SourceFailed``."""
+        source = open_source(SourceName.parse(self.text), self.access)
+        scheme = "" if port == "rpc" else "https://" if self.uses_tls else "http://"
+        return lambda: [scheme + address for address in source.addresses(port, _DEFAULT_PORTS[port])]
+
+    def with_tls(self) -> ClientSource:
+        """Return the source for a client that uses TLS, if necessary with the system's authorities."""
+        return (
+            self if self.uses_tls else replace(self, uses_tls=True, access=replace(self.access, stays_in_domain=True))
+        )
+
+
+def client_source(
+    discover: str | Discovery | ClientSource | None, *, has_tls: bool, ca: FilePath | None
+) -> ClientSource | None:
+    """Return the source for a client's keywords.
+
+    :param has_tls: whether any keyword for TLS is given.
+    :raises ValueError: it is invalid.
+    """
+    if discover is None or isinstance(discover, ClientSource):
+        return discover
+    given = discover if isinstance(discover, Discovery) else Discovery(discover)
+    uses_tls = has_tls or given.source.startswith(_TLS_PREFIX)
+    token_file, ca_file = (
+        os.path.abspath(os.path.expanduser(path)) if path else "" for path in (given.token_file, given.ca or ca)
+    )
+    access = SourceAccess(token_file=token_file, ca_file=ca_file, stays_in_domain=uses_tls and ca is None)
+    return ClientSource(text=given.source.removeprefix(_TLS_PREFIX), access=access, uses_tls=uses_tls)
+
+
+class DiscoveredRoute(Route):
+    """A route that asks its source, in a thread, if it has no addresses or one has failed.
+
+    It keeps its addresses while the source fails, and calls do not wait for a lookup unless there are none.
+
+    :param addresses: used until the first lookup; may be empty.
+    """
+
+    def __init__(
+        self, addresses: Sequence[str], source: ClientSource, port: Literal["http", "rpc"], *, follow_leader: bool
+    ) -> None:
+        super().__init__(addresses, follow_leader=follow_leader, may_be_empty=True)
+        self._name = source.text
+        self._look_up = source.looking_up(port)
+        self._results: SimpleQueue[list[str]] = SimpleQueue()
+        self._thread: Thread | None = None
+        self._next_lookup = -math.inf
+
+    def find_addresses(self, now: float) -> bool:
+        self._take_results()
+        if not self.addresses:
+            self.source_problem = self.source_problem or f"{self._name}: no answer yet"
+            self._start_lookup(now)
+        return bool(self.addresses)
+
+    def candidates(self, now: float, *, prefer_leader: bool) -> list[str]:
+        self._take_results()
+        return super().candidates(now, prefer_leader=prefer_leader)
+
+    def failed(self, address: str, now: float) -> None:
+        super().failed(address, now)
+        self._start_lookup(now)
+
+    def _take_results(self) -> None:
+        while not self._results.empty():
+            addresses, self.source_problem = tuple(self._results.get()), ""
+            if addresses != self.addresses:
+                self.addresses, self._current = addresses, 0
+
+    def _start_lookup(self, now: float) -> None:
+        if now < self._next_lookup or (self._thread is not None and self._thread.is_alive()):
+            return
+        self._next_lookup = now + _LOOKUP_SECONDS
+        self._thread = Thread(target=self._run_lookup, name="raftkv-discovery", daemon=True)
+        try:
+            self._thread.start()
+        except RuntimeError as error:  # it must not replace the error of a write, which has an outcome
+            self.source_problem = f"{self._name}: {error}"
+
+    def _run_lookup(self) -> None:
+        try:
+            self._results.put(self._look_up())
+        except SourceFailed as error:
+            self.source_problem = f"{self._name}: {error}"
