@@ -21,6 +21,7 @@ _SECTIONS = (
     ("auth.", "Accounts"),
     ("audit.", "Audit"),
     ("raft.", "Raft"),
+    ("discovery.", "Discovery"),
     ("history.", "History"),
     ("limits.", "Limits"),
 )

@@ -39,8 +39,10 @@ from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connection
 from raftkv.engine.engine_directory import load_rocksdb
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.etcd.etcd_api import EtcdApi
-from raftkv.interfaces import Identity, INode
+from raftkv.interfaces import Identity, INode, IPeerTransport
 from raftkv.membership import Founding, Joining, join_request
+from raftkv.membership.discovered_founding import DiscoveredFounding
+from raftkv.membership.founding import ClusterSearch
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
@@ -68,7 +70,8 @@ from raftkv.server.bootstrap import Bootstrap, OrderedServices, add_parts
 from raftkv.server.environment import Environment
 from raftkv.server.log_repair_service import assemble_repair
 from raftkv.server.node import assemble
-from raftkv.server.node_identity import has_begun, identity_of_new_node
+from raftkv.server.node_discovery import NodeDiscovery
+from raftkv.server.node_identity import founding_agreement, has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
@@ -218,6 +221,17 @@ def _add_node(
 
     authorizer: Authorizer | None = None
 
+    def run_blocking(work: Callable[[], Any]) -> Deferred[Any]:
+        return deferToThreadPool(reactor, reactor.getThreadPool(), work)
+
+    discovery = (
+        NodeDiscovery(live, network, run_blocking=run_blocking, clock=reactor) if config.discovery_source else None
+    )
+
+    def peer_services(identity: Identity, transport: IPeerTransport) -> list[Any]:
+        searches = [discovery.make_search(identity, transport)] if discovery else []
+        return [transport, *searches, StopStep(network.stop_forwarding)]
+
     def security_status() -> dict[str, Any]:
         status = tls.status()
         return {**status, "alarms": [*status.get("alarms", ()), *(authorizer.alarms() if authorizer else ())]}
@@ -258,7 +272,7 @@ def _add_node(
             clock=reactor,
             wall_seconds=time.time,
             config=live.current,
-            run_blocking=lambda work: deferToThreadPool(reactor, reactor.getThreadPool(), work),
+            run_blocking=run_blocking,
         )
         live.subscribe(authorizer.configure)
         etcd = EtcdApi(
@@ -304,8 +318,7 @@ def _add_node(
         except DamagedLog as damage:
             return [repair_services(damage)]
         return [
-            node.transport,
-            StopStep(network.stop_forwarding),
+            *peer_services(node.identity, node.transport),
             node,
             *client_ports(node.identity, node, node.calls()),
             OpenClusterWarning(config, node, reactor),
@@ -318,7 +331,7 @@ def _add_node(
             config, environment(), damage, repaired=lambda: reactor.callLater(0, replace_repair, parts)
         )
         ports = client_ports(repair.identity, repair.waiting, repair.calls())
-        add_parts(parts, (repair.transport, StopStep(network.stop_forwarding), repair, *ports))
+        add_parts(parts, (*peer_services(repair.identity, repair.transport), repair, *ports))
         return parts
 
     def replace_repair(repair: OrderedServices) -> None:
@@ -331,7 +344,7 @@ def _add_node(
         stopped: Deferred[Any] = maybeDeferred(repair.disownServiceParent)
         stopped.addCallback(lambda _: add_parts(services, node_services())).addErrback(failed)
 
-    add_parts(services, [tls, network.make_self_check(config)])
+    add_parts(services, [tls, network.make_self_check(config), *(discovery.make_registrations() if discovery else ())])
     if config.is_alone or has_begun(disk):
         add_parts(services, node_services())
     else:
@@ -345,11 +358,22 @@ def _add_node(
         identity = identity_of_new_node(config, disk, make_id=_make_id)
         unavailable = UnavailableNode(node_id=config.node_id, reason=lambda: bootstrap.reason, seconds=reactor.seconds)
         bootstrap.run_until_start(*client_ports(identity, unavailable, unavailable.calls()))
-        if not config.join:  # a joining node is not a founder, so no other node asks for its state
-            bootstrap.run_until_start(
-                EmptyNodePort(identity=identity, endpoint=raft_port, clock=reactor, limits=network.frame_limits)
+        port = partial(EmptyNodePort, identity=identity, endpoint=raft_port, clock=reactor, limits=network.frame_limits)
+        search: Callable[..., ClusterSearch] | None = None  # with raft.join: no other node asks for its state
+        if discovery and config.discovers_cluster:
+            agreement = founding_agreement(config, identity, disk)
+            bootstrap.run_until_start(port(report=lambda: agreement.report))
+            search = partial(DiscoveredFounding, agreement=agreement, finder=discovery.make_finder(identity))
+        elif not config.join:
+            bootstrap.run_until_start(port())
+            search = partial(
+                Founding,
+                own=identity,
+                peers=config.initial_peers(),
+                ask=partial(network.ask, identity),
+                patience_seconds=3 * config.election_timeout_seconds,
             )
-        _find_cluster(config, reactor, identity, network, bootstrap, fatal)
+        _find_cluster(config, reactor, identity, network, bootstrap, fatal, search)
     log_configuration(config, port_limit=quota.port_limit, open_files=open_files())
 
 
@@ -360,6 +384,7 @@ def _find_cluster(
     network: PeerNetwork,
     bootstrap: Bootstrap,
     fatal: Callable[[BaseException], None],
+    search: Callable[..., ClusterSearch] | None,
 ) -> None:
     """Let a node without data join its cluster, or found one together with the other peers."""
 
@@ -375,15 +400,11 @@ def _find_cluster(
 
     forwarder = network.make_client()
     bootstrap.run_until_start(StopStep(forwarder.stop))
-    if config.join:
+    if search is None:
         bootstrap.ask(joining(lambda: config.join))
         return
-    founding = Founding(
-        own=identity,
-        peers=config.initial_peers(),
-        ask=lambda peer, address: network.ask(identity, peer, address),
+    founding: ClusterSearch = search(
         clock=reactor,
-        patience_seconds=3 * config.election_timeout_seconds,
         founded=bootstrap.start_node,
         rejoin=lambda: bootstrap.find_cluster_too(lambda: joining(lambda: founding.addresses)),
         failed=fatal,

@@ -51,6 +51,19 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FoundingReport:
+    """How far a node without data has agreed with others; see :mod:`raftkv.membership.discovered_founding`.
+
+    :ivar seen: the cluster id of the complete set of founders that it sees; else empty.
+    :ivar promised: the cluster id of the set that it has promised in this attempt; else empty.
+    """
+
+    attempt: int = 0
+    seen: str = ""
+    promised: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
     """The response of a node to one with an empty data directory.
 
@@ -62,6 +75,7 @@ class Standing:
 
     identity: Identity
     holds: bool | None
+    founding: FoundingReport = FoundingReport()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -533,8 +533,13 @@ class PathTests(SynchronousTestCase):
             self.assertIn(f"f, line 3: raft.dataDir: found text {path!r}, expected {remedy}", message)
 
     def test_existing(self) -> None:
-        """field-C1: a directory with the unexpanded name is used, with a warning, since it holds data."""
-        for path, expanded in (("~/data", "/home/kv/data"), ("$HOME/data", "/home/kv/data"), ("$NOWHERE", None)):
+        """B102, field-C1: a directory with the unexpanded name is used, with a warning, since it holds data."""
+        for path, expanded in (
+            ("~/data", "/home/kv/data"),
+            ("$HOME/data", "/home/kv/data"),
+            ("${NOWHERE}", None),
+            ("${NODE}", "n1"),
+        ):
             Path(path).mkdir(parents=True)
             config = self.config(path)
             self.assertEqual((config.data_dir, config.archive_dir), (path, path))

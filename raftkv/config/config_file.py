@@ -15,7 +15,15 @@ from raftkv.errors import ConfigurationError
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
-PATH_KEYS: Final = ("controlSocket", "tls.dir", "auth.initial", "raft.dataDir", "raft.archiveDir", "audit.file")
+PATH_KEYS: Final = (
+    "controlSocket",
+    "tls.dir",
+    "auth.initial",
+    "raft.dataDir",
+    "raft.archiveDir",
+    "audit.file",
+    "discovery.tokenFile",
+)
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
 
 
@@ -135,6 +143,7 @@ def _check(config: NodeConfig, document: YamlDocument) -> None:
     """Check settings that depend on each other."""
     _check_addresses(config, document)
     _check_cluster(config, document)
+    _check_discovery(config, document)
     _check_proportions(config, document)
     if config.has_tls and not config.tls_dir:
         document.refuse("tls.dir", f"the directory with the certificates, as tls.mode is {config.tls_mode}", "tls.dir")
@@ -157,7 +166,7 @@ def _check_addresses(config: NodeConfig, document: YamlDocument) -> None:
 
 def _check_cluster(config: NodeConfig, document: YamlDocument) -> None:
     empty = [key for key in ("raft.peers", "raft.join") if document.has(key)]
-    if empty and not config.peers and not config.join and not _holds_data(config.data_dir):
+    if empty and not (config.peers or config.join or config.discovery_source) and not _holds_data(config.data_dir):
         # A template variable may be empty on all nodes; each would then start its own cluster.
         expected = "the members of the cluster; for a cluster with only this node, remove the key"
         document.refuse(empty[0], expected, *empty, "raft.dataDir")
@@ -171,6 +180,17 @@ def _check_cluster(config: NodeConfig, document: YamlDocument) -> None:
             f"the address that other nodes use for this one, as raft.bindAddr ({config.raft_bind_addr}) names no host",
             "raft.bindAddr",
         )
+
+
+def _check_discovery(config: NodeConfig, document: YamlDocument) -> None:
+    for key in ("discovery.expect", "discovery.tokenFile"):
+        if document.has(key) and not config.discovery_source:
+            document.refuse("discovery.source", f"a source, as {key} is set")
+    if config.discovery_expect and (config.peers or config.join):
+        other = "raft.peers" if config.peers else "raft.join"
+        document.refuse("discovery.expect", f"either discovery.expect or {other}, not both")
+    if config.discovery_token_file and config.discovery_source.startswith("dns:"):
+        document.refuse("discovery.tokenFile", "it only with an etcd or Consul source")
 
 
 def _holds_data(data_dir: str) -> bool:

@@ -154,6 +154,10 @@ class NodeConfig:
     history_max_age_seconds: float = 0.0
     peers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     join: tuple[str, ...] = ()
+    discovery_source: str = ""
+    discovery_expect: int = 0
+    discovery_announce: bool = True
+    discovery_token_file: str = ""
     election_timeout_seconds: float = 1.0
     heartbeat_interval_seconds: float = 0.1
     lease_reads: bool = False
@@ -197,7 +201,12 @@ class NodeConfig:
     @property
     def is_alone(self) -> bool:
         """Whether the node starts a new cluster as its only member."""
-        return not self.join and set(self.peers) <= {self.node_id}
+        return not self.join and not self.discovers_cluster and set(self.peers) <= {self.node_id}
+
+    @property
+    def discovers_cluster(self) -> bool:
+        """Whether ``discovery.source`` decides which cluster the node founds or joins."""
+        return bool(self.discovery_source) and not self.peers and not self.join
 
     @property
     def tick_interval_seconds(self) -> float:

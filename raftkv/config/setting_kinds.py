@@ -18,6 +18,7 @@ from typing import Final, Protocol
 import yaml
 
 from raftkv.config.node_config import NODE_ID_PATTERN, Address
+from raftkv.discovery.source_model import SOURCE_FORMS, SourceName
 
 _TAG: Final = "tag:yaml.org,2002:"
 _NODE_ID = re.compile(NODE_ID_PATTERN)
@@ -146,6 +147,23 @@ class CertificateName:
         text = _written(node)
         if not _CERTIFICATE_NAME.fullmatch(text.replace("{id}", "id", 1)):
             raise InvalidValue(node, self.expected)
+        return text
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoverySource:
+    """The name of a source of addresses."""
+
+    expected: str = SOURCE_FORMS
+
+    def read(self, node: yaml.Node) -> str:
+        text = _written(node)
+        try:
+            SourceName.parse(text)
+        except ValueError as expected:
+            if "@" in text:  # the error must not repeat a password
+                node = yaml.ScalarNode(node.tag, f"***@{text.rpartition('@')[2]}", node.start_mark)
+            raise InvalidValue(node, str(expected)) from None
         return text
 
 

@@ -16,6 +16,7 @@ from raftkv.config.setting_kinds import (
     Boolean,
     CertificateName,
     Choice,
+    DiscoverySource,
     Fraction,
     HostNames,
     Integer,
@@ -150,6 +151,34 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Text("the path of a file"),
         derived="none: starts open",
         doc="YAML file of users, roles and namespaces with which a new cluster starts closed. Set it on all founders.",
+    ),
+    # -- discovery: where the other nodes are
+    Setting(
+        key="discovery.source",
+        field="discovery_source",
+        kind=DiscoverySource(),
+        derived="none",
+        doc="Where to [find the other nodes](discovery.md).",
+    ),
+    Setting(
+        key="discovery.expect",
+        field="discovery_expect",
+        kind=Integer(1, 15),
+        derived="none: the node only joins",
+        doc="Number of nodes that found the cluster, instead of `raft.peers`.",
+    ),
+    Setting(
+        key="discovery.announce",
+        field="discovery_announce",
+        kind=Boolean(),
+        doc="Register the node with an etcd or Consul source.",
+    ),
+    Setting(
+        key="discovery.tokenFile",
+        field="discovery_token_file",
+        kind=Text("the path of a file"),
+        derived="none",
+        doc="File with `user:password` for etcd, or an ACL token for Consul.",
     ),
     # -- raft: the node, its cluster, its data directory, its log and its clocks
     Setting(

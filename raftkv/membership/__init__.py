@@ -6,6 +6,7 @@
 - :mod:`~raftkv.membership.learner_promotion`: promotes learners that have caught up to voters.
 - :mod:`~raftkv.membership.removal_watch`: detects that this node was removed.
 - :mod:`~raftkv.membership.founding`, :mod:`~raftkv.membership.joining`: how a node without data finds its cluster.
+- :mod:`~raftkv.membership.discovered_founding`, :mod:`~raftkv.membership.discovery_services`: ``discovery.source``.
 """
 
 from raftkv.membership.founding import Founding, Rejoin

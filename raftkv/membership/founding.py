@@ -8,7 +8,7 @@ data, and records the incarnations of all that it has met.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from twisted.application.service import Service
@@ -107,12 +107,34 @@ def decide(
     return Found(configuration=Configuration(members=members, voters=frozenset(peers)))
 
 
-class Founding(Service):
-    """Asks the peers until it is clear how this node starts.
+async def ask_all(
+    names: Iterable[str], ask: Callable[[str], Deferred[Standing]], clock: IReactorTime
+) -> tuple[dict[str, Standing], dict[str, str]]:
+    """Ask nodes at once; return their responses, and why the others have not responded."""
+    answers: dict[str, Standing] = {}
+    silent: dict[str, str] = {}
+
+    def answered(standing: Standing, name: str) -> None:
+        answers[name] = standing
+
+    def not_answered(failure: Failure, name: str) -> None:
+        failure.trap(RaftKVError, defer.TimeoutError)
+        silent[name] = str(failure.value) if failure.check(RaftKVError) else "no answer"
+
+    questions = []
+    for name in sorted(names):
+        question = ask(name).addTimeout(_ANSWER_SECONDS, clock)
+        questions.append(question.addCallbacks(answered, not_answered, callbackArgs=(name,), errbackArgs=(name,)))
+    for success, outcome in await DeferredList(questions, consumeErrors=True):
+        if not success and isinstance(outcome, Failure):
+            outcome.raiseException()
+    return answers, silent
+
+
+class ClusterSearch(Service):
+    """Carries out the decisions of a node without data. A subclass asks the other nodes, and decides.
 
     :param own: the identity of this node; its incarnation is on disk already, so that it survives a crash.
-    :param ask: asks one peer, given its name and address.
-    :param patience_seconds: how long to wait for all peers, although a majority would do.
     :param founded: called once if the cluster is new.
     :param rejoin: called once instead if it exists; :attr:`addresses` are nodes that know it.
     :ivar reason: the reason for waiting, as a text for operators.
@@ -126,20 +148,12 @@ class Founding(Service):
         self,
         *,
         own: Identity,
-        peers: Mapping[str, str],
-        ask: Callable[[str, str], Deferred[Standing]],
-        clock: IReactorTime,
-        patience_seconds: float,
         founded: Callable[[Joined], None],
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
         self.reason = "asking the other nodes whether the cluster has begun"
         self._own = own
-        self._peers = peers
-        self._ask = ask
-        self._clock = clock
-        self._patience_seconds = patience_seconds
         self._founded = founded
         self._rejoin = rejoin
         self._failed = failed
@@ -162,29 +176,25 @@ class Founding(Service):
             self._failed(failure.value if isinstance(failure.value, Exception) else RuntimeError(repr(failure.value)))
 
     async def _decide(self) -> None:
-        node_id = self._own.node_id
-        self._log.info(
-            "{node_id} has an empty data directory, and asks {peer} whether the cluster exists",
-            node_id=node_id,
-            peer=", ".join(sorted(self._peers.keys() - {node_id})),
-        )
-        began = self._clock.seconds()
-        pause_seconds = _ROUND_SECONDS
-        while True:
-            answers, silent = await self._ask_all()
-            patient = self._clock.seconds() - began < self._patience_seconds
-            decision = decide(self._own, self._peers, answers, silent=silent, patient=patient)
-            if isinstance(decision, Rejoin):
-                self._know(decision)
-            elif self.addresses:
-                pass  # the nodes that know the cluster are away now, but it still exists
-            elif isinstance(decision, Found):
-                self._begin(decision)
-                return
-            else:
-                self._wait_for(decision.reason)
-            await deferLater(self._clock, pause_seconds)
-            pause_seconds = min(1.5 * pause_seconds, _LONGEST_ROUND_SECONDS)
+        raise NotImplementedError
+
+    def _carry_out(self, decision: Found | Rejoin | Wait, cluster_id: str) -> bool:
+        """Return whether the search is over.
+
+        :param cluster_id: of the cluster that this node would found.
+        """
+        if not self.running:
+            return True  # a cancelled probe counts as unanswered, so its round ends normally
+        if isinstance(decision, Rejoin):
+            self._know(decision)
+        elif self.addresses:
+            pass  # the nodes that know the cluster are away now, but it still exists
+        elif isinstance(decision, Found):
+            self._begin(decision, cluster_id)
+            return True
+        else:
+            self._wait_for(decision.reason)
+        return False
 
     def _know(self, decision: Rejoin) -> None:
         is_new = not self.addresses
@@ -198,18 +208,18 @@ class Founding(Service):
             )
             self._rejoin()
 
-    def _begin(self, decision: Found) -> None:
+    def _begin(self, decision: Found, cluster_id: str) -> None:
         met = sorted(name for name, member in decision.configuration.members.items() if member.incarnation)
         self._log.info(
             "{node_id} founds cluster {cluster_id} together with {peer}",
             node_id=self._own.node_id,
-            cluster_id=self._own.cluster_id,
+            cluster_id=cluster_id,
             peer=", ".join(name for name in met if name != self._own.node_id),
         )
         self._founded(
             Joined(
                 incarnation=self._own.incarnation,
-                cluster_id=self._own.cluster_id,
+                cluster_id=cluster_id,
                 configuration=decision.configuration,
             )
         )
@@ -219,23 +229,48 @@ class Founding(Service):
             self.reason = reason
             self._log.warn("{node_id} cannot start yet: {reason}", node_id=self._own.node_id, reason=reason)
 
-    async def _ask_all(self) -> tuple[dict[str, Standing], dict[str, str]]:
-        """Ask all peers at once; only responses of one round count together."""
-        answers: dict[str, Standing] = {}
-        silent: dict[str, str] = {}
 
-        def answered(standing: Standing, name: str) -> None:
-            answers[name] = standing
+class Founding(ClusterSearch):
+    """Asks the nodes of ``raft.peers`` until it is clear how this node starts.
 
-        def not_answered(failure: Failure, name: str) -> None:
-            failure.trap(RaftKVError, defer.TimeoutError)
-            silent[name] = str(failure.value) if failure.check(RaftKVError) else "no answer"
+    :param ask: asks one peer, given its name and address.
+    :param patience_seconds: how long to wait for all peers, although a majority would do.
+    """
 
-        questions = []
-        for name in sorted(self._peers.keys() - {self._own.node_id}):
-            question = self._ask(name, self._peers[name]).addTimeout(_ANSWER_SECONDS, self._clock)
-            questions.append(question.addCallbacks(answered, not_answered, callbackArgs=(name,), errbackArgs=(name,)))
-        for success, outcome in await DeferredList(questions, consumeErrors=True):
-            if not success and isinstance(outcome, Failure):
-                outcome.raiseException()
-        return answers, silent
+    def __init__(
+        self,
+        *,
+        own: Identity,
+        peers: Mapping[str, str],
+        ask: Callable[[str, str], Deferred[Standing]],
+        clock: IReactorTime,
+        patience_seconds: float,
+        founded: Callable[[Joined], None],
+        rejoin: Callable[[], None],
+        failed: Callable[[Exception], None],
+    ) -> None:
+        super().__init__(own=own, founded=founded, rejoin=rejoin, failed=failed)
+        self._peers = peers
+        self._ask = ask
+        self._clock = clock
+        self._patience_seconds = patience_seconds
+
+    async def _decide(self) -> None:
+        node_id = self._own.node_id
+        self._log.info(
+            "{node_id} has an empty data directory, and asks {peer} whether the cluster exists",
+            node_id=node_id,
+            peer=", ".join(sorted(self._peers.keys() - {node_id})),
+        )
+        began = self._clock.seconds()
+        pause_seconds = _ROUND_SECONDS
+        while True:
+            answers, silent = await ask_all(
+                self._peers.keys() - {node_id}, lambda name: self._ask(name, self._peers[name]), self._clock
+            )
+            patient = self._clock.seconds() - began < self._patience_seconds
+            decision = decide(self._own, self._peers, answers, silent=silent, patient=patient)
+            if self._carry_out(decision, self._own.cluster_id):
+                return
+            await deferLater(self._clock, pause_seconds)
+            pause_seconds = min(1.5 * pause_seconds, _LONGEST_ROUND_SECONDS)

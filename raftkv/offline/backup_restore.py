@@ -83,6 +83,10 @@ def restore(
     :raises raftkv.errors.StorageError: the directory cannot be written; it is then empty.
     """
     refuse_used(disk)
+    if config.discovers_cluster:  # each node would become a cluster of its own
+        raise ConfigurationError(
+            "discovery.source: a restore needs the members; use a file with raft.peers instead of discovery.expect"
+        )
     if config.join:
         raise ConfigurationError(
             f"raft.join: {config.node_id} joins a running cluster; restore the nodes of raft.peers, start them, and "

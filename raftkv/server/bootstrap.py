@@ -17,7 +17,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.interfaces import Joined
-from raftkv.membership import Founding, Joining
+from raftkv.membership import Joining
+from raftkv.membership.founding import ClusterSearch
 
 
 class OrderedServices(MultiService):
@@ -95,7 +96,7 @@ class Bootstrap:
         self._make_node = make_node
         self._fatal = fatal
         self._parts: list[Any] = []
-        self._asking: Founding | Joining | None = None
+        self._asking: ClusterSearch | Joining | None = None
 
     @property
     def reason(self) -> str:
@@ -107,12 +108,12 @@ class Bootstrap:
         self._parts += parts
         add_parts(self._services, parts)
 
-    def ask(self, asking: Founding | Joining) -> None:
+    def ask(self, asking: ClusterSearch | Joining) -> None:
         """Run the service that finds the cluster."""
         self._asking = asking
         self.run_until_start(asking)
 
-    def find_cluster_too(self, asking: Callable[[], Founding | Joining]) -> None:
+    def find_cluster_too(self, asking: Callable[[], ClusterSearch | Joining]) -> None:
         """Run another service that finds the cluster, created from the result of the first one."""
         # In a separate turn, since the first one is still running its own code and could be stopped by this.
         self._clock.callLater(0, self._try, lambda: self.ask(asking()))

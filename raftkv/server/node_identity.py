@@ -13,7 +13,17 @@ from raftkv.config import NodeConfig, cluster_id_of_peers
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Identity, IDisk, Joined, Recovered
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
-from raftkv.persistence.data_directory import Meta, check_meta, load_joined, load_meta, open_directory, store_joined
+from raftkv.membership.discovered_founding import FoundingAgreement
+from raftkv.persistence.data_directory import (
+    JOINED_FILE,
+    Meta,
+    check_meta,
+    load_joined,
+    load_meta,
+    open_directory,
+    store_joined,
+)
+from raftkv.persistence.file_access import read_note, write_note
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.configuration import Configuration, Member
 
@@ -39,8 +49,19 @@ def identity_of_new_node(
     if joined is None:
         joined = Joined(incarnation=make_id())
         store_joined(disk, joined)
-    cluster_id = "" if config.join else cluster_id_of_peers(config.initial_peers())
+    cluster_id = "" if config.join or config.discovers_cluster else cluster_id_of_peers(config.initial_peers())
     return identity_of(config, cluster_id, joined.incarnation, feature_level)
+
+
+def founding_agreement(config: NodeConfig, identity: Identity, disk: IDisk) -> FoundingAgreement:
+    """Return the state of a new node that uses discovery. It is stored beside the incarnation."""
+    note = read_note(disk, JOINED_FILE) or {}
+    return FoundingAgreement(
+        identity,
+        expect=config.discovery_expect,
+        stored=note.get("agreement"),
+        store=lambda agreement: write_note(disk, JOINED_FILE, {**note, "agreement": agreement}),
+    )
 
 
 def identity_of(
@@ -103,10 +124,11 @@ def check_members(config: NodeConfig, joined: Joined | None, meta: Meta, recover
     :raises raftkv.errors.ConfigurationError: the log names no members, and the directory was created for other peers.
     """
     knows = recovered.snapshot is not None or bool(recovered.configurations)
-    if config.join:
+    if config.join or config.discovers_cluster:
         if joined is None and not knows:
+            setting = "raft.join" if config.join else "discovery.source"
             raise ConfigurationError(
-                "raft.join: the data directory was created with raft.peers, and lists no members; expected raft.peers"
+                f"{setting}: the data directory was created with raft.peers, and lists no members; expected raft.peers"
             )
         return
     if config.is_alone or meta.former_cluster_id or (joined is not None and not joined.is_founder):

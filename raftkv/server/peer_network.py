@@ -59,6 +59,7 @@ class PeerNetwork:
         )
         self._reactor = reactor
         self._endpoint = endpoint
+        self._probe_warnings = RateLimitedLog(_log, clock=reactor)
         self._forwarder: RpcForwarder | None = None
         live.subscribe(self._reloaded)
 
@@ -121,15 +122,15 @@ class PeerNetwork:
         """The limits of connections to the Raft port."""
         return self._settings.limits
 
-    def ask(self, identity: Identity, peer: str, address: str) -> Deferred[Standing]:
-        """Ask a node whether it has data."""
+    def ask(self, identity: Identity, peer: str | None, address: str) -> Deferred[Standing]:
+        """Ask a node whether it has data; ``peer`` is ``None`` if any node may respond."""
         return probe_state(
             self._connect(address),
             peer=peer,
             identity=identity,
             clock=self._reactor,
             limits=self.frame_limits,
-            warnings=RateLimitedLog(_log, clock=self._reactor),
+            warnings=self._probe_warnings,
         )
 
     def stop_forwarding(self) -> Deferred[None]:

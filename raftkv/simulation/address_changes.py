@@ -51,6 +51,34 @@ class WatchedPeerService(PeerService):
         super().received(messages)
 
 
+def with_real_transport(environment: Environment, streams: StreamNetwork) -> Environment:
+    """Return an environment whose node runs the real protocols of the Raft port."""
+
+    def transport(
+        identity: Identity, source: ISnapshotSource, sink: ISnapshotSink, current_term: Callable[[], int]
+    ) -> PeerService:
+        environment.transport(identity, source, sink, current_term)  # for clients and the RPC port
+        clock = environment.clock
+        if not isinstance(clock, NodeClock):
+            raise TypeError("expected the clock of a simulated node")
+        service = WatchedPeerService(
+            identity=identity,
+            endpoint=streams.server(identity.raft_addr, clock),
+            connect=lambda address: streams.client(address, clock),
+            clock=clock,
+            random=random.Random(environment.random.getrandbits(64)),
+            settings=PeerSettings(limits=FrameLimits()),
+            source=source,
+            sink=sink,
+            current_term=current_term,
+        )
+        service.network = streams.network
+        clock.callLater(0, service.startService)
+        return service
+
+    return replace(environment, transport=transport)
+
+
 class AddressChanges(WeightedFaultSchedule):
     """Changes the addresses of the nodes of one cluster, and keeps their configuration files."""
 
@@ -165,30 +193,7 @@ class AddressChangeSimulation(Simulation):
 
     def _compose(self, config: NodeConfig, environment: Environment) -> Replica:
         """Assemble a node that uses simulated TCP connections between members."""
-
-        def transport(
-            identity: Identity, source: ISnapshotSource, sink: ISnapshotSink, current_term: Callable[[], int]
-        ) -> PeerService:
-            environment.transport(identity, source, sink, current_term)  # for clients and the RPC port
-            clock = environment.clock
-            if not isinstance(clock, NodeClock):
-                raise TypeError("expected the clock of a simulated node")
-            service = WatchedPeerService(
-                identity=identity,
-                endpoint=self._streams.server(identity.raft_addr, clock),
-                connect=lambda address: self._streams.client(address, clock),
-                clock=clock,
-                random=random.Random(environment.random.getrandbits(64)),
-                settings=PeerSettings(limits=FrameLimits()),
-                source=source,
-                sink=sink,
-                current_term=current_term,
-            )
-            service.network = self.cluster.network
-            clock.callLater(0, service.startService)
-            return service
-
-        return self._compose_node(config, replace(environment, transport=transport))
+        return self._compose_node(config, with_real_transport(environment, self._streams))
 
     def _run_with_faults(self) -> None:
         self.corruption.end()

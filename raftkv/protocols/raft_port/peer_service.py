@@ -24,7 +24,7 @@ from raftkv.protocols.raft_port.outgoing_snapshots import OutgoingSnapshots
 from raftkv.protocols.raft_port.peer_links import PeerLink, PeerLinks, PeerSettings
 from raftkv.protocols.raft_port.raft_codec import decode
 from raftkv.protocols.raft_port.snapshot_transfer import IncomingSnapshot, ISnapshotSink, ISnapshotSource
-from raftkv.protocols.raft_port.state_probe import send_state
+from raftkv.protocols.raft_port.state_probe import is_discovery_probe, send_state
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import (
@@ -366,7 +366,7 @@ class IncomingPeerProtocol(HandshakeProtocol):
         """Refuse a node with the name of this one: this node itself, or a misconfigured one."""
         if self._service.has_left:
             raise Refused(f"{self._identity.node_id!r} was removed from the cluster")
-        if hello.identity.node_id == self._identity.node_id:
+        if hello.identity.node_id == self._identity.node_id and not is_discovery_probe(hello):
             raise Refused(f"its name is {hello.identity.node_id!r}, which is this node's name")
         if hello.purpose is Purpose.SNAPSHOT and self._service.is_installing():
             raise Refused("another snapshot is being installed")
@@ -374,10 +374,12 @@ class IncomingPeerProtocol(HandshakeProtocol):
             self._service.check_level(hello.identity)
 
     def accepts_other_cluster(self, hello: Hello) -> bool:
-        """Accept a state probe of a member that has lost its disk.
+        """Accept a state probe for discovery, or of a member that has lost its disk.
 
         Such a member derives its cluster id from ``raft.peers``, which may have changed since the cluster was founded.
         """
+        if is_discovery_probe(hello):
+            return True
         return hello.purpose is Purpose.PROBE and self._service.is_named(hello.identity.node_id)
 
     def handshake_done(self, hello: Hello) -> None:

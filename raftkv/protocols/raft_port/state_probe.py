@@ -2,6 +2,8 @@
 
 The probe goes to the peer's Raft port. The peer's response to the handshake is one message.
 :mod:`raftkv.membership.founding` decides what follows from the responses.
+
+A probe for a discovered address has no cluster id, and any node responds to it: also the asking node itself.
 """
 
 from __future__ import annotations
@@ -18,36 +20,42 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.errors import ProtocolViolation
-from raftkv.interfaces import Identity, Standing
+from raftkv.interfaces import FoundingReport, Identity, Standing
 from raftkv.protocols.connecting import ListeningPort, ProtocolFactory, Unreachable
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 
-STANDING: Final = 0  # (STANDING, holds)
+STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised])
 _MAX_CONNECTIONS: Final = 256
 
 
-def send_state(connection: HandshakeProtocol, *, holds: bool | None) -> None:
+def is_discovery_probe(hello: Hello) -> bool:
+    """Return whether a connection only asks which node has this address."""
+    return hello.purpose is Purpose.PROBE and not hello.identity.cluster_id
+
+
+def send_state(connection: HandshakeProtocol, *, holds: bool | None, founding: FoundingReport | None = None) -> None:
     """Respond to a state probe, and close.
 
     :param holds: see :class:`~raftkv.interfaces.Standing`.
     """
-    connection.send_message((STANDING, holds))
+    more = () if founding is None else (founding.attempt, founding.seen, founding.promised)
+    connection.send_message((STANDING, holds, *more))
     connection.close()
 
 
 class StateProbe(HandshakeProtocol):
     """The connection of one state probe.
 
-    :param peer: the member that has to respond.
+    :param peer: the member that has to respond; ``None`` for any node.
     :param done: called once, with the response or an error.
     """
 
     def __init__(
         self,
         *,
-        peer: str,
+        peer: str | None,
         done: Callable[[Standing | Unreachable], None],
         identity: Identity,
         clock: IReactorTime,
@@ -68,7 +76,7 @@ class StateProbe(HandshakeProtocol):
 
     def check_peer(self, hello: Hello) -> None:
         """Refuse another node than the member."""
-        if hello.identity.node_id != self._peer:
+        if self._peer not in (None, hello.identity.node_id):
             raise Refused(f"it is {hello.identity.node_id!r}, not {self._peer!r}")
 
     def accepts_other_cluster(self, hello: Hello) -> bool:
@@ -88,7 +96,10 @@ class StateProbe(HandshakeProtocol):
         types = tuple(map(type, message)) if type(message) is tuple else ()
         if types[:2] not in ((int, bool), (int, NoneType)) or message[0] != STANDING or self.peer_hello is None:
             raise ProtocolViolation("malformed response to a state probe")
-        self._end(Standing(identity=self.peer_hello.identity, holds=message[1]))
+        founding = FoundingReport()
+        if types[2:5] == (int, str, str):
+            founding = FoundingReport(attempt=message[2], seen=message[3], promised=message[4])
+        self._end(Standing(identity=self.peer_hello.identity, holds=message[1], founding=founding))
         self.close()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -104,7 +115,7 @@ class StateProbe(HandshakeProtocol):
 def probe_state(
     endpoint: IStreamClientEndpoint,
     *,
-    peer: str,
+    peer: str | None,
     identity: Identity,
     clock: IReactorTime,
     limits: FrameLimits,
@@ -143,16 +154,18 @@ def probe_state(
 class EmptyNodeProtocol(HandshakeProtocol):
     """An incoming connection of a node with an empty data directory, which responds only to state probes."""
 
+    founding: FoundingReport | None = None
+
     def check_peer(self, hello: Hello) -> None:
         """Refuse all other purposes."""
-        if hello.identity.node_id == self._identity.node_id:
+        if hello.identity.node_id == self._identity.node_id and not is_discovery_probe(hello):
             raise Refused(f"its name is {hello.identity.node_id!r}, which is this node's name")
         if hello.purpose is not Purpose.PROBE:
             raise Refused(f"{self._identity.node_id!r} has not started yet; its data directory is empty")
 
     def handshake_done(self, hello: Hello) -> None:
         """Respond."""
-        send_state(self, holds=False)
+        send_state(self, holds=False, founding=self.founding)
 
     def handle_message(self, message: Any) -> None:
         """Refuse any further message."""
@@ -164,13 +177,21 @@ class EmptyNodePort(Service):
 
     :param identity: of this node.
     :param endpoint: listens on ``raft.bindAddr``.
+    :param report: returns the progress of a node that founds its cluster by discovery.
     """
 
     _log = Logger()
 
     def __init__(
-        self, *, identity: Identity, endpoint: IStreamServerEndpoint, clock: IReactorTime, limits: FrameLimits
+        self,
+        *,
+        identity: Identity,
+        endpoint: IStreamServerEndpoint,
+        clock: IReactorTime,
+        limits: FrameLimits,
+        report: Callable[[], FoundingReport | None] = lambda: None,
     ) -> None:
+        self._report = report
         self._identity = identity
         self._clock = clock
         self._limits = limits
@@ -190,7 +211,7 @@ class EmptyNodePort(Service):
         return self._port.stop(lambda connection: connection.abort())
 
     def _build(self) -> EmptyNodeProtocol:
-        return EmptyNodeProtocol(
+        connection = EmptyNodeProtocol(
             identity=self._identity,
             dials_for=None,
             accepts=(Purpose.RAFT, Purpose.SNAPSHOT, Purpose.PROBE),
@@ -198,3 +219,5 @@ class EmptyNodePort(Service):
             limits=self._limits,
             warnings=self._warnings,
         )
+        connection.founding = self._report()
+        return connection

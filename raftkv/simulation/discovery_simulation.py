@@ -1,0 +1,265 @@
+"""Simulates one node more than ``discovery.expect``, with a source that shows each node another, changing part (B96).
+
+There may never be two clusters. After the faults there has to be one, which then survives a lost disk and a change of
+all addresses (B94). The nodes use their real protocols on the Raft port.
+"""
+
+from __future__ import annotations
+
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from raftkv.config import NodeConfig
+from raftkv.discovery.source_model import usable_addresses
+from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
+from raftkv.membership import Joining, join_request
+from raftkv.membership.discovered_founding import DiscoveredFounding, FoundingAgreement
+from raftkv.membership.discovery_services import LATER_QUERY_SECONDS, MemberSearch, NodeFinder
+from raftkv.persistence.data_directory import store_joined
+from raftkv.protocols.framing import FrameLimits
+from raftkv.protocols.raft_port.state_probe import EmptyNodePort, probe_state
+from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.server.environment import Environment
+from raftkv.server.node import assemble
+from raftkv.server.node_identity import founding_agreement, has_begun, identity_of_new_node
+from raftkv.server.replica import Replica
+from raftkv.simulation.address_changes import with_real_transport
+from raftkv.simulation.checked_cluster import CheckedCluster
+from raftkv.simulation.checkers import Violation
+from raftkv.simulation.outcome import Outcome, count_disks
+from raftkv.simulation.shrinking import COMPLETE, Reduction
+from raftkv.testing.clock import NodeClock
+from raftkv.testing.cluster import ClusterSettings, Life
+from raftkv.testing.network import NetworkSettings
+from raftkv.testing.streams import StreamNetwork
+from raftkv.testing.transport import SimulatedForwarder
+
+_FAULT_SECONDS: Final = 20.0
+_log = Logger()
+
+
+class DiscoveringCluster(CheckedCluster):
+    """Nodes that know only their source.
+
+    :ivar counts: of faults, by kind.
+    """
+
+    def __init__(self, seed: int, *, keep_trace: bool) -> None:
+        self._expect = (3, 3, 2, 5)[seed % 4]
+        super().__init__(
+            settings=ClusterSettings(nodes=self._expect + 1),
+            network_settings=NetworkSettings(max_delay_seconds=(0.002, 0.02, 0.05)[seed % 3]),
+            seed=seed,
+            compose=self._assemble,
+            keep_trace=keep_trace,
+        )
+        self.counts: Counter[str] = Counter()
+        self.adapt = self._with_discovery
+        self._streams = StreamNetwork(self.network)
+        self._hosts = {name: name for name in self.names}
+        self._views = dict.fromkeys(self.names, self.names)  # the nodes that the source shows to each
+        self._cluster_id = ""
+        self._promised = {""}
+        self._faults_end = 0.0
+
+    # -- the run -----------------------------------------------------------------------------------------------------
+
+    def simulate(self, fault_seconds: float) -> None:
+        """Inject faults, and then require progress."""
+        self._faults_end = fault_seconds
+        self.start_all()
+        while self.clock.seconds() < fault_seconds:
+            fault = self.random.choice([*[self._hide_one] * 4, self._garble_view, self._restart, self._cut_link])
+            self.counts[fault.__name__.lstrip("_")] += 1
+            fault(self.random.choice(self.names))
+            self.clock.run_until(self.clock.seconds() + self.random.uniform(0, 2.5))
+        self._views = dict.fromkeys(self.names, self.names)
+        self.clock.run_until(self.clock.seconds() + 10)
+        self.counts["founded under faults" if self._cluster_id else "founded afterwards"] += 1
+        if not self._cluster_id:
+            extra = self.random.choice(self.names)
+            self.crash(extra, power_loss=False)
+            self._hide_one(extra)
+            self._require(lambda: bool(self._cluster_id), "the expected nodes found a cluster")
+            self._views = dict.fromkeys(self.names, self.names)
+            self.start(extra)
+        self._require(self._is_complete, "all nodes are voters")
+        for name in self.names:
+            self.crash(name, power_loss=True)
+            self._hosts[name] = f"{name}-moved"
+        self.lose_disk(self.random.choice(self.names))
+        self.start_all()
+        self._require(self._is_complete, "all nodes are voters at their new addresses")
+
+    def _hide_one(self, hidden: str) -> None:
+        self._views = {name: [each for each in self.names if each != hidden] for name in self.names}
+
+    def _garble_view(self, name: str) -> None:
+        self._views[name] = self.random.sample(self.names, self.random.choice((0, 1, self._expect, self._expect)))
+
+    def _restart(self, name: str) -> None:
+        self.crash(name, power_loss=True)
+        self.clock.callLater(self.random.uniform(0, 4), self.start, name)
+
+    def _cut_link(self, name: str) -> None:
+        self.network.block(name, self.random.choice([each for each in self.names if each != name]))
+        self.clock.callLater(self.random.uniform(0, 4), self.network.heal)
+
+    def _report(self, agreement: FoundingAgreement) -> FoundingReport:
+        """Return the response to a probe. The first promise of a set may not arrive."""
+        if agreement.report.promised not in self._promised:
+            self._promised.add(agreement.report.promised)
+            self._maybe_isolate(agreement.own.node_id)
+        return agreement.report
+
+    def _maybe_isolate(self, name: str) -> None:
+        """Let the others see a complete set without the node that is one step ahead of them."""
+        if self.clock.seconds() >= self._faults_end or self.random.random() < 0.4:
+            return
+        self.counts["isolate"] += 1
+        self.network.partition([name], [each for each in self.names if each != name])
+        self.clock.callLater(6, self.network.heal)
+        self._hide_one(name)
+        self.clock.callLater(0, self._restart, self.random.choice(self.names))
+
+    def _require(self, condition: Callable[[], bool], what: str) -> None:
+        deadline = self.clock.seconds() + 4 * LATER_QUERY_SECONDS
+        while not condition():
+            if self.clock.seconds() > deadline:
+                raise Violation("no progress", what)
+            self.clock.run_until(self.clock.seconds() + 0.5)
+
+    def _is_complete(self) -> bool:
+        configuration = self.committed_configuration()
+        voters = {
+            (each.raft_addr, each.incarnation) for each in map(configuration.members.__getitem__, configuration.voters)
+        }
+        return (
+            voters == {(self._address_of(name), node.incarnation) for name, node in self.nodes.items()}
+            and all(node.raft is not None and node.raft.configuration == configuration for node in self.nodes.values())
+            and not configuration.is_joint
+        )
+
+    # -- the nodes ---------------------------------------------------------------------------------------------------
+
+    def start(self, name: str) -> None:
+        """Start a node; without data, it looks for its cluster first."""
+        node = self.nodes[name]
+        if node.is_running or has_begun(node.disk):
+            super().start(name)
+            return
+        config, clock = self.config(name), NodeClock(self.clock, name=name, rate=node.rate)
+        life = node.life = Life(clock=clock)
+        self._owners[clock] = (name, life)
+        identity = identity_of_new_node(config, node.disk, make_id=lambda: f"{node.random.getrandbits(128):032x}")
+        process = life.process = self.network.join(identity, clock)
+        agreement = founding_agreement(config, identity, node.disk)
+        begin, failed = partial(self._begin, name, life), partial(self.node_failed, name)
+        founding: DiscoveredFounding = DiscoveredFounding(
+            agreement=agreement,
+            finder=self._finder(identity, clock),
+            clock=clock,
+            founded=begin,
+            rejoin=lambda: joining.startService(),
+            failed=failed,
+        )
+        joining = Joining(
+            request=join_request(config, identity.incarnation, feature_level=identity.feature_level),
+            addresses=lambda: founding.addresses,
+            forwarder=SimulatedForwarder(self.network, process),
+            clock=clock,
+            joined=begin,
+            refused=failed,
+        )
+        endpoint = self._streams.server(identity.raft_addr, clock)
+        EmptyNodePort(
+            identity=identity,
+            endpoint=endpoint,
+            clock=clock,
+            limits=FrameLimits(),
+            report=partial(self._report, agreement),
+        ).startService()
+        clock.run(founding.startService)
+
+    def _begin(self, name: str, life: Life, joined: Joined) -> None:
+        self.trace.note(f"{name} begins in {joined.cluster_id}")
+        if self._cluster_id not in ("", joined.cluster_id):
+            raise Violation("two clusters", f"{name} belongs to {joined.cluster_id}, others to {self._cluster_id}")
+        if not self._cluster_id:
+            self._maybe_isolate(name)
+        self._cluster_id = joined.cluster_id
+        store_joined(self.nodes[name].disk, joined)
+        self.clock.callLater(0, self._bootstrapped, name, life)
+
+    def _assemble(self, config: NodeConfig, environment: Environment) -> Replica:
+        node, clock = assemble(config, with_real_transport(environment, self._streams)), environment.clock
+        assert isinstance(clock, NodeClock)
+        finder = self._finder(replace(node.identity, cluster_id=""), clock)
+        MemberSearch(cluster_id=self._cluster_id, transport=node.transport, finder=finder, clock=clock).startService()
+        return node
+
+    def _finder(self, identity: Identity, clock: NodeClock) -> NodeFinder:
+        warnings = RateLimitedLog(_log, clock=clock)
+
+        def look_up() -> Deferred[tuple[str, ...]]:
+            listed = [self._address_of(name) for name in self._views[identity.node_id]]
+            return deferLater(clock, self.random.uniform(0, 0.3), usable_addresses, listed)
+
+        def ask(address: str) -> Deferred[Standing]:
+            endpoint = self._streams.client(address, clock)
+            return probe_state(
+                endpoint, peer=None, identity=identity, clock=clock, limits=FrameLimits(), warnings=warnings
+            )
+
+        return NodeFinder("simulated", look_up=look_up, ask=ask, clock=clock)
+
+    def _address_of(self, name: str, port: int = 8082) -> str:
+        return f"{self._hosts[name]}:{port}"
+
+    def _with_discovery(self, config: NodeConfig) -> NodeConfig:
+        return replace(
+            config,
+            peers={},
+            discovery_source="simulated",
+            discovery_expect=self._expect,
+            raft_advertised_addr=self._address_of(config.node_id),
+            rpc_advertised_addr=self._address_of(config.node_id, 8081),
+        )
+
+
+def run_discovery_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
+    """Simulate one seed; of a reduction, only the time applies."""
+    began, failure, details = time.process_time(), "", ""
+    cluster = DiscoveringCluster(seed, keep_trace=keep_trace)
+    try:
+        cluster.simulate(_FAULT_SECONDS if reduction.seconds is None else reduction.seconds)
+    except Exception as error:
+        failure, details = f"{type(error).__name__}: {error}".splitlines()[0], traceback.format_exc()
+    return Outcome(
+        seed=seed,
+        failure=failure,
+        details=details,
+        digest=cluster.trace.digest(),
+        simulated_seconds=cluster.clock.seconds(),
+        cpu_seconds=time.process_time() - began,
+        events=cluster.clock.events,
+        terms=len(cluster.safety_checker.leaders),
+        entries=len(cluster.safety_checker.committed),
+        operations={},
+        faults=dict(cluster.counts),
+        network=dict(cluster.network.counts),
+        disks=count_disks(cluster),
+        situations=frozenset(cluster.coverage.situations),
+        steps=frozenset(cluster.coverage.steps),
+        injected=[],
+        lines=cluster.trace.lines,
+    )

@@ -1,0 +1,83 @@
+"""One short case for each source; ``tests/acceptance/test_discovery_matrix.py`` has all combinations."""
+
+from __future__ import annotations
+
+import pickle
+
+from raftkv.client import KVClient, NativeClient, RequestTimeout, sync
+from raftkv.client.discovered_route import client_source
+from tests.discovery.source_servers import serve_tcp
+from tests.functional.discovering import DiscoveryTestCase
+
+
+class SourceTests(DiscoveryTestCase):
+    """Nodes, clients and the command."""
+
+    async def test_dns(self) -> None:
+        """B94, B85: a cluster with TLS is founded through DNS; it and its clients survive a change of all addresses."""
+        await self.found_and_move(self.names.source, tls=True)
+
+    def test_etcd(self) -> None:
+        """A node is found in a real etcd while it runs."""
+        self.check_registration(f"etcd:{self.start_etcd().url}/kv/test")
+
+    def test_consul(self) -> None:
+        """A node is found in a real Consul while it runs."""
+        self.check_registration(f"consul:{self.start_consul().url}/kv")
+
+    def check_registration(self, source: str) -> None:
+        """Found a cluster of one, and stop it."""
+        [node] = self.make_nodes(source, 1, expect=1)
+        self.start(node)
+        self.variables = {"RAFTKV_DISCOVER": source}
+        self.assertEqual(self.raftkv("incr", "n").stdout, "1\n")
+        self.assertEqual(node.stop(), 0)
+        self.assertIn("it lists no nodes", self.raftkv("get", "n").stderr)
+
+
+class ClientTests(DiscoveryTestCase):
+    """Sources that do not lead to a cluster."""
+
+    async def test_empty_source(self) -> None:
+        """B95: a write fails with the source's problem and a certain outcome; so does a watch of a pickled client."""
+        for kind in (KVClient, NativeClient):
+            client = kind(discover=self.names.source, timeout=0.2)
+            self.addCleanup(client.close)
+            error = await self.assertFailure(client.set("k", "v"), RequestTimeout)
+            self.assertEqual(error.outcome, "not_applied")
+            self.assertIn(f"no addresses from {self.names.source}", str(error))
+        with pickle.loads(pickle.dumps(sync.KVClient(discover=self.names.source, timeout=0.2))) as blocking:
+            self.assertRaisesRegex(RequestTimeout, "no addresses", blocking.watch("k").ready)
+
+    async def test_no_plain_text(self) -> None:
+        """B83: with TLS, nodes, clients and the command send only a TLS handshake to a discovered address."""
+        [node] = self.make_nodes(self.names.source, 1, tls=True)
+        received: dict[str, set[bytes]] = {"raft": set(), "rpc": set(), "http": set()}
+        ports = {name: [serve_tcp(self, lambda peer, name=name: received[name].add(peer.recv(1)))] for name in received}
+        self.names.publish(**ports)
+        node.start()
+        for kind, port in ((KVClient, "http"), (NativeClient, "rpc")):
+            client = kind(discover=self.names.source, ca=self.certs.authority_path, timeout=0.2)
+            self.addCleanup(client.close)
+            while not any(received[port]):
+                await self.assertFailure(client.get("k"), RequestTimeout)
+        self.call(f"get k --discover {self.names.source} --ca {self.certs.authority_path}", status=1)
+        self.wait_for_reason(node, "TLS")
+        self.assertEqual([first - {b""} for first in received.values()], [{b"\x16"}] * 3)
+
+    def test_prefix_for_tls(self) -> None:
+        """B83: ``https+``, or a given address with TLS, gives URLs with TLS and with names of the domain."""
+        self.names.publish(http=[1])
+        plain, secure = (client_source(prefix + self.names.source, has_tls=False, ca=None) for prefix in ("", "https+"))
+        for source in (secure, plain.with_tls()):
+            self.assertEqual(source.looking_up("http")(), ["https://host.kv.test:1"])
+
+    def test_invalid(self) -> None:
+        """A client needs an address or a valid source, and the command only one of them."""
+        for kind in (sync.KVClient, NativeClient):
+            self.assertRaisesRegex(ValueError, "no address", kind)
+            self.assertRaisesRegex(ValueError, "dns:NAME", kind, discover="kv.test")
+        self.assertIn("dns:NAME", self.call("get k --discover kv.test", status=2))
+        self.assertIn(
+            "not both", self.call(f"--discover {self.names.source} get k -a {self.make_node().url}", status=2)
+        )
