@@ -135,6 +135,18 @@ class FullDiskTests(EngineTestCase):
         self.assert_has(self.acknowledged)
         self.assertLessEqual(len(self.disk.names("engine")), 3)
 
+    def test_slow_commit(self) -> None:
+        """Writes slow down before the overlay is full."""
+        self.begin(engine_overlay_bytes=10_000, snapshot_threshold_bytes=10**6)
+        life = self.cluster.nodes["n1"].life
+        assert life is not None
+        *_, commit_worker, _ = life.workers
+        commit_worker.stall()
+        self.write(25)
+        began = self.cluster.clock.seconds()
+        self.assertEqual(self.write(5), "")
+        self.assertGreater(self.cluster.clock.seconds() - began, 1)
+
     def test_load_waits_for_space(self) -> None:
         """B112: a snapshot that does not fit into the engine is loaded when there is space."""
         self.begin(engine="memory")

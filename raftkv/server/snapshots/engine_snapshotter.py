@@ -31,6 +31,8 @@ from raftkv.snapshot.snapshot_format import SnapshotHead
 
 _KEPT_COMMITS: Final = 2
 _PREFETCHED_ENTRIES: Final = 32
+_THROTTLE_SECONDS: Final = 4.0  # the free part of a nearly full overlay would last so long at the allowed rate
+_MAX_PAUSE_SECONDS: Final = 0.25
 _RETRY_SECONDS: Final = 5.0  # after a job that lacked space; at most one snapshot interval
 _CATCH_UP_SECONDS: Final = 3600.0  # for how long the log after an exported snapshot is kept for followers that need it
 
@@ -73,6 +75,7 @@ class EngineSnapshotter(Snapshotter):
         self._is_committing = False
         self._lacks_commits = False  # they were removed, and the state is about to be replaced
         self._was_overlay_full = False
+        self._free_bytes = overlay_bytes  # of the overlay, after the last slice of entries
         self._loading: Deferred[Store] | None = None
         self._load_pause: Deferred[None] | None = None
         self._damage: CorruptData | None = None
@@ -87,6 +90,7 @@ class EngineSnapshotter(Snapshotter):
     def startService(self) -> None:
         super().startService()
         self._jobs.start()
+        self._state_machine().throttle = self._throttle
         self._note_snapshots()
 
     async def _stop(self) -> None:
@@ -147,6 +151,15 @@ class EngineSnapshotter(Snapshotter):
             )
         self._was_overlay_full = is_full
         return is_full
+
+    def _throttle(self) -> float:
+        """Slow down writes that outrun a commit, so that a bulk load is not refused."""
+        state_machine = self._state_machine()
+        free_bytes = self._overlay_bytes - overlay_of(state_machine.store).size_bytes
+        growth_bytes, self._free_bytes = max(self._free_bytes - free_bytes, 0), free_bytes
+        if not self.is_busy or free_bytes > self._overlay_bytes // 4 or self._given_up or state_machine.is_restoring:
+            return 0.0
+        return round(min(_THROTTLE_SECONDS * growth_bytes / max(free_bytes, 1), _MAX_PAUSE_SECONDS), 3)
 
     def soft_state_changed(self, state: object) -> None:
         """Nothing to do."""

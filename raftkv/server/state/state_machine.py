@@ -40,6 +40,7 @@ class StateMachine:
     :param digest_interval: the digest of the state is recorded at each index that is a multiple of it, and after each
         entry without commands, which a leader proposes to get digests. Equal on all nodes, so that they can compare.
     :ivar store: the current state; replaced as a whole when a snapshot is restored.
+    :ivar throttle: if set, it returns after each slice of entries for how many seconds further ones wait.
     :ivar apply_seconds: time spent applying entries since the start.
     """
 
@@ -59,6 +60,7 @@ class StateMachine:
         self.applied_entries = 0
         self.applied_commands = 0
         self.apply_seconds = 0.0
+        self.throttle: Callable[[], float] | None = None
         self._clock = clock
         self._load = load
         self._discard = discard
@@ -143,6 +145,8 @@ class StateMachine:
             self._apply_one(entry)
         self.apply_seconds += self._clock.seconds() - began
         self._serve_readers()
+        if self.throttle is not None and self._next_slice is None and (pause_seconds := self.throttle()):
+            self._next_slice = self._clock.callLater(pause_seconds, self._work_off)
         if self._backlog and self._next_slice is None and self._loading is None:
             self._next_slice = self._clock.callLater(0, self._work_off)
 
