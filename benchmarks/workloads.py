@@ -160,8 +160,12 @@ def _growing_works() -> Iterator[Workload]:
 
 
 WORKLOADS: Final = (*_main_works(), *_growing_works())
-#: For a brief run: the main workloads, and the largest values and cluster.
-BRIEF: Final = tuple(work for work in WORKLOADS if work.chart in (None, ("value bytes", 65536), ("nodes", 5)))
+#: For a brief run: the main workloads, and the largest values and cluster. etcd takes minutes for a million keys.
+BRIEF: Final = tuple(
+    replace(work, keys=200_000, title=work.title.replace("a million", "200,000")) if work.kind == "snapshot" else work
+    for work in WORKLOADS
+    if work.chart in (None, ("value bytes", 65536), ("nodes", 5))
+)
 
 
 def chosen(names: tuple[str, ...]) -> tuple[Workload, ...]:

@@ -1,4 +1,4 @@
-"""Serves the plain puts and reads of one caller in one turn of the reactor together, as the RPC port does.
+"""Serves the plain puts and reads that one caller sends at the same time together, as the RPC port does.
 
 They share an admission, and a proposal or a read barrier; each has its own result and revision. The barrier is
 requested after the last read has arrived, so all of them are linearizable.
@@ -19,6 +19,8 @@ from raftkv.kvstore.commands import error_of_result
 
 MAX_CALLS: Final = 64  #: in one batch
 
+_ENOUGH_CALLS: Final = 32  # fewer wait for another turn while their number grows
+_MAX_TURNS: Final = 4
 _PUT: Final = "/etcdserverpb.KV/Put"
 _RANGE: Final = "/etcdserverpb.KV/Range"
 _CALL_BYTES: Final = 256  # what limits.maxPendingBytes adds for each command
@@ -46,7 +48,7 @@ class CallBatch:
 
 
 class CallBatches:
-    """Collects calls until the reactor has read all connections.
+    """Collects calls while they keep arriving. It waits for no time, only for turns of the reactor.
 
     :param start: admits a complete batch and calls :meth:`serve`, or serves its calls one by one.
     """
@@ -82,7 +84,12 @@ class CallBatches:
         batch.callbacks.append(done)
         return True
 
-    def _start_all(self) -> None:
+    def _start_all(self, earlier_count: int = 1, turn: int = 1) -> None:
+        # Clients react to the responses of a batch one after the other, and each proposal costs as much as ten puts.
+        count = sum([len(batch.requests) for batch in self._collected])
+        if earlier_count < count < _ENOUGH_CALLS and turn < _MAX_TURNS:
+            self._member.clock.callLater(0, self._start_all, count, turn + 1)
+            return
         collected, self._collected, self._open = self._collected, [], {}
         for batch in collected:
             self._start(batch)

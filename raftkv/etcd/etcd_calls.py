@@ -41,7 +41,7 @@ _T = TypeVar("_T")
 _log: Final = Logger()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)  # one for each request to the gateway: frozen and with keywords, it takes four times as long
 class CallContext:
     """The metadata of a call.
 

@@ -35,6 +35,8 @@ _EARNED_PER_MESSAGE: Final = 4
 _BYTES_PER_EARNED: Final = 2048
 _MAX_EARNED: Final = 2 * _EARNED_PER_MESSAGE * MAX_STREAMS
 
+_REOPEN_BYTES: Final = WINDOW_BYTES // 4
+_HAS_PREFIX: Final = frames.PADDED | frames.HAS_PRIORITY
 _PAYLOAD_BYTES: Final = {frames.PRIORITY: 5, frames.RST_STREAM: 4, frames.PING: 8, frames.WINDOW_UPDATE: 4}
 _OF_CONNECTION: Final = frozenset({frames.SETTINGS, frames.PING, frames.GOAWAY})
 _OF_STREAM: Final = frozenset({frames.PRIORITY, frames.RST_STREAM})
@@ -194,7 +196,7 @@ class Http2Session:
         self._input = data[position:]
 
     def _headers(self, flags: int, stream_id: int, block: bytes) -> None:
-        if flags & (frames.PADDED | frames.HAS_PRIORITY):
+        if flags & _HAS_PREFIX:
             block = frames.without_padding(block, flags)
         if not stream_id & 1:
             raise _violation(f"expected an odd stream id, got {stream_id}")
@@ -245,7 +247,7 @@ class Http2Session:
     def _data(self, flags: int, stream_id: int, data: bytes) -> None:
         size_bytes = len(data)
         self._unacknowledged_bytes += size_bytes
-        if self._unacknowledged_bytes > WINDOW_BYTES // 4:
+        if self._unacknowledged_bytes > _REOPEN_BYTES:
             self._open_window(0, self._unacknowledged_bytes)
             self._unacknowledged_bytes = 0
         if flags & frames.PADDED:
@@ -263,7 +265,7 @@ class Http2Session:
             stream.is_receiving = False
         else:
             stream.unacknowledged_bytes += size_bytes
-            if stream.unacknowledged_bytes > WINDOW_BYTES // 4:
+            if stream.unacknowledged_bytes > _REOPEN_BYTES:
                 self._open_window(stream_id, stream.unacknowledged_bytes)
                 stream.unacknowledged_bytes = 0
             if not data:
@@ -395,7 +397,7 @@ class Http2Session:
             self._reset(stream.stream_id, Http2Code.NO_ERROR)  # asks the client to stop sending (RFC 9113, 8.1)
 
     def take_output(self) -> bytes:
-        """Return the next bytes for the client; empty if there are none, or if the windows are closed."""
+        """Return the next bytes for the client; fewer than :data:`OUTPUT_BYTES` if no more can be sent now."""
         while self._sendable and self._window_bytes and len(self._output) < OUTPUT_BYTES:
             self._dequeue_frame(self._sendable.pop(next(iter(self._sendable))))
         data = bytes(self._output)

@@ -91,9 +91,9 @@ class EtcdGateway:
         exchange.body = b""  # free the memory: the requests have their own copy
         headers = exchange.headers
         context = CallContext(
-            token=headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
-            requires_leader=headers.get(b"grpc-metadata-hasleader") == b"true",
-            peer=exchange.peer,
+            headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
+            headers.get(b"grpc-metadata-hasleader") == b"true",
+            exchange.peer,
         )
         if method.streams_responses:
             lines = _JsonLines(exchange, method, self._limits.watch_buffer_bytes)

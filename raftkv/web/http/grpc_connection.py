@@ -27,7 +27,7 @@ from raftkv.etcd.etcd_errors import EtcdError, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code, Http2Error
-from raftkv.http2.http2_session import Http2Session, Http2Stream
+from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session, Http2Stream
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.sending import limit_silence, send_at_once
 from raftkv.transport.connection_facts import facts_of
@@ -229,17 +229,19 @@ class GrpcCall(Http2Stream):
     def _serve(self, message: bytes) -> None:
         """Serve the only request."""
         self._input = self.incomplete_since = None
-        self._count_input(0)
+        connection = self._connection
+        connection.incomplete_bytes -= self._counted_bytes
+        self._counted_bytes = 0
         request = self._decode(message)
         if request is None:
             return
         if self._method.streams_responses:
             self._open().receive(request)
         else:
-            abandon = self._connection.etcd.call(self.route, request, self._context, self._answer)
+            abandon = connection.etcd.call(self.route, request, self._context, self._answer)
             if not self._is_over:
                 self._abandon = abandon
-        self._connection.check_turn()
+        connection.check_turn()
 
     def _count_input(self, size_bytes: int) -> None:
         self._connection.incomplete_bytes += size_bytes - self._counted_bytes
@@ -394,7 +396,6 @@ class GrpcConnection(Protocol):
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
         self.is_closed = False
-        self._closed_seconds = 0.0
         # input
         self.incomplete_bytes = 0
         self.interrupted: GrpcCall | None = None
@@ -416,8 +417,7 @@ class GrpcConnection(Protocol):
         """Take over a transport on which data has arrived, so that the facts of TLS are known."""
         self._tcp = cast(Any, self.transport)  # see HttpConnection
         self._tcp.registerProducer(self, True)
-        self._peer = facts_of(self._tcp)
-        self.last_context = CallContext(peer=self._peer)
+        self.last_context = CallContext(peer=facts_of(self._tcp))
         if self._refusal:
             self._reject(Http2Error(Http2Code.ENHANCE_YOUR_CALM, self._refusal))
         elif self._site.is_stopping:
@@ -508,10 +508,12 @@ class GrpcConnection(Protocol):
     def _flush(self) -> None:
         self._will_flush = False
         session = self.session
-        while session.unsent_bytes and not self.is_choked and not self.is_closed and (data := session.take_output()):
+        while not self.is_choked and not self.is_closed and (data := session.take_output()):
             send_at_once(self._tcp, data)
             if self.is_choked:
                 self._choked_bytes = len(data)
+            elif len(data) < OUTPUT_BYTES:
+                break
         if self.is_choked or self._unread_since is not None:
             self.count_unread()
 
@@ -526,7 +528,7 @@ class GrpcConnection(Protocol):
         if api.access_log:
             self._log.info(
                 "{peer} {route} {status} {size_bytes}",
-                peer=self._peer.host,
+                peer=self.last_context.peer.host,
                 route=f"POST {route}",
                 status=status,
                 size_bytes=size_bytes,
@@ -574,7 +576,7 @@ class GrpcConnection(Protocol):
         """Act on the time-outs that have passed. Clients enforce their deadlines precisely, so a second will do."""
         now_seconds = self._site.now_seconds
         if self.is_closed:
-            if now_seconds >= self._closed_seconds + LINGER_SECONDS:
+            if now_seconds >= self._active_seconds + LINGER_SECONDS:
                 self.abort()
             return
         try:
@@ -632,7 +634,7 @@ class GrpcConnection(Protocol):
 
     def _reject(self, error: Http2Error) -> None:
         """Report a violation, stop reading, and close after the client had time to read the reason."""
-        self._site.note_violation(self._peer.host, str(error))
+        self._site.note_violation(self.last_context.peer.host, str(error))
         self._cancel_calls()
         self.session.go_away(error.code, str(error))
         self._flush()
@@ -646,7 +648,7 @@ class GrpcConnection(Protocol):
 
     def _stop_serving(self) -> None:
         self.is_closed = self.session.is_paused = True
-        self._closed_seconds = self._seconds()
+        self._active_seconds = self._seconds()
         if self._next_turn is not None:
             self._next_turn.cancel()
             self._next_turn = None

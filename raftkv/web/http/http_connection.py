@@ -163,6 +163,15 @@ class HttpConnection(Protocol):
     :ivar spared_until: before this time the connection is not closed in favour of others, even if it is idle.
     """
 
+    # With more than 30 attributes in its dictionary, Python is slower to find the attributes and methods of an object.
+    __slots__ = (
+        *("_access_log", "_block", "_body", "_buffer", "_channel", "_connection_line", "_counted_bytes", "_exchange"),
+        *("_expired", "_has_dropped", "_head", "_http2", "_is_advancing", "_is_choked", "_is_chunked", "_is_closing"),
+        *("_is_first_request", "_is_reading", "_keeps_open", "_klein_requests", "_limits", "_method", "_minor"),
+        *("_next_turn", "_out", "_out_bytes", "_outgoing", "_peer", "_position", "_read", "_refusal", "_site"),
+        *("_target", "_tcp", "deadline", "spared_until"),
+    )
+
     _log = Logger()
 
     def __init__(self, site: ConnectionSite) -> None:
