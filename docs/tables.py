@@ -20,6 +20,7 @@ _SECTIONS = (
     ("tls.", "TLS"),
     ("auth.", "Accounts"),
     ("audit.", "Audit"),
+    ("encryption.", "Encryption"),
     ("raft.", "Raft"),
     ("discovery.", "Discovery"),
     ("history.", "History"),

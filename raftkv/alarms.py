@@ -120,6 +120,12 @@ ALARMS: Final = (
         advice="check the path, its permissions and the free space",
         page="accounts.md#audit",
     ),
+    Alarm(
+        name="encryption_key",
+        meaning="the node cannot catch up, since it lacks the key of the leader's snapshot",
+        advice="copy the leader's key file to the node, and reload it",
+        page="encryption.md#missing-keys",
+    ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),
     _nearly_full("leases_nearly_full", "leases", "limits.maxLeases"),
     _nearly_full("lock_waiters_nearly_full", "lock requests", "limits.maxLockWaiters"),

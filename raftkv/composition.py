@@ -57,6 +57,8 @@ from raftkv.persistence.data_directory import (
 from raftkv.persistence.disk import LOCK_FILE, LocalDisk
 from raftkv.persistence.disk_reserve import RESERVE_FILE
 from raftkv.persistence.hard_state import HARD_STATE_FILE
+from raftkv.persistence.key_file import MasterKeys, load_keys
+from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.persistence.worker import SyncLatency, ThreadWorker
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
@@ -208,6 +210,8 @@ def _add_node(
         config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
     )
     live.subscribe_checked(tls.prepare)
+    keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
+    live.subscribe_checked(lambda config: keyring.prepare(_master_keys(config)))
     raft_socket, rpc_socket, http_socket = endpoints
     raft_port = TlsListener(tls, raft_socket, "raft")
     rpc_port = TlsListener(tls, rpc_socket, "rpc")
@@ -261,6 +265,7 @@ def _add_node(
             ),
             tls_status=security_status,
             archive=_archive(config, reactor),
+            keyring=keyring,
         )
 
     def client_ports(identity: Identity, node: Replica | UnavailableNode, calls: Calls) -> list[Any]:
@@ -429,6 +434,12 @@ def _engine(config: NodeConfig, reactor: Any, open_files: int) -> EngineEnvironm
         commit_worker=ThreadWorker(reactor, "raftkv-commit"),
         export_worker=ThreadWorker(reactor, "raftkv-export"),
     )
+
+
+def _master_keys(config: NodeConfig) -> MasterKeys:
+    if config.encryption_key_file and config.engine != "memory":  # a reload leaves the running engine in force
+        raise ConfigurationError(f"encryption.keyFile: this node runs {config.engine}, which needs an encrypted disk")
+    return load_keys(config.encryption_key_file)
 
 
 def _archive(config: NodeConfig, reactor: Any) -> ArchiveEnvironment | None:

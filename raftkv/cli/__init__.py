@@ -53,6 +53,7 @@ COMMANDS = {
         "run": ("run_command", "Run a node in the foreground."),
         "config": ("config_command", "Check a configuration file, or show its settings."),
         "certs": ("certs_command", "Create, renew and revoke certificates for TLS."),
+        "keys": ("key_file_commands", "Create and rotate the keys for encryption at rest."),
         "completion": ("completion_command", "Print a script that completes commands and keys in a shell."),
     },
     "Operation": {
@@ -72,7 +73,7 @@ COMMANDS = {
 _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in section.items()}
 _AS_JSON = f"{__name__}.as_json"  # a key of the context's ``meta``
 #: Names that other stores use, with ours.
-_SYNONYMS = {"put": "set", "del": "delete", "rm": "delete", "list": "ls", "keys": "ls", "endpoint": "status"}
+_SYNONYMS = {"put": "set", "del": "delete", "rm": "delete", "list": "ls", "endpoint": "status"}
 
 
 class LazyCommands(click.Group):

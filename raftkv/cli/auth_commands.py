@@ -15,6 +15,7 @@ from raftkv.cli.argument_parsing import check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.connection_settings import TOKEN_VARIABLE, store_token, stored_token
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
+from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import cell_text, print_table, progress_bar
 from raftkv.errors import RaftKVError, Unauthenticated
 
@@ -165,11 +166,14 @@ def apply(calls: ClusterCalls, file: str) -> None:
     type=click.Path(exists=True, file_okay=False),
     help="Read this log archive instead of the cluster. Can be repeated.",
 )
+@key_file_option
 @cluster_command
-def audit(calls: ClusterCalls, /, limit: int | None, archives: Sequence[str], **filters: Any) -> None:
+def audit(
+    calls: ClusterCalls, /, limit: int | None, archives: Sequence[str], keys_path: str | None, **filters: Any
+) -> None:
     """List who changed accounts and keys, or only the keys that begin with PREFIX; the oldest change first."""
     query = {name: value for name, value in {**filters, "namespace": calls.settings.namespace}.items() if value}
-    entries = _archived_entries(archives, query) if archives else _entries(calls, query)
+    entries = _archived_entries(archives, query, keys_path) if archives else _entries(calls, query)
     if not calls.as_json:
         entries = ({**each, "subject": each["key"] or each.get("name")} for each in entries)
     calls.show_rows(islice(entries, limit), ("revision", "time", "user", "address", "action", "namespace", "subject"))
@@ -187,7 +191,9 @@ def _entries(calls: ClusterCalls, query: dict[str, Any]) -> Iterator[dict[str, A
             yield from page["entries"]
 
 
-def _archived_entries(archives: Sequence[str], query: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _archived_entries(
+    archives: Sequence[str], query: dict[str, Any], keys_path: str | None
+) -> Iterator[dict[str, Any]]:
     from raftkv.offline.archive_audit import archived_entries
     from raftkv.persistence.disk import LocalDisk
     from raftkv.reading.audit_trail import AuditQuery
@@ -195,6 +201,8 @@ def _archived_entries(archives: Sequence[str], query: dict[str, Any]) -> Iterato
     disks = [LocalDisk(path, read_only=True) for path in archives]
     selection = AuditQuery(**{**query, "prefix": query.get("prefix", "").encode()})
     with progress_bar("reading") as progress:  # ends before the first line is printed
-        entries = archived_entries(disks, selection, lambda what, done, total: progress(done, total))
+        entries = archived_entries(
+            disks, selection, lambda what, done, total: progress(done, total), keyring_of(keys_path)
+        )
         first = list(islice(entries, _PAGE_SIZE))
     return (entry.document() for entry in chain(first, entries))

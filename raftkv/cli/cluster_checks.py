@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from raftkv.alarms import ALARMS
+from raftkv.persistence.key_file import needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
 
@@ -68,6 +69,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield _versions(answers)
     yield from _ports(answers, silent)
     yield from _alarms(answers)
+    yield from _encryption(answers)
     yield from _machines({name: status["machine"] for name, status in answers.items() if status.get("machine")})
 
 
@@ -102,6 +104,19 @@ def _alarms(answers: Statuses) -> Iterator[Finding]:
             yield problem("alarms", f"{name}: {alarm}", "see the manual of that node's version")
     if not raised:
         yield ok("alarms", "none")
+
+
+def _encryption(answers: Statuses) -> Iterator[Finding]:
+    if not any(map(needs_keys, answers.values())):
+        return
+    reported = {name: status["encryption"] for name, status in answers.items() if status.get("encryption")}
+    used = {name: sorted({keys["active"], *keys["in_use"]}) for name, keys in reported.items()}
+    first, *others = {key for keys in used.values() for key in keys}
+    if others:
+        found = ", ".join(f"{name} uses {_and(keys)}" for name, keys in used.items())
+        yield warning("encryption", found, "reload all nodes with the same key file, and take a snapshot on each")
+    else:
+        yield ok("encryption", f"the files of {_and(list(used))} have the key {first}")
 
 
 def _machines(machines: Statuses) -> Iterator[Finding]:

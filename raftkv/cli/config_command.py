@@ -103,10 +103,10 @@ def _count(number: int, noun: str) -> str:
 @click.command()
 @cluster_command
 def reload(calls: ClusterCalls) -> None:
-    """Make one node read its configuration file and its certificates again: the first one that answers.
+    """Make one node read its configuration file, certificates and keys again: the first one that answers.
 
-    Changes of tls.*, limits.*, audit.*, httpHosts and raft.logLevel take effect at once; the others are listed. An
-    invalid file changes nothing.
+    Changes of tls.*, limits.*, audit.*, encryption.*, httpHosts and raft.logLevel take effect at once; the others are
+    listed. An invalid file changes nothing.
     """
     node = calls.connect()
     node.close()

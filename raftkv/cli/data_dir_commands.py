@@ -16,6 +16,7 @@ import click
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
+from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.errors import ConfigurationError, StorageError
 from raftkv.offline.cluster_recovery import SurvivorState, create_cluster_of_one, read_survivor
 from raftkv.offline.directory_inspection import DirectoryReport, facts, inspect, record_facts, records
@@ -35,14 +36,15 @@ def wal() -> None:
 
 @wal.command(short_help="Check the log in DATA_DIR.")
 @_directory
+@key_file_option
 @json_option
-def check(data_dir: str, as_json: bool) -> None:
+def check(data_dir: str, keys_path: str | None, as_json: bool) -> None:
     """Show the contents of the log in DATA_DIR and check it for damage.
 
     The exit status is 0 without damage, 1 with damage, and 2 if the log cannot be checked.
     """
     with _looking_at(data_dir) as disk:
-        findings = inspect(disk)
+        findings = inspect(disk, keyring_of(keys_path))
     click.echo(json.dumps(facts(findings), indent=2, sort_keys=True) if as_json else _as_text(findings))
     if not findings.is_sound:
         raise SystemExit(1)
@@ -50,12 +52,13 @@ def check(data_dir: str, as_json: bool) -> None:
 
 @wal.command(short_help="Print the records of the log in DATA_DIR.")
 @_directory
+@key_file_option
 @json_option
 @click.option("--from", "first", type=click.IntRange(1), default=1, help="Index of the first entry to print.")
 @click.option(
     "--to", "last", type=click.IntRange(1), help="Index of the last entry to print.  [default: the end of the log]"
 )
-def dump(data_dir: str, as_json: bool, first: int, last: int | None) -> None:
+def dump(data_dir: str, keys_path: str | None, as_json: bool, first: int, last: int | None) -> None:
     """Print the records of the log in DATA_DIR, one per line, in the order in which they were written.
 
     Entries that later records have replaced are included. Keys and values are not printed. The exit status is that of
@@ -70,7 +73,7 @@ def dump(data_dir: str, as_json: bool, first: int, last: int | None) -> None:
             click.echo(json.dumps(line, sort_keys=True) if as_json else _record_line(line))
 
     with _looking_at(data_dir) as disk:
-        survey = records(disk, visit)
+        survey = records(disk, visit, keyring_of(keys_path))
     for gap in survey.gaps:
         click.echo(f"damage: {gap.path}: bytes {gap.start} to {gap.stop}: {gap.reason}", err=True)
     if survey.gaps:
@@ -163,9 +166,18 @@ def _record_line(line: dict[str, Any]) -> str:
     default="",
     help="Raft address for future members.  [default: the previous one]",
 )
+@key_file_option
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON; needs --yes.")
-def recover(data_dir: str, force_new_cluster: bool, node_id: str, raft_addr: str, yes: bool, as_json: bool) -> None:
+def recover(
+    data_dir: str,
+    force_new_cluster: bool,
+    node_id: str,
+    raft_addr: str,
+    keys_path: str | None,
+    yes: bool,
+    as_json: bool,
+) -> None:
     """Make a cluster of one from DATA_DIR after the majority is PERMANENTLY lost.
 
     Stop the node first, and copy the directory. Acknowledged writes that only the lost nodes had are lost. The lost
@@ -177,14 +189,15 @@ def recover(data_dir: str, force_new_cluster: bool, node_id: str, raft_addr: str
         raise click.ClickException(f"there is no directory {data_dir}")
     disk = LocalDisk(data_dir)
     try:
+        settings = LogSettings(keyring=keyring_of(keys_path))
         disk.prepare()
-        survivor = read_survivor(disk, node_id=node_id, settings=LogSettings())
+        survivor = read_survivor(disk, node_id=node_id, settings=settings)
         if not as_json:
             click.echo(_survivor_text(survivor, disk.root))
         if not yes:
             click.confirm("Make a new cluster of one from this directory?", abort=True)
         new = create_cluster_of_one(
-            disk, survivor, raft_addr=raft_addr, make_id=lambda: secrets.token_hex(16), settings=LogSettings()
+            disk, survivor, raft_addr=raft_addr, make_id=lambda: secrets.token_hex(16), settings=settings
         )
     except (ConfigurationError, StorageError) as error:
         raise click.ClickException(str(error)) from None

@@ -249,6 +249,8 @@ def feature_level(calls: ClusterCalls, level: int | None) -> None:
 
 def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -> str:
     """Make a member take a snapshot at a feature level; return why that failed, or nothing."""
+    from raftkv.persistence.key_file import needs_keys
+
     url = calls.member_urls(cluster).get(name)
     if url is None:
         return "its HTTP address is unknown"
@@ -261,6 +263,9 @@ def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -
             [url], follow_leader=False, timeout=_SNAPSHOT_SECONDS, attempt_timeout=_SNAPSHOT_SECONDS
         ) as client:
             client.request("POST", "/v1/snapshots")
-            return "a client has raised the level again" if client.status().raw.get("feature_level", 0) > level else ""
+            status = client.status().raw
+            if needs_keys(status):
+                return "it still uses encryption"
+            return "a client has raised the level again" if status.get("feature_level", 0) > level else ""
     except RaftKVError as error:
         return failure_of(error).message

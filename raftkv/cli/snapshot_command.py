@@ -16,6 +16,7 @@ from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.backup_download import fetch
 from raftkv.cli.client_calls import cluster_options, json_option, take_calls
 from raftkv.cli.failures import Failure
+from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import counted, progress_bar
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
@@ -23,6 +24,7 @@ from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile
 from raftkv.offline.backup_file import BackupFile, backup_facts
 from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore
 from raftkv.persistence.disk import LocalDisk
+from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
 
 _MAX_MARGIN: Final = 2**40  # revisions must stay within the integers of every JSON parser
@@ -84,14 +86,15 @@ def save(file: str, consistency: str, **options: Any) -> None:
 
 @snapshot.command(short_help="Verify the backup in FILE and describe it.")
 @click.argument("file", type=click.Path(dir_okay=False))
+@key_file_option
 @json_option
-def status(file: str, as_json: bool) -> None:
+def status(file: str, keys_path: str | None, as_json: bool) -> None:
     """Verify every byte of the backup in FILE and describe it.
 
-    The exit status is 0 if it is valid, and 1 if it is damaged or not a backup.
+    The exit status is 0 if it is valid, and 1 if it is damaged, not a backup, or its key is missing.
     """
     with _told_plainly(), progress_bar("checking") as progress:
-        facts = backup_facts(_place(file), lambda what, done, of: progress(done, of))
+        facts = backup_facts(_place(file, keyring_of(keys_path)), lambda what, done, of: progress(done, of))
     if as_json:
         _print_json(facts)
         return
@@ -147,7 +150,7 @@ def restore_(
     """Create the data directory of one node of a NEW cluster from the backup in FILE.
 
     Run it for each node of the new cluster, with the same FILE, options and raft.peers, and then start all nodes.
-    Without FILE, a snapshot in the archive is used.
+    Without FILE, a snapshot in the archive is used. Encrypted files need encryption.keyFile in the configuration.
     """
     if to_revision is not None and to_time is not None:
         raise click.UsageError("--to-revision and --to-time cannot be combined")
@@ -160,12 +163,14 @@ def restore_(
         config = load_config(config_path)
         for warning in config.warnings:
             click.echo(f"Warning: {warning}", err=True)
+        keyring = keyring_of(config.encryption_key_file)
         disk = _new_directory(config)
         try:
             rebuilt = rebuild_state(
-                base=None if file is None else _place(file),
+                base=None if file is None else _place(file, keyring),
                 archives=[LocalDisk(path, read_only=True) for path in archives],
                 target=target,
+                keyring=keyring,
                 progress=lambda what, done, of: progress(done, of),
             )
             made = restore(
@@ -175,7 +180,7 @@ def restore_(
                 margin=margin,
                 token=token,
                 make_id=lambda: secrets.token_hex(16),
-                settings=LogSettings(),
+                settings=LogSettings(keyring=keyring),
             )
         finally:
             disk.release()
@@ -231,9 +236,9 @@ def _restored_text(facts: dict[str, Any]) -> str:
 # -- shared --------------------------------------------------------------------------------------------------------
 
 
-def _place(file: str) -> StoredFile:
+def _place(file: str, keyring: Keyring) -> StoredFile:
     folder, name = os.path.split(os.path.abspath(file))
-    return StoredFile(disk=LocalDisk(folder, read_only=True), file=name)
+    return StoredFile(disk=LocalDisk(folder, read_only=True), file=name, keyring=keyring)
 
 
 def _milliseconds(text: str) -> int:

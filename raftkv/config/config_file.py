@@ -22,6 +22,7 @@ PATH_KEYS: Final = (
     "raft.dataDir",
     "raft.archiveDir",
     "audit.file",
+    "encryption.keyFile",
     "discovery.tokenFile",
 )
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
@@ -145,6 +146,9 @@ def _check(config: NodeConfig, document: YamlDocument) -> None:
     _check_cluster(config, document)
     _check_discovery(config, document)
     _check_proportions(config, document)
+    if config.encryption_key_file and config.engine != "memory":
+        expected = f"no key file with raft.engine: {config.engine}, which needs an encrypted disk instead"
+        document.refuse("encryption.keyFile", expected, "raft.engine")
     if config.has_tls and not config.tls_dir:
         document.refuse("tls.dir", f"the directory with the certificates, as tls.mode is {config.tls_mode}", "tls.dir")
 

@@ -171,6 +171,7 @@ class NodeConfig:
     tls_node_name: str = DEFAULT_NODE_NAME
     login_ttl_seconds: float = 43_200.0
     max_staleness_seconds: float = 60.0
+    encryption_key_file: str = ""
     audit_file: str = ""
     audit_level: Literal["refusals", "writes", "all"] = "refusals"
     etcd_api: bool = True

@@ -58,7 +58,10 @@ class Setting:
     @property
     def is_reloadable(self) -> bool:
         """Whether a reload applies a change, without a restart."""
-        return self.key.startswith(("tls.", "limits.", "audit.")) or self.key in ("raft.logLevel", "httpHosts")
+        return self.key.startswith(("tls.", "limits.", "audit.", "encryption.")) or self.key in (
+            "raft.logLevel",
+            "httpHosts",
+        )
 
     @property
     def default(self) -> object:
@@ -411,6 +414,14 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="audit_level",
         kind=Choice(("refusals", "writes", "all")),
         doc="Requests that `audit.file` records; `writes` includes refusals.",
+    ),
+    # -- encryption at rest
+    Setting(
+        key="encryption.keyFile",
+        field="encryption_key_file",
+        kind=Text("the path of a file"),
+        derived="none",
+        doc="File with the keys that encrypt the log, snapshots, archive and backups.",
     ),
     # -- limits: what a node accepts, and how long it waits
     Setting(

@@ -227,9 +227,22 @@ def store_meta(disk: IDisk, meta: Meta) -> None:
     write_whole(disk, META_FILE, encode_meta(meta))
 
 
+def refuse_engine_files(disk: IDisk, meta: Meta) -> None:
+    """Refuse to encrypt a directory in which a storage engine keeps plain text.
+
+    :raises raftkv.errors.ConfigurationError: it has such files.
+    """
+    if meta.format_version == ENGINE_FORMAT_VERSION:
+        raise ConfigurationError(
+            f"{disk.root} has the files of a storage engine, which cannot be encrypted; "
+            "first start the node with raft.engine: memory and without a key file"
+        )
+
+
 def mark_encrypted(disk: IDisk, *, is_encrypted: bool) -> Meta:
     """Record in ``meta`` whether the directory may have encrypted files, and return its new content."""
     meta = load_existing_meta(disk)
+    refuse_engine_files(disk, meta)
     version = ENCRYPTED_FORMAT_VERSION if is_encrypted else FORMAT_VERSION
     if meta.format_version != version:
         meta = replace(meta, format_version=version)

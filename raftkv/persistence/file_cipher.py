@@ -87,7 +87,8 @@ def key_id_of(label: bytes) -> str:
     return label[:MAX_ID_BYTES].rstrip(b"\0").decode("latin-1").encode("unicode_escape").decode() or NO_KEY
 
 
-def _only_reads(length: int) -> bytes:
+def no_random_bytes(length: int) -> bytes:
+    """Stand in for the random bytes of a keyring that encrypts nothing."""
     raise InvariantViolation("a keyring without random bytes cannot encrypt")
 
 
@@ -98,10 +99,12 @@ class Keyring:
     that: :class:`~raftkv.persistence.node_keyring.NodeKeyring`.
 
     :param random_bytes: returns so many unpredictable bytes; not needed for reading.
+    :ivar lacks_key: whether a received snapshot could not be decrypted with the present keys.
     """
 
-    def __init__(self, keys: MasterKeys | None = None, random_bytes: Callable[[int], bytes] = _only_reads) -> None:
+    def __init__(self, keys: MasterKeys | None = None, random_bytes: Callable[[int], bytes] = no_random_bytes) -> None:
         self.keys = keys or MasterKeys()
+        self.lacks_key = False
         self._random_bytes = random_bytes
 
     def new_cipher(self, key_id: str | None = None, salt: bytes = b"") -> FileCipher:
@@ -138,6 +141,11 @@ class Keyring:
     @property
     def tracks_files(self) -> bool:
         """Whether it is worth reading files for :meth:`report`."""
+        return False
+
+    @property
+    def is_rotating(self) -> bool:
+        """Whether files with other keys than the active one are known."""
         return False
 
     def hold(self, folder: str, key_id: str | None = None) -> str:

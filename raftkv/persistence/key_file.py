@@ -10,7 +10,7 @@ import base64
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from raftkv.errors import ConfigurationError
 
@@ -36,6 +36,12 @@ class MasterKeys:
     active: str = NO_KEY
     by_id: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     path: str = ""
+
+
+def needs_keys(status: Mapping[str, Any]) -> bool:
+    """Return whether the node with this status has or writes encrypted files."""
+    keys = status.get("encryption")
+    return keys is not None and {keys["active"], *keys["in_use"]} != {NO_KEY}
 
 
 def load_keys(path: str | None) -> MasterKeys:

@@ -9,9 +9,15 @@ from typing import Any
 
 from raftkv.errors import ConfigurationError, KeyUnavailable
 from raftkv.interfaces import IDisk
-from raftkv.persistence.data_directory import ENCRYPTED_FORMAT_VERSION, SNAPSHOT_FOLDER, Meta, mark_encrypted
+from raftkv.persistence.data_directory import (
+    ENCRYPTED_FORMAT_VERSION,
+    SNAPSHOT_FOLDER,
+    Meta,
+    mark_encrypted,
+    refuse_engine_files,
+)
 from raftkv.persistence.file_access import NoRoomForFile
-from raftkv.persistence.file_cipher import Keyring
+from raftkv.persistence.file_cipher import Keyring, no_random_bytes
 from raftkv.persistence.key_file import NO_KEY, MasterKeys
 from raftkv.persistence.segmented_log import LOG_FOLDER
 
@@ -20,13 +26,10 @@ class NodeKeyring(Keyring):
     """The keyring of one data directory, for all threads. Only one thread holds and reports the keys of a folder.
 
     It raises the format version in ``meta`` before the first encrypted file exists, and lowers it after the last one.
-
-    :ivar lacks_key: whether a received snapshot could not be decrypted with the present keys.
     """
 
-    def __init__(self, keys: MasterKeys, random_bytes: Callable[[int], bytes]) -> None:
+    def __init__(self, keys: MasterKeys | None = None, random_bytes: Callable[[int], bytes] = no_random_bytes) -> None:
         super().__init__(keys, random_bytes)
-        self.lacks_key = False
         self._disk: IDisk | None = None
         self._is_marked = False
         self._used: dict[str, frozenset[str]] = {}  # by folder
@@ -34,7 +37,12 @@ class NodeKeyring(Keyring):
         self._meta_lock = threading.Lock()
 
     def attach(self, disk: IDisk, meta: Meta) -> None:
-        """Begin to keep track of a directory, before its log and its snapshots are read."""
+        """Begin to keep track of a directory, before its log and its snapshots are read.
+
+        :raises raftkv.errors.ConfigurationError: there are keys, and the directory has the files of a storage engine.
+        """
+        if self.keys.path:
+            refuse_engine_files(disk, meta)
         self._disk, self._used = disk, {}
         self._is_marked = meta.format_version == ENCRYPTED_FORMAT_VERSION
 
@@ -83,7 +91,6 @@ class NodeKeyring(Keyring):
 
     @property
     def is_rotating(self) -> bool:
-        """Whether there are files with other keys than the active one."""
         return bool(self.in_use - {self.keys.active})
 
     def status(self) -> dict[str, Any]:

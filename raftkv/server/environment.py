@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import IBatchWorker, Identity, IDisk, IForwarder, IPeerTransport, IStorage
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
+from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
@@ -58,6 +59,7 @@ class Environment:
     :ivar machine: returns figures about the machine for the status, as a JSON object.
     :ivar tls_status: returns the fields of the status about TLS, with their ``alarms``.
     :ivar archive: where committed entries are archived; ``None`` without an archive.
+    :ivar keyring: the keys for encryption at rest; ``log_settings`` gets the same.
     """
 
     clock: IReactorTime
@@ -84,3 +86,7 @@ class Environment:
     tls_status: Callable[[], dict[str, Any]] = dict
     engine: Callable[[], EngineEnvironment] = _no_engine
     archive: ArchiveEnvironment | None = None
+    keyring: NodeKeyring = field(default_factory=NodeKeyring)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "log_settings", replace(self.log_settings, keyring=self.keyring))

@@ -303,7 +303,9 @@ def assemble_repair(
     meta = load_or_create_identity(
         config, joined, environment.disk, make_id=environment.make_id, settings=environment.log_settings
     )
-    snapshots = SnapshotDirectory(environment.disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable)
+    snapshots = SnapshotDirectory(
+        environment.disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable, keyring=environment.keyring
+    )
     newest = SavedStates(environment.disk, snapshots).newest_meta()
     DiskReserve(
         environment.disk, size_bytes=config.disk_reserve_bytes

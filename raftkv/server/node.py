@@ -15,6 +15,7 @@ from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
 from raftkv.engine.engine_directory import SavedStates
+from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Recovered
 from raftkv.kvstore import Restorer, SnapshotError, Store
 from raftkv.kvstore.commands import AUTHORS_HEAD
@@ -31,6 +32,8 @@ from raftkv.membership import (
 from raftkv.offline.accounts_file import initial_commands
 from raftkv.offline.cluster_recovery import finish_recovery
 from raftkv.persistence.data_directory import (
+    COMMIT_FOLDER,
+    ENCRYPTED_FORMAT_VERSION,
     ENGINE_FORMAT_VERSION,
     RemovedNode,
     load_fence,
@@ -66,6 +69,7 @@ from raftkv.server.snapshots.log_archiver import Archiver, ArchiveSettings
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink, SnapshotSource
 from raftkv.server.snapshots.snapshotter import SnapshotSettings, Snapshotter
+from raftkv.server.state.encryption_level import EncryptionLevel
 from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.leader_tasks import AccountCleanup, Compaction, LeaseExpiry, SessionExpiry
 from raftkv.server.state.quarantine import Quarantine
@@ -80,7 +84,7 @@ _log = Logger()
 def assemble(config: NodeConfig, environment: Environment) -> Replica:
     """Build a node from its data directory, or from an empty one. Blocks; starts nothing.
 
-    :raises raftkv.errors.ConfigurationError: the directory belongs to another node or cluster.
+    :raises raftkv.errors.ConfigurationError: the directory belongs to another node or cluster, or needs a missing key.
     :raises raftkv.errors.DamagedLog: the log is incomplete;
         :func:`~raftkv.server.log_repair_service.assemble_repair` may help.
     :raises raftkv.errors.CorruptData: the data directory cannot be trusted.
@@ -113,7 +117,11 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     if meta.founding is not None:
         meta = finish_recovery(disk, meta, environment.log_settings)
     identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level)
-    snapshots = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable)
+    if config.engine != "memory" and meta.format_version == ENCRYPTED_FORMAT_VERSION:
+        raise ConfigurationError(f"{disk.root} is encrypted; turn encryption off before you change raft.engine")
+    keyring = environment.keyring
+    keyring.attach(disk, meta)
+    snapshots = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable, keyring=keyring)
     snapshots.clean()
     saved = SavedStates(disk, snapshots)
     make_snapshotter: Callable[..., Snapshotter] = partial(Snapshotter, directory=snapshots)
@@ -131,6 +139,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     elif meta.format_version == ENGINE_FORMAT_VERSION:
         _log.info("{setting} is memory: replacing the files of the engine by a snapshot", setting="raft.engine")
         saved.end_engine(meta, environment.engine().engine, environment.make_id())
+        keyring.report(COMMIT_FOLDER, ())
     segment_bytes = environment.log_settings.segment_bytes
     reserve = DiskReserve(disk, size_bytes=config.disk_reserve_bytes, segment_bytes=segment_bytes)
     reserve.fill()
@@ -455,6 +464,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             resync=resync,
             entries=LogEntriesSource(node=raft, storage=storage, is_removed=lambda: removal.is_removed),
             reserve=reserve,
+            keyring=keyring,
             recovered_snapshot=recovered.snapshot,
             accounts_index=_accounts_index(recovered, saved.newest_folder),
             machine=environment.machine,
@@ -491,6 +501,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         *(announcer, promoter, membership, removal),
         *(space, quarantine, resync),
         *leader_tasks,
+        EncryptionLevel(node=raft, store=store, proposals=proposals, keyring=keyring, election_ticks=election_ticks),
     ):
         driver.add_participant(participant)
     if isinstance(snapshotter, EngineSnapshotter):

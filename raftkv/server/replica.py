@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from raftkv import __version__
 from raftkv.config import NodeConfig
-from raftkv.errors import BadRequest, DigestTie, RaftKVError, Removed
+from raftkv.errors import BadRequest, Conflict, DigestTie, RaftKVError, Removed
 from raftkv.interfaces import (
     Command,
     Consistency,
@@ -38,8 +38,11 @@ from raftkv.interfaces import (
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
+from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
 from raftkv.persistence.disk_reserve import DiskReserve
+from raftkv.persistence.key_file import needs_keys
+from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
@@ -75,6 +78,7 @@ class NodeParts:
     archiver: Archiver | None
     backups: IBackups
     reserve: DiskReserve
+    keyring: NodeKeyring
     proposals: Proposals
     initial_accounts: InitialAccounts
     reads: Reads
@@ -349,6 +353,7 @@ class Replica(Service):
             "open": store.accounts.is_open and not (self.is_replaying_accounts() or self.awaits_accounts()),
             "uptime": round(self._clock.seconds() - self._started, 3),
             "version": __version__,
+            "encryption": self._parts.keyring.status(),
             **tls,
             "alarms": [*self._alarms(raft), *tls.get("alarms", ())],
             "unreachable": self._parts.reachability.problems(),
@@ -366,6 +371,7 @@ class Replica(Service):
             "snapshot_failed": self.snapshotter.has_failed,
             "engine_damaged": self.snapshotter.is_engine_damaged,
             "log_incomplete": raft.may_lack_entries,
+            "encryption_key": self._parts.keyring.lacks_key,
         }
         of_archive = self.archiver.alarms() if self.archiver is not None else ()
         return [
@@ -485,6 +491,16 @@ class Replica(Service):
                 done.errback(BadRequest(f"level: the cluster uses level {present_level}; expected a lower one"))
             elif level == present_level:
                 done.callback({"feature_level": level})
+            elif level < ENCRYPTION_LEVEL <= present_level:
+                self.member_statuses().addCallbacks(check_keys, done.errback)
+            else:
+                self.write([command], answered)
+
+        def check_keys(statuses: Mapping[str, Any]) -> None:
+            if names := [name for name, status in statuses.items() if status and needs_keys(status)]:
+                done.errback(
+                    Conflict(f"feature level {ENCRYPTION_LEVEL} is needed for encryption on {', '.join(names)}")
+                )
             else:
                 self.write([command], answered)
 

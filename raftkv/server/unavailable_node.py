@@ -167,6 +167,7 @@ class UnavailableNode:
             "open": False,  # not known to be open
             "uptime": round(self._seconds() - self._began, 3),
             "version": __version__,
+            "encryption": None,  # its files have not been read yet
             "alarms": [],
             "unreachable": [],
             "engine": {},

@@ -15,6 +15,7 @@ from raftkv.simulation.account_simulation import run_account_seed
 from raftkv.simulation.address_changes import run_address_change_seed
 from raftkv.simulation.backup_simulation import run_backup_seed
 from raftkv.simulation.discovery_simulation import run_discovery_seed
+from raftkv.simulation.encryption_simulation import run_encryption_seed
 from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
@@ -40,6 +41,8 @@ def main(arguments: list[str] | None = None) -> int:
         run = run_account_seed
     if options.discovery:
         run = run_discovery_seed
+    if options.encryption:
+        run = run_encryption_seed
     if options.trace:
         return _print_traces(seeds, reduction, run)
     began = time.monotonic()
@@ -59,7 +62,9 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--backups", action="store_true", help="include backups and archives")
     parser.add_argument("--accounts", action="store_true", help="change accounts and namespaces while users write")
-    parser.add_argument("--engines", action="store_true", help="use the seeds in which nodes have storage engines")
+    storage = parser.add_mutually_exclusive_group()
+    storage.add_argument("--encryption", action="store_true", help="encrypt all files, and change the keys")
+    storage.add_argument("--engines", action="store_true", help="use the seeds in which nodes have storage engines")
     parser.add_argument("--discovery", action="store_true", help="found clusters through an unreliable source")
     parser.add_argument("--moves", action="store_true", help="restart nodes at other addresses")
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")

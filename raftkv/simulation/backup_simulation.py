@@ -23,6 +23,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import pack_batch, put, unpack_batch
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, read_snapshot, rebuild_state
 from raftkv.offline.backup_restore import restore
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.node import assemble
@@ -66,6 +67,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
 
     :ivar fetched: the complete backups.
     :ivar entries: all entries that were applied, by index.
+    :ivar keyring: for the backups and archives.
     """
 
     NUMBERED_FROM: ClassVar[int] = 5000
@@ -82,6 +84,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         super().__init__(cluster, random=random, pause_seconds=pause_seconds, weights=_WEIGHTS, without=without)
         self.fetched: list[FetchedBackup] = []
         self.entries: dict[int, Entry] = {}
+        self.keyring = NO_KEYS
         self._rng = random
         self._disks = {name: MemoryDisk(f"/archive of {name}") for name in cluster.names}
         self._workers: dict[str, ClockWorker] = {}
@@ -209,7 +212,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
             self._check_restored(self.fetched[-1], rng)
 
     def _check_backup(self, backup: FetchedBackup) -> None:
-        info, store = read_snapshot(_stored(backup.data), _no_progress)
+        info, store = read_snapshot(_stored(backup.data, self.keyring), _no_progress)
         if info.digest != backup.facts["checksum"] or info.revision != backup.facts["revision"]:
             raise Violation("backup", f"the file differs from the reported snapshot: {info}, reported {backup.facts}")
         if info.meta.index < backup.at_least:
@@ -238,7 +241,9 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         self._count("states rebuilt from archives")
 
     def _rebuild(self, target: ReplayTarget) -> RebuiltState:
-        return rebuild_state(base=None, archives=[*self._disks.values()], target=target, progress=_no_progress)
+        return rebuild_state(
+            base=None, archives=[*self._disks.values()], target=target, progress=_no_progress, keyring=self.keyring
+        )
 
     def _check_restored(self, backup: FetchedBackup, rng: random.Random) -> None:
         """Start a new cluster from a backup: it must have the same data, at new revisions, and accept writes."""
@@ -249,7 +254,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
             seed=rng.getrandbits(64),
         )
         for name in cluster.names:
-            info, store = read_snapshot(_stored(backup.data), _no_progress)
+            info, store = read_snapshot(_stored(backup.data, self.keyring), _no_progress)
             restore(
                 cluster.nodes[name].disk,
                 RebuiltState(store=store, cluster_id=info.cluster_id, term=info.meta.term),
@@ -351,10 +356,10 @@ class _Download:
         self._backups.interrupted(failure)
 
 
-def _stored(data: bytes) -> StoredFile:
+def _stored(data: bytes, keyring: Keyring) -> StoredFile:
     disk = MemoryDisk("/backup")
     disk.replace("file", data)
-    return StoredFile(disk=disk, file="file")
+    return StoredFile(disk=disk, file="file", keyring=keyring)
 
 
 def _is_beyond(replica: Replica, revision: int) -> bool:

@@ -132,7 +132,7 @@ class KeyTimelines:
             return
         self._index = entry.index
         if entry.kind is EntryKind.COMMANDS:
-            _, _, _, commands = msgpack.unpackb(entry.payload, use_list=False)
+            _, _, _, commands, *_authors = msgpack.unpackb(entry.payload, use_list=False)
             for command, result in zip(commands, results, strict=True):
                 self._note_command(command, result, now)
 

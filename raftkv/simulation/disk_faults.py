@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv.persistence.data_directory import load_meta
+from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.log_segment import log_identity
 from raftkv.persistence.log_survey import survey_log
 from raftkv.persistence.surveyed_log import LogSlot
@@ -142,7 +143,9 @@ def _readable(cluster: CheckedCluster, name: str) -> dict[int, LogSlot]:
     meta = load_meta(disk)
     if meta is None:
         return {}
-    log = survey_log(disk, log_identity(meta.cluster_id, meta.incarnation)).log
+    log = survey_log(
+        disk, log_identity(meta.cluster_id, meta.incarnation), keyring=Keyring(cluster.nodes[name].keys)
+    ).log
     return {
         slot.index: slot for slot in log.slots if slot.is_readable and slot.index >= max(log.unconfirmed, default=0)
     }

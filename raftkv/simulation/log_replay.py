@@ -16,6 +16,7 @@ from typing import Final
 import msgpack
 
 from raftkv.interfaces import Command, Result
+from raftkv.kvstore.callers import NODE_USER
 from raftkv.kvstore.commands import (
     ANY,
     COMPACT,
@@ -36,6 +37,7 @@ from raftkv.kvstore.commands import (
     put,
 )
 from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.namespaces import DEFAULT, stored_command
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationHistory, OperationOutcome
@@ -132,7 +134,7 @@ class LogReplay:
             self._names.append(())
             self._moments.append(self._moments[-1])
             return
-        _, cluster_time_ms, _, commands = msgpack.unpackb(entry.payload, use_list=False)
+        _, cluster_time_ms, _, commands, *_authors = msgpack.unpackb(entry.payload, use_list=False)
         _check_levels(commands, self.reference.feature_level, entry.index)
         results = self.reference.apply(cluster_time_ms, commands)
         self._results.append(results)
@@ -163,8 +165,8 @@ def _check_levels(commands: Sequence[Command], level: int, index: int) -> None:
 
 
 def name_of(command: Command) -> Name:
-    """Return what identifies a command of the log."""
-    return (command[1], command[2]) if command[0] == SESSION else command
+    """Return what identifies a command of the log. From feature level 2 on, the leader gives each range an end."""
+    return (command[1], command[2]) if command[0] == SESSION else stored_command(DEFAULT, NODE_USER, command)
 
 
 #: Commands that nodes propose themselves.
@@ -189,7 +191,7 @@ class AppliedWrites:
             return
         self._index = entry.index
         if entry.kind is EntryKind.COMMANDS:
-            _, _, _, commands = msgpack.unpackb(entry.payload, use_list=False)
+            _, _, _, commands, *_authors = msgpack.unpackb(entry.payload, use_list=False)
             for command, result in zip(commands, results, strict=True):
                 self._note_command(command, result)
 
@@ -276,7 +278,7 @@ def name_of_operation(operation: ClientOperation) -> Name:
     """Return what identifies a write of a client in the log."""
     if operation.sequence is not None:
         return operation.client.encode(), operation.sequence
-    return command_of(operation)
+    return name_of(command_of(operation))
 
 
 def command_of(operation: ClientOperation) -> Command:

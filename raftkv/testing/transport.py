@@ -260,7 +260,7 @@ class _Transfer:
 
     def _offer(self) -> None:
         target = self._target
-        if target is None or target.sink is None:
+        if target is None or target.sink is None or target.identity.feature_level < self._file.feature_level:
             self._break()
             return
         if target.incoming is not None:

@@ -18,7 +18,7 @@ class DowngradeTests(LoadTestCase):
         self.wait_ready(node, limit_seconds=60)
 
     async def test_b101_upgrade_and_downgrade(self) -> None:
-        """Released nodes are replaced one by one, use TLS and accounts, and are downgraded, all under load (B101)."""
+        """Released nodes are replaced one by one, use TLS, accounts and keys, and are downgraded, under load (B101)."""
         old, peers = str(unpack_released(self)), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
         nodes = first, _, last = [self.make_node(name, peers=peers) for name in peers]
         for node in nodes:
@@ -37,17 +37,29 @@ class DowngradeTests(LoadTestCase):
         await self.control(last, "POST", "/ns/shop/set", {"key": "k", "value": "v"})
         await self.switch_load(user="alice", password=PASSWORD)
         await self.control(first, "POST", "/v1/auth/close", {"plaintext": True})
-        await self.control(last, "POST", "/v1/snapshots")
+        keys = self.folder / "keys"
+        await self.change_keys(keys, "create", in_use="k1")
+        self.assertEqual(await self.step(last.stop), 0)
+        settings = last.settings
+        last.configure(tls=None, encryption=None)
+        refused = await self.step(lambda: self.run_twistd("-n", "raftkv", "--config", last.path.name, first_path=old))
+        self.assert_refused(refused, "meta is of format version 2")
+        last.configure(**settings)
+        last.start()
+        await self.step(self.wait_ready, last)
 
         await self.control(first, "POST", "/v1/cluster/feature-level", {"level": 0}, status=409)
         await self.control(first, "POST", "/v1/auth/open")
         await self.switch_load()
         await self.control(first, "DELETE", "/v1/namespaces/shop?force=true")
         await self.control(first, "DELETE", "/v1/auth/users/alice")
+        refusal = await self.control(first, "POST", "/v1/cluster/feature-level", {"level": 0}, status=409)
+        self.assertIn("encryption on n1", refusal["error"]["message"])
+        await self.change_keys(keys, "use none", in_use="none")
         done = await self.step(self.raftkv, "feature-level", "0", "-a", first.url)
         self.assertEqual(done.returncode, 0, done.stderr)
         for node in nodes:
-            node.configure(tls=None)
+            node.configure(tls=None, encryption=None)
             await self.step(self.restart, node, old)
             self.assertNotIn("feature_level", node.status())
         await self.finish()

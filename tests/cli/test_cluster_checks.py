@@ -45,6 +45,12 @@ class ClusterChecksTests(SynchronousTestCase):
         )
         self.assertEqual(found["log writes"][1], "a 1.0 ms, b 1.0 ms")
 
+    def test_encryption(self) -> None:
+        """A node with unencrypted files in an encrypted cluster is named."""
+        a, b = (status(encryption={"active": "k1", "in_use": [key]}) for key in ("k1", "none"))
+        self.assertEqual(self.found(a=a, b=a)["encryption"][0], "ok")
+        self.assertEqual(self.found(a=a, b=b)["encryption"][:2], ("warning", "a uses k1, b uses k1 and none"))
+
     def test_problems(self) -> None:
         """Each problem names the node and has an advice."""
         for check, changed, message, advice in (

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -20,7 +20,7 @@ from tests.functional.commands import CommandTestCase
 from tests.functional.load import Load
 from tests.functional.processes import ROOT, Node, environment, free_port
 from tests.functional.test_cluster import ClusterTestCase
-from tests.functional.test_manual import commands_of
+from tests.functional.test_manual import Command, commands_of
 
 T = TypeVar("T")
 
@@ -31,6 +31,26 @@ set -e
 curl() { command curl --silent --show-error --max-time 20 "$@"; }
 raftkv() { "$PYTHON" -m raftkv.cli "$@" <<< "$TYPED"; }
 """
+
+
+def check_transcript(test: CommandTestCase, commands: list[Command], addresses: str) -> None:
+    """Run the commands of a page in one shell, and compare the output that the page shows."""
+    script = f"\necho {_SEPARATOR}".join(command.text for command in commands)
+    variables = {"PYTHON": sys.executable, "TYPED": PASSWORD, "XDG_CONFIG_HOME": str(test.folder / "home")}
+    done = subprocess.run(
+        ["bash", "-c", _PRELUDE + script.replace(":8080", addresses[addresses.rindex(":") :])],
+        cwd=test.folder,
+        env=environment({**variables, "RAFTKV_ADDRESSES": addresses}),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=240,
+        check=False,
+    )
+    test.assertEqual(done.returncode, 0, done.stdout)
+    for command, printed in zip(commands, done.stdout.split(_SEPARATOR), strict=True):
+        if command.output:  # the page leaves out confirmations
+            test.assertEqual(printed.splitlines(), command.output)
 
 
 class PageTests(CommandTestCase):
@@ -60,22 +80,7 @@ class PageTests(CommandTestCase):
 
         first, *commands = commands_of(PAGE.read_text().splitlines())
         _, addresses = self.start_cluster(*first.text.split()[1:])
-        script = f"\necho {_SEPARATOR}".join(command.text for command in commands)
-        variables = {"PYTHON": sys.executable, "TYPED": PASSWORD, "XDG_CONFIG_HOME": str(self.folder / "home")}
-        done = subprocess.run(
-            ["bash", "-c", _PRELUDE + script.replace(":8080", addresses[addresses.rindex(":") :])],
-            cwd=self.folder,
-            env=environment({**variables, "RAFTKV_ADDRESSES": addresses}),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=240,
-            check=False,
-        )
-        self.assertEqual(done.returncode, 0, done.stdout)
-        for command, printed in zip(commands, done.stdout.split(_SEPARATOR), strict=True):
-            if command.output:  # the page leaves out confirmations
-                self.assertEqual(printed.splitlines(), command.output)
+        check_transcript(self, commands, addresses)
 
 
 class LoadTestCase(CommandTestCase, ClusterTestCase):
@@ -106,6 +111,20 @@ class LoadTestCase(CommandTestCase, ClusterTestCase):
         response = await self.step(node.control, method, path, body)
         self.assertEqual(response.status, status, response.body)
         return response.json
+
+    async def change_keys(self, path: Path, command: str, *, in_use: str = "") -> None:
+        """Run ``raftkv keys``, and reload all nodes; with ``in_use``, take snapshots until only that key is left."""
+
+        def has_rotated(node: Node) -> bool:
+            node.control("POST", "/v1/snapshots")
+            return bool(node.control("GET", "/v1/status").json["encryption"]["in_use"] == [in_use])
+
+        self.call(f"keys {command} {path}")
+        for node in self.nodes:
+            node.configure(encryption={"keyFile": str(path)})
+            await self.control(node, "POST", "/v1/reload")
+        for node in self.nodes if in_use else ():
+            await self.step(self.wait_until, partial(has_rotated, node), "the end of the rotation")
 
     async def finish(self) -> None:
         """Check that no write has failed, and that every node has each of them, applied once."""

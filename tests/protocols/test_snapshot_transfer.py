@@ -45,6 +45,7 @@ class MemoryFile:
         self.content = content
         self.size = len(content)
         self.digest = "ab12"
+        self.feature_level = 0
         self.closed = 0
         self.slow: list[Deferred[bytes]] | None = None
 
@@ -188,6 +189,15 @@ class TransferTests(SynchronousTestCase):
         self.assertEqual(self.sink.largest, TRANSFER.chunk_bytes)
         assert self.source.file is not None
         self.assertEqual(self.source.file.closed, 1)
+
+    def test_older_member(self) -> None:
+        """A member is not offered a file whose format it does not know."""
+        assert self.source.file is not None
+        self.source.file.feature_level = 3
+        self.nodes["a"].send_snapshot("b")
+        self.network.flush()
+        self.network.advance(2)
+        self.assertEqual((self.sink.events, self.receivers["a"].snapshots), ([], [("b", 9, False)]))
 
     def test_resume(self) -> None:
         """An interrupted transfer is reported as failed after a delay, and the next one continues at the same

@@ -49,6 +49,7 @@ class ISnapshotFile(Interface):
     meta = Attribute("The SnapshotMeta: index, term and configuration.")
     size = Attribute("Length in bytes.")
     digest = Attribute("Checksum of the content, as hexadecimal text.")
+    feature_level = Attribute("The feature level that a member needs for the format of the file.")
 
     def read(offset: int, length: int) -> Deferred[bytes]:
         """Return exactly ``length`` bytes, or fail."""
@@ -180,9 +181,11 @@ class SnapshotSender(HandshakeProtocol):
         self._rate_timer: IDelayedCall | None = None
 
     def check_peer(self, hello: Hello) -> None:
-        """Refuse another node than the member."""
+        """Refuse another node than the member, and a member that would take the file for damaged."""
         if hello.identity.node_id != self._peer:
             raise Refused(f"it is {hello.identity.node_id!r}, not {self._peer!r}")
+        if hello.identity.feature_level < self._file.feature_level:
+            raise Refused(f"the snapshot needs feature level {self._file.feature_level}; upgrade {self._peer}")
 
     def handshake_done(self, hello: Hello) -> None:
         """Offer the snapshot."""

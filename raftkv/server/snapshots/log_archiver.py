@@ -25,7 +25,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.errors import Conflict, RaftKVError, ShuttingDown, StorageError
+from raftkv.errors import Conflict, KeyUnavailable, RaftKVError, ShuttingDown, StorageError
 from raftkv.interfaces import IBatchWorker, IDisk, IStorage
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import Entry
@@ -109,7 +109,9 @@ class Archiver(Service):
         self.gaps = 0
         self._node = node
         self._storage = storage
-        self._folder = ArchiveFolder(archive.disk, cluster_id=cluster_id, node_id=node.node_id)
+        self._folder = ArchiveFolder(
+            archive.disk, cluster_id=cluster_id, node_id=node.node_id, keyring=directory.keyring
+        )
         self._file_bytes = archive.file_bytes
         self._directory = directory
         self._calls = BlockingCalls(archive.worker)
@@ -262,7 +264,7 @@ class Archiver(Service):
         self._run = None
         if failure.check(CancelledError, ShuttingDown):
             return
-        if not failure.check(StorageError, ArchiveGap):
+        if not failure.check(StorageError, ArchiveGap, KeyUnavailable):
             self._log.failure("{node_id}: internal error while archiving", failure, node_id=self._node.node_id)
         reason = str(failure.value)
         self.failures += 1

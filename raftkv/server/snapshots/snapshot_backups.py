@@ -122,7 +122,7 @@ class Backups:
         self._open_count = 0
 
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
-        return ensureDeferred(self._take(consistency)).addCallback(describe).addErrback(_refusal)
+        return ensureDeferred(self._take_and_rotate(consistency)).addCallback(describe).addErrback(_refusal)
 
     def list(self) -> Deferred[list[dict[str, Any]]]:
         listing: Deferred[Any] = self._run(self._directory.list)
@@ -155,6 +155,17 @@ class Backups:
     def _backup_closed(self) -> None:
         self._open_count -= 1
 
+    async def _take_and_rotate(self, consistency: Consistency) -> SnapshotInfo:
+        info = await self._take(consistency)
+        if self._directory.keyring.is_rotating:
+            if self._archiver is not None:  # it keeps the log, and reports its own errors; not awaited, as it may hang
+                self._archiver.archive_now().addErrback(lambda failure: failure.trap(RaftKVError))
+            await self._snapshotter.remove_other_keys()
+        return info
+
+    def _has_active_key(self, info: SnapshotInfo) -> bool:
+        return info.key_id == self._directory.keyring.keys.active
+
     async def _take(self, consistency: Consistency) -> SnapshotInfo:
         await self._until_readable(consistency)
         wanted = self._store().applied_index
@@ -167,10 +178,10 @@ class Backups:
             if self._node.snapshot_index < wanted or wanted == 0:
                 return await self._snapshotter.take()
             found = await self._run(self._directory.newest)
-            if found is not None and found.meta.index >= wanted:
+            if found is not None and found.meta.index >= wanted and self._has_active_key(found):
                 return found
             if not self._snapshotter.is_busy:
-                return await self._snapshotter.take(renews=True)  # the existing snapshot is damaged
+                return await self._snapshotter.take(renews=True)  # the existing one is damaged, or has another key
 
     async def _open(self, consistency: Consistency | None) -> IBackup:
         if consistency is not None:
@@ -178,6 +189,9 @@ class Backups:
         elif self._export is not None and self._node.snapshot_index:
             await self._export(self._node.snapshot_index)
         reader = await self._run(self._directory.open_pinned)
+        if reader is not None and not self._has_active_key(reader.info):
+            await self._calls.run(partial(self._directory.unpin, reader)).addErrback(_close_here, reader)
+            reader, consistency = None, "stale"
         if reader is None:
             await self._take(consistency or "linearizable")
             reader = await self._run(self._directory.open_pinned)

@@ -14,7 +14,8 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.errors import Conflict, CorruptData, NoRoom, StorageError
+from raftkv.errors import Conflict, CorruptData, KeyUnavailable, NoRoom, StorageError
+from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile, ISnapshotSink, ISnapshotSource
 from raftkv.raft.messages import SnapshotMeta
@@ -32,6 +33,7 @@ class OpenSnapshot:
         self.meta = reader.info.meta
         self.size = reader.info.size_bytes
         self.digest = reader.info.digest
+        self.feature_level = ENCRYPTION_LEVEL if reader.label else 0
         self._reader = reader
         self._calls = calls
 
@@ -141,6 +143,7 @@ class SnapshotSink:
         return self._run(receiver.install, receiver).addCallback(self._installed)
 
     def _installed(self, info: SnapshotInfo) -> SnapshotMeta:
+        self._directory.keyring.lacks_key = False
         self._received(info.meta)
         return info.meta
 
@@ -158,6 +161,9 @@ class SnapshotSink:
 
     def _judge(self, failure: Failure, receiver: SnapshotReceiver | None) -> Failure:
         error = failure.value
+        if isinstance(error, KeyUnavailable):  # the file is kept, and the leader offers it again
+            self._directory.keyring.lacks_key = True
+            return Failure(Conflict(str(error)))
         if not isinstance(error, StorageError) or isinstance(error, CorruptData):
             return failure
         if receiver is None or receiver.is_whole:

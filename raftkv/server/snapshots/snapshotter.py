@@ -445,18 +445,44 @@ class Snapshotter(Service):
 
     def tidy(self) -> None:
         """Compact the log, then remove superfluous snapshots."""
+        if self._directory.keyring.is_rotating:
+            self.remove_other_keys()
+            return
         # If only the newest is kept, verify it first: it may have been written long ago.
         listing = self._directory.list_verified if self._is_short else self._directory.list
         self._calls.run(listing).addCallback(self._cut_log).addErrback(self._disk_failed)
+
+    def remove_other_keys(self) -> Deferred[None]:
+        """Like :meth:`tidy`, but if the newest snapshot has the active key, keep only it and the log after it.
+
+        :return: fires when the keyring knows the remaining files.
+        """
+        return ensureDeferred(self._remove_other_keys()).addErrback(self._disk_failed)
+
+    async def _remove_other_keys(self) -> None:
+        snapshots = await self._calls.run(self._directory.list_verified)
+        self._keep(
+            snapshots, only_newest=bool(snapshots) and snapshots[0].key_id == self._directory.keyring.keys.active
+        )
+        await self._calls.run(self._directory.finish_rotation)
+        if not self._given_up:
+            # Also without entries to remove: an idle log changes its key only now, and removes its empty segment.
+            compacted: Deferred[None] = Deferred()
+            self._storage.compact(0, partial(compacted.callback, None))
+            await compacted
 
     @property
     def _is_short(self) -> bool:
         return self._node.disk_is_full or self._lacked_room
 
     def _cut_log(self, snapshots: Sequence[SnapshotInfo]) -> None:
+        self._keep(snapshots, only_newest=False)
+
+    def _keep(self, snapshots: Sequence[SnapshotInfo], *, only_newest: bool) -> None:
         if not self.running or not self._is_trusted():
             return
-        self._is_lean = is_short = self._is_short
+        self._is_lean = self._is_short
+        is_short = self._is_short or only_newest
         if not snapshots:
             return
         kept = 1 if is_short else self._settings.max_snapshots

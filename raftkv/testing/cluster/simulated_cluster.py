@@ -11,6 +11,7 @@ from raftkv.config import NodeConfig
 from raftkv.errors import Conflict, CorruptData, DamagedLog, NotLeader, StorageError
 from raftkv.interfaces import Identity, IStorage, Result, Standing
 from raftkv.persistence.data_directory import REMOVED_FILE, load_joined
+from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
@@ -113,7 +114,7 @@ class SimulatedCluster:
             return
         node.lives += 1
         clock = NodeClock(self.clock, name=name, rate=node.rate)
-        life = node.life = Life(clock=clock)
+        life = node.life = Life(clock=clock, keyring=NodeKeyring(node.keys, node.random.randbytes))
         self._owners[clock] = (name, life)
         self.trace.note(f"start {name}")
         node.disk.on_error = partial(self._disk_failed, name, life)
@@ -197,6 +198,7 @@ class SimulatedCluster:
             unreadable=partial(self._snapshot_rejected, name),
             feature_level=node.feature_level,
             watch=watch,
+            keyring=life.keyring,
             engine=lambda: EngineEnvironment(
                 engine=SimulatedEngine(node.disk), commit_worker=worker(), export_worker=worker()
             ),

@@ -11,6 +11,8 @@ from twisted.internet.defer import Deferred
 
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.persistence.data_directory import META_FILE
+from raftkv.persistence.key_file import MasterKeys
+from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.node import RaftNode
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
@@ -30,6 +32,7 @@ class Life:
     """
 
     clock: NodeClock
+    keyring: NodeKeyring = field(default_factory=NodeKeyring)
     workers: list[ClockWorker] = field(default_factory=list)
     process: ProcessConnections | None = None
     storage: ObservedStorage | None = None
@@ -51,6 +54,7 @@ class SimulatedNode:
     :ivar was_wiped: whether the machine has lost a disk.
     :ivar incarnation: of the node on the disk; ``None`` before its first start.
     :ivar feature_level: the highest one that its program supports, from its next start on.
+    :ivar keys: its key file, from its next start on.
     """
 
     def __init__(self, name: str, *, settings: ClusterSettings, random: random.Random, is_founder: bool) -> None:
@@ -59,6 +63,7 @@ class SimulatedNode:
         self.was_wiped = False
         self.incarnation: str | None = None
         self.feature_level = ANNOUNCED_LEVEL
+        self.keys = MasterKeys()
         self.disk = MemoryDisk(name)
         self.rate = 1.0 + random.uniform(-settings.drift, settings.drift)
         self.random = random
@@ -87,6 +92,15 @@ class SimulatedNode:
     def raft(self) -> RaftNode | None:
         """The Raft core; ``None`` while the node is down or not yet a member."""
         return self.life.replica.driver.node if self.life is not None and self.life.replica is not None else None
+
+    def reload_keys(self, keys: MasterKeys) -> None:
+        """Replace the key file, and reload the process if it runs.
+
+        :raises raftkv.errors.ConfigurationError: the process refuses the keys; the file is not replaced.
+        """
+        if self.life is not None:
+            self.life.keyring.prepare(keys)()
+        self.keys = keys
 
     def draw_disk_delay(self, items: list[Any]) -> float:
         """Draw the time that the disk needs for a batch."""

@@ -1,0 +1,170 @@
+"""Simulates encrypted clusters whose operator changes the keys of single nodes during all other faults (B99).
+
+The checks of the other runs apply, those of backups and archives included. In particular, a node that reports damage
+which no fault has caused fails the run. At the end, a rotation must remove all earlier keys.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Container
+from dataclasses import replace
+from functools import partial
+from typing import ClassVar, Final
+
+from raftkv.errors import ConfigurationError, KeyUnavailable, RaftKVError
+from raftkv.persistence.data_directory import ENCRYPTED_FORMAT_VERSION, FORMAT_VERSION, load_existing_meta
+from raftkv.persistence.file_cipher import Keyring
+from raftkv.persistence.key_file import KEY_BYTES, NO_KEY, MasterKeys
+from raftkv.server.node import assemble
+from raftkv.simulation.backup_simulation import BackupSimulation
+from raftkv.simulation.checked_cluster import CheckedCluster
+from raftkv.simulation.checkers import Violation
+from raftkv.simulation.fault_schedule import WeightedFaultSchedule
+from raftkv.simulation.liveness import Liveness
+from raftkv.simulation.outcome import Outcome
+from raftkv.simulation.program_changes import run_in
+from raftkv.simulation.shrinking import COMPLETE, Reduction
+from raftkv.testing.cluster import Composition
+
+_IDS: Final = ("k1", "k2", "k3")
+_WEIGHTS: Final = {"use_key": 4.0, "remove_key": 3.0, "finish_rotation": 2.0, "start_with_wrong_keys": 1.0}
+_ROUNDS: Final = 5  # of snapshots until a rotation is complete; archives and backups may delay it
+
+
+class KeyChanges(WeightedFaultSchedule):
+    """Changes the key files of one cluster.
+
+    :ivar keys: all keys.
+    """
+
+    NUMBERED_FROM: ClassVar[int] = 9000
+    CALLED: ClassVar[str] = "keys"
+
+    def __init__(self, cluster: CheckedCluster, *, random: random.Random, without: Container[int] = ()) -> None:
+        super().__init__(cluster, random=random, pause_seconds=0.7, weights=_WEIGHTS, without=without)
+        self.keys = MasterKeys(active="k1", by_id={name: random.randbytes(KEY_BYTES) for name in _IDS}, path="keys")
+        self._last_id = random.choice((NO_KEY, *_IDS))
+        if random.random() < 0.7:  # otherwise, encryption is enabled later
+            for node in cluster.nodes.values():
+                node.keys = self.keys
+
+    def start(self) -> None:
+        """Begin to change keys."""
+        self._next()
+
+    def end(self) -> None:
+        """Give all nodes the same file."""
+        super().end()
+        for node in self._cluster.nodes.values():
+            node.reload_keys(replace(self.keys, active=self._last_id))
+
+    def use_key(self) -> None:
+        """Change the active key of a node."""
+        node = self._cluster.nodes[self._random.choice(self._cluster.names)]
+        node.reload_keys(replace(self.keys, active=self._random.choice((NO_KEY, *_IDS, *_IDS))))
+
+    def remove_key(self) -> None:
+        """Remove all keys of a node but the active one. If it accepts that, it must never need them."""
+        node = self._cluster.nodes[self._random.choice(self._cluster.names)]
+        if node.raft is None:
+            return
+        try:
+            node.reload_keys(_only_active(node.keys))
+        except ConfigurationError:
+            self._count("reloads refused")
+
+    def finish_rotation(self) -> None:
+        """Ask a node for a snapshot."""
+        self._take_snapshot(self._random.choice(self._cluster.names))
+
+    def start_with_wrong_keys(self) -> None:
+        """Restart a node with wrong keys, and then with its own."""
+        cluster, name = self._cluster, self._random.choice(self._cluster.names)
+        node = cluster.nodes[name]
+        if node.raft is None or name in cluster.allowed_failures.damaged:
+            return
+        keys = node.keys
+        cluster.crash(name, power_loss=True)
+        node.keys = replace(keys, active=NO_KEY, by_id=dict.fromkeys(keys.by_id, bytes(KEY_BYTES)))
+        try:
+            cluster.start(name)
+        except KeyUnavailable:
+            self._count("starts refused")
+        cluster.crash(name, power_loss=False)
+        node.keys = keys
+        cluster.start(name)
+
+    def _take_snapshot(self, name: str) -> None:
+        run_in(
+            self._cluster,
+            name,
+            lambda replica: replica.backups.take("stale").addErrback(lambda failure: failure.trap(RaftKVError)),
+        )
+
+    def check(self, liveness: Liveness) -> None:
+        """Finish the rotation on each member, and restart it without the other keys.
+
+        :raises Violation: other keys remain in use.
+        """
+        cluster, is_encrypted = self._cluster, self._last_id != NO_KEY
+        names = sorted(cluster.committed_configuration().members.keys() - cluster.allowed_failures.damaged)
+        for name in names:
+            node = cluster.nodes[name]
+            for _ in range(_ROUNDS):
+                if self._is_rotating(name):
+                    self._take_snapshot(name)
+                    cluster.clock.run_while(partial(self._is_rotating, name), limit_seconds=5)
+            if self._is_rotating(name):
+                raise Violation("rotation", f"{name} keeps files with other keys than {self._last_id}")
+            cluster.crash(name, power_loss=True)
+            version = load_existing_meta(node.disk).format_version
+            if version != (ENCRYPTED_FORMAT_VERSION if is_encrypted else FORMAT_VERSION):
+                raise Violation("rotation", f"{name} has format version {version} with the key {self._last_id}")
+            node.keys = _only_active(node.keys)
+            cluster.start(name)
+            node.reload_keys(replace(self.keys, active=self._last_id))
+            liveness.require(liveness.is_in_sync, f"{name} takes part after its rotation")
+            self._count("rotations completed")
+
+    def _is_rotating(self, name: str) -> bool:
+        life = self._cluster.nodes[name].life
+        return life is None or life.replica is None or life.replica.status()["encryption"]["in_use"] != [self._last_id]
+
+
+def _only_active(keys: MasterKeys) -> MasterKeys:
+    return MasterKeys() if keys.active == NO_KEY else replace(keys, by_id={keys.active: keys.by_id[keys.active]})
+
+
+class EncryptionSimulation(BackupSimulation):
+    """A run with backups and archives in which the files are encrypted."""
+
+    def __init__(
+        self, seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
+    ) -> None:
+        super().__init__(seed, compose, keep_trace=keep_trace, reduction=reduction)
+        self.is_downgraded = False
+        rng = random.Random(f"raftkv keys {seed}")
+        self.key_changes = KeyChanges(self.cluster, random=rng, without=reduction.without)
+        self.backups.keyring = Keyring(self.key_changes.keys)
+
+    def _run_with_faults(self) -> None:
+        self.key_changes.start()
+        super()._run_with_faults()
+        self.key_changes.end()
+
+    def _require_progress(self) -> None:
+        super()._require_progress()
+        self.key_changes.check(self.liveness)
+
+    def _outcome(self, failure: str, details: str, cpu_seconds: float) -> Outcome:
+        self.faults.counts.update(self.key_changes.counts)
+        self.faults.injected += self.key_changes.injected
+        return super()._outcome(failure, details, cpu_seconds)
+
+
+def run_encryption_seed(
+    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
+) -> Outcome:
+    """Simulate one seed with encryption."""
+    return EncryptionSimulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()

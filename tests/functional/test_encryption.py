@@ -1,0 +1,127 @@
+"""Encryption at rest on real nodes (B99)."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from pathlib import Path
+
+import zstandard
+
+from tests.functional.processes import ROOT, Node
+from tests.functional.test_closing import LoadTestCase, check_transcript
+from tests.functional.test_manual import commands_of
+
+CANARIES = {f"canary/{random.Random(n).randbytes(8).hex()}": random.Random(-n).randbytes(16).hex() for n in (1, 2, 3)}
+SMALL = {"logSegmentBytes": 1 << 20, "diskReserve": 0}
+
+
+def readable_kinds(folder: Path) -> set[str]:
+    """Return the suffixes of the files with a key or value of the canaries, also in compressed form."""
+    kinds = set()
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with contextlib.suppress(FileNotFoundError):  # the node has renamed it
+            texts = [data := path.read_bytes()]
+            for frame in data.split(zstandard.FRAME_HEADER)[1:]:
+                with contextlib.suppress(zstandard.ZstdError):  # these four bytes occur by chance
+                    texts.append(
+                        zstandard.ZstdDecompressor().decompressobj().decompress(zstandard.FRAME_HEADER + frame)
+                    )
+            if any(word.encode() in text for text in texts for pair in CANARIES.items() for word in pair):
+                kinds.add(path.suffix)
+    return kinds
+
+
+class EncryptionTests(LoadTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.keys, self.data = self.folder / "raftkv.keys", self.folder / "data"
+        self.archive, self.backup = self.data / "archive", self.data / "saved.backup"
+        self.archive.mkdir(parents=True)
+
+    def spread_canaries(self, node: Node) -> None:
+        """Bring the canaries into the log, a snapshot, the archive and a backup."""
+        for key, value in CANARIES.items():
+            self.assertEqual(node.set(key, value).status, 200)
+        self.assertEqual(node.request("POST", "/v1/archive").status, 200)
+        self.call(f"snapshot save {self.backup} -a {node.url}")
+
+    def assert_starts_with_canaries(self, node: Node) -> None:
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual({key: node.request("GET", f"/v1/kv/{key}").json["value"] for key in CANARIES}, CANARIES)
+        self.assertEqual(readable_kinds(node.data_dir), set())
+
+    def test_page(self) -> None:
+        """The commands of the page leave no plain text in the data directory, and the node then needs its key."""
+        node = self.make_node("node1", **SMALL)
+        node.start()
+        self.wait_ready(node)
+        for key, value in CANARIES.items():
+            node.set(key, value)
+        node.request("POST", "/v1/snapshots")
+        commands = list(commands_of((ROOT / "docs" / "encryption.md").read_text().splitlines()))
+        check_transcript(self, commands, node.url)
+        self.assertEqual(readable_kinds(self.data), set())
+
+        k2, k1 = self.keys.read_text().splitlines()
+        self.keys.write_text(k1.replace("k1", "k2", 1))
+        self.assertIn("key k2", self.call(f"reload -a {node.url}", status=1))
+        node.kill()
+        self.assert_refused(self.run_twistd("-n", "raftkv", "--config", node.path.name), "key k2", "different key")
+        self.keys.write_text(k2)
+        self.assert_starts_with_canaries(node)
+        self.assertNotIn(k2.split()[1], node.log())
+
+    async def test_b99_rotation_under_load(self) -> None:
+        """A rotation loses no write, no file has a canary, and a repair and the offline commands work with the keys."""
+        nodes = first, _, last = self.make_cluster(archiveDir=str(self.archive), archiveInterval=1, **SMALL)
+        self.spread_canaries(first)
+        self.assertEqual(readable_kinds(self.data), {".segment", ".snapshot", ".entries", ".backup"})
+        for node in nodes:
+            node.get("any")  # so that it has all entries
+            node.request("POST", "/v1/archive")
+        earlier = self.folder / "earlier"
+        earlier.mkdir()
+        for path in list(self.archive.rglob("*.entries")):
+            path.rename(earlier / path.name)
+
+        await self.switch_load()
+        await self.change_keys(self.keys, "create", in_use="k1")
+        await self.step(self.spread_canaries, first)
+        await self.change_keys(self.keys, "add")
+        await self.change_keys(self.keys, "use k2", in_use="k2")
+        await self.step(self.spread_canaries, first)
+        self.assertEqual(await self.step(last.stop), 0)
+        option = f"--key-file {self.keys}"
+        record = next(each for each in self.documents(f"wal dump {last.data_dir} {option}") if each["kind"])
+        with (last.data_dir / record["segment"]).open("r+b") as file:
+            file.seek(record["offset"] + 50)
+            file.write(b"damage")
+        self.assertIn("DAMAGED", self.call(f"wal check {last.data_dir} {option}", status=1))
+        await self.step(self.assert_starts_with_canaries, last)
+        self.assertIn("the log is whole again", last.log())
+        await self.finish()
+        revision = first.status()["revision"]
+        first.request("POST", "/v1/archive")
+        for node in nodes:
+            node.kill()
+        self.assertEqual(readable_kinds(self.data), set())
+
+        archives = f"--archive {earlier} --archive {self.archive}"
+        for command, status, expected in (
+            (f"wal check {first.data_dir}", 2, "no damage found"),
+            (f"snapshot status {self.backup}", 1, "the backup is valid"),
+            (f"audit {archives}", 1, "canary/"),
+            (f"recover {first.data_dir} --force-new-cluster --node-id n1 --yes", 1, "the only member"),
+        ):
+            self.assertRegex(self.call(command, status=status), "encrypted with the key k[12], but no key file")
+            self.assertIn(expected, self.call(f"{command} {option}"))
+        self.assert_starts_with_canaries(first)
+        restored = self.make_node("restored", **SMALL)
+        restored.configure(raft={**restored.settings["raft"], "dataDir": str(restored.data_dir)})
+        restore = f"snapshot restore {self.backup} {archives} --config {restored.path}"
+        self.assertIn("key k2", self.call(restore, status=1))
+        restored.configure(encryption={"keyFile": str(self.keys)})
+        self.assertIn(f"as of revision {revision}", self.call(restore))
+        self.assert_starts_with_canaries(restored)
