@@ -12,7 +12,9 @@ import subprocess
 import sys
 import tempfile
 import time
+from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -21,13 +23,14 @@ from typing import Any, Final
 from benchmarks.load import wrk
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
-from benchmarks.processes import Server, wait_until
+from benchmarks.processes import Server, http_get, wait_until
 from benchmarks.workloads import VALUE_BYTES, Workload
 from raftkv.bench.load import Load
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
 _GRPC_CONNECTIONS: Final = 16
+_TRANSACTION_PUTS: Final = 128
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
 
@@ -97,6 +100,7 @@ class Runs(ExitStack):
         self._folder = folder
         # etcd keeps every version, so large values would fill its quota.
         self._keeps_clusters = keeps_clusters and work.kind != "failover" and work.value_bytes <= VALUE_BYTES
+        self._keeps_clusters |= bool(work.engine)  # writing the keys takes minutes
         self._kept: dict[Contestant, tuple[Cluster, Lengths]] = {}
 
     def run(self, peer: Peer, contestant: Contestant, round_number: int) -> Sample:
@@ -107,6 +111,10 @@ class Runs(ExitStack):
         work, load_average = self._work, os.getloadavg()[0]
         with ExitStack() as stack:
             cluster, lengths = self._kept.get(contestant) or self._start(peer, contestant, stack)
+            if work.engine:
+                # Another number of keys gives another order, so that a round does not repeat cached keys.
+                work = replace(work, keys=work.keys - 101 * (round_number % 10))
+                lengths = replace(lengths, seconds=6 * self._lengths.seconds)
             figures = _KINDS[work.kind](peer, cluster, work, contestant, lengths)
             if self._keeps_clusters:
                 if work.kind in ("http", "gateway"):
@@ -169,6 +177,9 @@ def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Length
 
 def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant) -> None:
     """Write every key once."""
+    if work.engine and peer.name == "etcd":
+        _preload_in_transactions(cluster, _native_load(peer, cluster, work, Lengths()))
+        return
     puts, quiet = replace(work, kind="native", operation="put"), Lengths(warmup_seconds=0.0)
     if contestant.interface == "retired v2 API":  # it has a store of its own
         load = replace(_http_load(cluster, puts, contestant.interface, quiet), generator="closed")
@@ -180,6 +191,20 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
     result = generate(replace(load, requests=work.keys), cluster.servers)
     if result["errors"]:
         raise RuntimeError(f"{result['errors']:.0f} of {work.keys} keys could not be written before the measurement")
+
+
+def _preload_in_transactions(cluster: Cluster, load: Load) -> None:
+    """Write the keys through etcd's gateway, which is several times faster than single puts."""
+    url, value = f"http://{cluster.http_address(0)}/v3/kv/txn", b64encode(load.value)
+
+    def write(first: int) -> None:
+        keys = map(load.key, range(first, min(first + _TRANSACTION_PUTS, load.keys)))
+        puts = b",".join(b'{"requestPut":{"key":"%b","value":"%b"}}' % (b64encode(key), value) for key in keys)
+        if http_get(url, b'{"success":[%b]}' % puts, 60.0) is None:
+            raise RuntimeError("the keys could not be written before the measurement")
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(write, range(0, load.keys, _TRANSACTION_PUTS)))
 
 
 class Generator:

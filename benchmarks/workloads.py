@@ -40,6 +40,7 @@ class Workload:
     :ivar keys: all are used equally often.
     :ivar preloaded: whether all keys are written before the measurement.
     :ivar tls: whether clients and members connect with TLS.
+    :ivar engine: of raftkv, in workloads with many keys; these run six times as long, to include commits.
     :ivar chart: name of the chart that the workload is a point of, and its horizontal position.
     """
 
@@ -54,6 +55,7 @@ class Workload:
     preloaded: bool = False
     nodes: int = 3
     tls: bool = False
+    engine: str = ""
     chart: tuple[str, int] | None = None
 
 
@@ -145,6 +147,22 @@ def _main_works() -> Iterator[Workload]:
     )
 
 
+def _engine_works() -> Iterator[Workload]:
+    for engine, keys in (("memory", 1_000_000), ("rocksdb", 10_000_000)):
+        yield Workload(
+            name=f"engine-{engine}",
+            title=f"one node, {keys:,} keys of 100 bytes, engine {engine}: puts, 1,000 outstanding",
+            kind="native",
+            engine=engine,
+            nodes=1,
+            keys=keys,
+            value_bytes=100,
+            preloaded=True,
+            outstanding=1000,
+            measures=(*_RATE, Measure(figure="memory_mib", better="lower", label="memory")),
+        )
+
+
 def _growing_works() -> Iterator[Workload]:
     base = Workload(name="", title="", kind="native", outstanding=1000, measures=_RATE)
     ways: tuple[tuple[str, tuple[int, ...], Callable[[int], Workload]], ...] = (
@@ -159,12 +177,12 @@ def _growing_works() -> Iterator[Workload]:
             yield replace(at(place), name=name, title=f"puts, {place:,} {axis}", chart=(axis, place))
 
 
-WORKLOADS: Final = (*_main_works(), *_growing_works())
+WORKLOADS: Final = (*_main_works(), *_engine_works(), *_growing_works())
 #: For a brief run: the main workloads, and the largest values and cluster. etcd takes minutes for a million keys.
 BRIEF: Final = tuple(
     replace(work, keys=200_000, title=work.title.replace("a million", "200,000")) if work.kind == "snapshot" else work
     for work in WORKLOADS
-    if work.chart in (None, ("value bytes", 65536), ("nodes", 5))
+    if not work.engine and work.chart in (None, ("value bytes", 65536), ("nodes", 5))
 )
 
 

@@ -80,6 +80,7 @@ class EtcdCluster:
             "initial-advertise-peer-urls": f"{scheme}://{self._peers[number]}",
             "initial-cluster": cluster,
             "initial-cluster-state": "new",
+            "quota-backend-bytes": str(8 * 1024**3),  # ten million keys exceed the default
             "log-level": "error",
             **({"enable-v2": "true"} if with_v2 else {}),
         }

@@ -51,13 +51,14 @@ class RaftKV:
 
     def cluster(self, folder: Path, work: Workload, interface: str) -> RaftKVCluster:
         """Write the configuration files."""
-        return RaftKVCluster(folder, work.nodes, tls=work.tls)
+        return RaftKVCluster(folder, work.nodes, tls=work.tls, engine=work.engine)
 
 
 class RaftKVCluster:
     """Nodes under twistd."""
 
-    def __init__(self, folder: Path, nodes: int, *, tls: bool = False) -> None:
+    def __init__(self, folder: Path, nodes: int, *, tls: bool = False, engine: str = "") -> None:
+        self._engine = {"engine": engine} if engine else {}
         self._tls = ClusterTls(folder, is_used=tls)
         self.authority = self._tls.authority
         ports = free_ports(3 * nodes)
@@ -74,7 +75,7 @@ class RaftKVCluster:
         data = folder / name
         data.mkdir(parents=True)
         configuration = folder / f"{name}.yaml"
-        raft = {"nodeID": name, "bindAddr": peers[name], "dataDir": str(data), "peers": peers}
+        raft = {"nodeID": name, "bindAddr": peers[name], "dataDir": str(data), "peers": peers, **self._engine}
         value = {"rpcAddr": self._rpc[number], "httpAddr": self._http[number], "raft": raft}
         if self._tls.authority:
             value["tls"] = {"dir": str(self._tls.add_server(name).parent)}
