@@ -6,7 +6,7 @@ import json
 import os
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -22,7 +22,7 @@ from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts
-from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore
+from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore, temporary_engine
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
@@ -165,11 +165,13 @@ def restore_(
             click.echo(f"Warning: {warning}", err=True)
         keyring = keyring_of(config.encryption_key_file)
         disk = _new_directory(config)
-        try:
+        with ExitStack() as stack:
+            stack.callback(disk.release)
             rebuilt = rebuild_state(
                 base=None if file is None else _place(file, keyring),
                 archives=[LocalDisk(path, read_only=True) for path in archives],
                 target=target,
+                engine=stack.enter_context(temporary_engine(config)),
                 keyring=keyring,
                 progress=lambda what, done, of: progress(done, of),
             )
@@ -182,8 +184,6 @@ def restore_(
                 make_id=lambda: secrets.token_hex(16),
                 settings=LogSettings(keyring=keyring),
             )
-        finally:
-            disk.release()
     facts = _restored_facts(config, rebuilt, made)
     if as_json:
         _print_json(facts)

@@ -240,7 +240,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
     Setting(
         key="raft.engine",
         field="engine",
-        kind=Choice(("memory",)),
+        kind=Choice(("memory", "rocksdb")),
         doc="Where the records are: all in `memory`, or on disk in `rocksdb`.",
     ),
     Setting(

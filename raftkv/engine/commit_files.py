@@ -3,8 +3,8 @@
 A commit has the format of a snapshot file. Its chunks are the header of the state, ``(TABLE, name)``, ``(BLOCKS, first
 keys, sizes)``, and those of :mod:`raftkv.kvstore.commit_chunks` without the frozen layer.
 
-The functions whose last parameter is the engine are jobs for its ``run``. A job leaves a temporary file, and the node
-renames it. So a job that was cancelled, or that outlives its node, has no effect.
+:func:`write_commit`, :func:`ingest_snapshot` and :func:`export_snapshot` are jobs. A job leaves a temporary file, and
+the node renames it. So a job that was cancelled, or that outlives its node, has no effect.
 """
 
 from __future__ import annotations
@@ -106,11 +106,19 @@ def write_commit(
 
 
 def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) -> SnapshotInfo:
-    """Write a table and a commit with the state of a snapshot, without holding its records in memory.
+    """Write a table and a commit with the state of a snapshot."""
+    store, blocks, leased = load_into_table(name, engine, _chunks(engine.disk, SNAPSHOT_FOLDER, snapshot))
+    return _write_commit_file(engine.disk, name, _head_of(snapshot), CommitView(store), blocks, leased)
+
+
+def load_into_table(
+    name: str, engine: StorageEngine, chunks: Iterator[bytes]
+) -> tuple[Store, list[bytes], dict[bytes, int]]:
+    """Write the records of a snapshot to a new table; return the state, its blocks, and the lease of each leased key.
 
     :raises SnapshotError: the state does not match its digest.
     """
-    restorer, chunks = CommitRestorer(), _chunks(engine.disk, SNAPSHOT_FOLDER, snapshot)
+    restorer = CommitRestorer()
     sizes, leased, following = {b"": 0}, {}, []
 
     def records() -> Iterator[tuple[bytes, bytes]]:
@@ -128,13 +136,13 @@ def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) ->
                     leased[key] = record[4]
                 yield key, pack(record)
 
-    restorer.feed(next(chunks))
+    restorer.feed(next(chunks, b""))
     engine.write(name, "", records())
     blocks = list(mapping_chunks(BLOCKS, sizes))
     restorer.overlay.base = TableBase(engine.open(name), blocks)
     for chunk in chain(following, chunks):
         restorer.feed(chunk)
-    return _write_commit_file(engine.disk, name, _head_of(snapshot), CommitView(restorer.finish()), blocks, leased)
+    return restorer.finish(), blocks, leased
 
 
 def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> SnapshotInfo:

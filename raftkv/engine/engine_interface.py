@@ -39,7 +39,7 @@ class StorageEngine(Protocol):
         """Open a table, without writing to the disk."""
 
     def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Create a table, and sync it. Only for jobs.
+        """Create a table, and sync it. Not for the process of a node.
 
         :param previous: the table with the initial content; empty for none.
         :param changes: in the order of their keys; ``None`` deletes a key.

@@ -40,7 +40,7 @@ LEASED: Final = 68
 
 def chunk_kind(chunk: bytes) -> int:
     """Return the kind of a chunk without unpacking it: the length of the array and the kind have one byte each."""
-    return chunk[1]
+    return int.from_bytes(chunk[1:2])
 
 
 class OverlayRecords(Records):

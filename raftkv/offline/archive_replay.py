@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv.engine.commit_files import load_into_table
+from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError, Store
@@ -250,6 +252,7 @@ def rebuild_state(
     target: ReplayTarget,
     progress: Progress,
     keyring: Keyring = NO_KEYS,
+    engine: StorageEngine | None = None,
 ) -> RebuiltState:
     """Rebuild an earlier state.
 
@@ -258,13 +261,14 @@ def rebuild_state(
     :param target: where to stop.
     :param progress: called repeatedly.
     :param keyring: for the files in the archives.
+    :param engine: holds the records of the snapshot; ``None`` to load them into memory.
     :raises raftkv.errors.ConfigurationError: the archives do not contain the target, or a key is missing or wrong.
     :raises raftkv.errors.CorruptData: entries are missing or damaged.
     """
     if not archives:
         if base is None:
             raise ConfigurationError("neither a snapshot nor an archive was given")
-        return _load(base, progress)
+        return _load(base, progress, engine)
     cluster_id: str | None = None
     if base is not None:
         reader = base.open_snapshot()
@@ -276,7 +280,9 @@ def rebuild_state(
     if base is None:
         base = _choose_base(bases, log, target)
     rebuilt = (
-        _load(base, progress) if base is not None else RebuiltState(store=Store(), cluster_id=log.cluster_id, term=0)
+        _load(base, progress, engine)
+        if base is not None
+        else RebuiltState(store=Store(), cluster_id=log.cluster_id, term=0)
     )
     _refuse_later(rebuilt, log, target)
     _replay(rebuilt, log, target, progress)
@@ -288,18 +294,28 @@ def rebuild_state(
     return rebuilt
 
 
-def read_snapshot(place: StoredFile, progress: Progress) -> tuple[SnapshotInfo, Store]:
-    """Load a complete snapshot file.
+def read_snapshot(
+    place: StoredFile, progress: Progress, engine: StorageEngine | None = None
+) -> tuple[SnapshotInfo, Store]:
+    """Load a complete snapshot file, into memory or into an empty engine.
 
     :raises raftkv.errors.CorruptData: it is damaged.
     """
     reader = place.open_snapshot()
-    restorer = Restorer()
-    try:
+
+    def chunks() -> Iterator[bytes]:
         for number, chunk in enumerate(reader.chunks(), 1):
-            restorer.feed(chunk)
+            yield chunk
             progress("reading the snapshot", number, reader.info.chunks)
-        store = restorer.finish()
+
+    try:
+        if engine is None:
+            restorer = Restorer()
+            for chunk in chunks():
+                restorer.feed(chunk)
+            store = restorer.finish()
+        else:
+            store, _, _ = load_into_table("snapshot", engine, chunks())
     except SnapshotError as error:
         raise CorruptData(place.path, 0, str(error)) from error
     finally:
@@ -313,8 +329,8 @@ def read_snapshot(place: StoredFile, progress: Progress) -> tuple[SnapshotInfo, 
     return reader.info, store
 
 
-def _load(place: StoredFile, progress: Progress) -> RebuiltState:
-    info, store = read_snapshot(place, progress)
+def _load(place: StoredFile, progress: Progress, engine: StorageEngine | None) -> RebuiltState:
+    info, store = read_snapshot(place, progress, engine)
     return RebuiltState(store=store, cluster_id=info.cluster_id, term=info.meta.term, base=place.path)
 
 

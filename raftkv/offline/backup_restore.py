@@ -15,14 +15,19 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from raftkv.config import NodeConfig
+from raftkv.engine.engine_directory import load_rocksdb
+from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk
 from raftkv.offline.archive_replay import RebuiltState
 from raftkv.persistence.data_directory import (
+    COMMIT_FOLDER,
+    ENGINE_FOLDER,
     FENCED_FILE,
     JOINED_FILE,
     META_FILE,
@@ -41,7 +46,7 @@ from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 
-_FOLDERS = (SNAPSHOT_FOLDER, LOG_FOLDER)
+_FOLDERS = (SNAPSHOT_FOLDER, LOG_FOLDER, COMMIT_FOLDER)
 _FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, REMOVED_FILE, FENCED_FILE)
 
 REVISION_MARGIN = 1_000_000_000  #: more than any cluster writes between a backup and its loss
@@ -120,6 +125,18 @@ def restore(
         _clear(disk)
         raise
     return RestoredDirectory(meta=meta, snapshot=info, old_revision=old_revision)
+
+
+@contextlib.contextmanager
+def temporary_engine(config: NodeConfig) -> Iterator[StorageEngine | None]:
+    """Provide an engine for a state that need not fit into memory, if the node has one; its directory must exist."""
+    if config.engine == "memory":
+        yield None
+        return
+    with tempfile.TemporaryDirectory(prefix="restore-", dir=config.data_dir) as folder:
+        engine = load_rocksdb(folder)
+        engine.disk.make_folder(ENGINE_FOLDER)
+        yield engine
 
 
 def refuse_used(disk: IDisk) -> None:

@@ -1,0 +1,1 @@
+With ``raft.engine: rocksdb`` a node keeps its records on disk, so that the state can be larger than memory. It starts without reading the keys, and writes only changed keys in place of periodic snapshots. The setting can be changed on existing nodes in both directions.
