@@ -193,7 +193,7 @@ class RocksEngine:
 def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
     """Write changes, compact the database, and close it."""
     options = rocksdict.WriteOptions()
-    options.disable_wal = True
+    options.disable_wal = True  # type: ignore[method-assign, assignment]  # the stub takes it for a method
     database.set_write_options(options)
     batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
     for key, value in changes:

@@ -36,7 +36,7 @@ def main(arguments: list[str] | None = None) -> int:
     first = options.start + (FIRST_ENGINE_SEED if options.engines else 0)
     seeds = range(first, first + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
-    run = run_backup_seed if options.backups else run_address_change_seed if options.moves else run_seed
+    run: Run = run_backup_seed if options.backups else run_address_change_seed if options.moves else run_seed
     if options.accounts:
         run = run_account_seed
     if options.discovery:

@@ -21,6 +21,7 @@ from raftkv.simulation.corruption import Corruption, draw_corruption
 from raftkv.simulation.disk_faults import StorageFaults, StorageFaultSettings, draw_storage_faults, with_reserve
 from raftkv.simulation.disk_losses import DiskLosses, DiskLossSettings, draw_disk_losses
 from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED, EngineFaults
+from raftkv.simulation.fault_schedule import FaultSchedule
 from raftkv.simulation.faults import Faults, draw_faults, draw_network
 from raftkv.simulation.final_checks import LoggedFailures, check_results, check_states, describe_event
 from raftkv.simulation.final_scenarios import (
@@ -261,7 +262,7 @@ class Simulation:
 
     def _outcome(self, failure: str, details: str, cpu_seconds: float) -> Outcome:
         cluster = self.cluster
-        schedules = (
+        schedules: tuple[FaultSchedule, ...] = (
             *(self.faults, self.churn, self.losses, self.corruption, self.storage_faults),
             *(self.program_changes, *self.engine_faults),
         )
@@ -276,7 +277,7 @@ class Simulation:
             terms=len(cluster.safety_checker.leaders),
             entries=len(cluster.safety_checker.committed),
             operations={**count_operations(self.history), **self.checked},
-            faults=dict(item for each in (*schedules, self.watchers) for item in each.counts.items()),
+            faults=dict(item for each in schedules for item in each.counts.items()) | dict(self.watchers.counts),
             network=dict(cluster.network.counts),
             disks=count_disks(cluster),
             situations=frozenset(cluster.coverage.situations),
