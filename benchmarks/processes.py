@@ -92,13 +92,12 @@ class Server:
             self._process.wait()
 
     def cpu_seconds(self) -> float:
-        """Return the CPU time of all its threads; 0 if it is not running."""
+        """Return the CPU time of all its threads and its ended children; 0 if it is not running."""
         try:
             stat = Path(f"/proc/{self.pid}/stat").read_text()
         except (OSError, RuntimeError):
             return 0.0
-        user, system = stat.rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) / _TICKS_PER_SECOND
+        return sum(map(int, stat.rpartition(")")[2].split()[11:15])) / _TICKS_PER_SECOND
 
     def memory_bytes(self) -> int:
         """Return its resident memory; 0 if it is not running."""
