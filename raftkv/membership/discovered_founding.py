@@ -78,7 +78,7 @@ class FoundingAgreement:
             if answer.identity.cluster_id and address in survey.listed:
                 clusters.setdefault(answer.identity.cluster_id, []).append(answer.identity)
         if clusters:
-            self._has_seen_cluster = True
+            self._has_seen_cluster |= len(clusters) == 1  # then this node asks to join it
             return _join_one(clusters)
         if self._has_seen_cluster or not self._expect:
             why = "one has existed" if self._expect else "discovery.expect is not set"

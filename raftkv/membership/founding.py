@@ -118,12 +118,12 @@ async def ask_all(
         answers[name] = standing
 
     def not_answered(failure: Failure, name: str) -> None:
-        failure.trap(RaftKVError, defer.TimeoutError)
-        silent[name] = str(failure.value) if failure.check(RaftKVError) else "no answer"
+        failure.trap(RaftKVError, ValueError, defer.TimeoutError)  # ValueError: a discovered address is invalid
+        silent[name] = "no answer" if failure.check(defer.TimeoutError) else str(failure.value)
 
     questions = []
     for name in sorted(names):
-        question = ask(name).addTimeout(_ANSWER_SECONDS, clock)
+        question = defer.maybeDeferred(ask, name).addTimeout(_ANSWER_SECONDS, clock)
         questions.append(question.addCallbacks(answered, not_answered, callbackArgs=(name,), errbackArgs=(name,)))
     for success, outcome in await DeferredList(questions, consumeErrors=True):
         if not success and isinstance(outcome, Failure):

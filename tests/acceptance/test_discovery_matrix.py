@@ -9,7 +9,7 @@ from typing import Any
 from raftkv.client import Discovery, sync
 from tests.functional.canaries import PASSWORD
 from tests.functional.discovering import DiscoveryTestCase
-from tests.functional.processes import Node
+from tests.functional.processes import Node, free_port
 
 
 class ChangedAddressTests(DiscoveryTestCase):
@@ -64,6 +64,20 @@ class ChangedAddressTests(DiscoveryTestCase):
 
         self.wait_until(lambda: checks() == ["critical", "passing", "passing"], "the checks")
 
+    def test_existing_cluster(self) -> None:
+        """A cluster of ``raft.peers`` changes to the shared file, which cannot restore a backup by itself."""
+        before = self.make_cluster()
+        before[0].set("k", "v")
+        self.call(f"snapshot save {self.folder}/backup -a {before[0].url}")
+        for node in before:
+            node.stop()
+        nodes = self.make_nodes(self.names.source)
+        self.start(*nodes)
+        self.assertEqual(nodes[2].get("k"), "v")
+        variables = {"NODE": "new", **{name: str(free_port()) for name in ("HTTP", "RPC", "RAFT")}}
+        done = self.raftkv("snapshot", "restore", "backup", "--config", "shared.yaml", variables=variables)
+        self.assertIn("a restore needs the members", done.stderr)
+
     async def check_loss_of_source(self, server: Node, source: str) -> None:
         """Also check that the cluster and its clients work without the source, and that nodes register again."""
         nodes = await self.found_and_move(source)
@@ -74,7 +88,7 @@ class ChangedAddressTests(DiscoveryTestCase):
             client.increment("n")
         shutil.rmtree(server.data_dir, ignore_errors=True)
         server.start()
-        self.assertEqual(self.call(f"get n --discover {source} --timeout 40"), "12\n")
+        self.assertEqual(self.call(f"get n --discover {source} --timeout 40"), "12")
 
 
 class SourceProblemTests(DiscoveryTestCase):
@@ -91,7 +105,7 @@ class SourceProblemTests(DiscoveryTestCase):
         self.wait_for_reason(nodes[0], "no answer within")
         self.names.garbage = b""
         self.names.publish(raft=[nodes[1].http_port])
-        self.wait_for_reason(nodes[0], "expected the Raft port")
+        self.wait_for_reason(nodes[0], "this is the HTTP port")
         self.publish(nodes[1:3])
         self.wait_for_reason(nodes[0], "must also list nodes that are not ready")
         self.assertEqual(nodes[0].stop(), 0)
@@ -136,7 +150,7 @@ class SourceProblemTests(DiscoveryTestCase):
         self.wait_ready(node)
         with sync.KVClient(discover=Discovery(source, token_file=file)) as client:
             client.set("k", "v")
-        self.assertEqual(self.call(f"get k --discover {source}", RAFTKV_DISCOVER_TOKEN_FILE=str(file)), "v\n")
+        self.assertEqual(self.call(f"get k --discover {source}", RAFTKV_DISCOVER_TOKEN_FILE=str(file)), "v")
 
     def test_https_source(self) -> None:
         """An ``https`` source, here another raftkv, is verified with the cluster's CA; ``announce`` can be off."""

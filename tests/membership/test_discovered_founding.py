@@ -10,7 +10,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.config import NodeConfig, parse_config
+from raftkv.config import Address, NodeConfig, parse_config
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Identity, Standing
 from raftkv.membership.discovered_founding import cluster_id_of
@@ -132,6 +132,11 @@ class AgreementTests(SynchronousTestCase):
 
 class SearchTests(SynchronousTestCase):
     """A member that looks for another one."""
+
+    def test_invalid_address(self) -> None:
+        """B72: an address that cannot be dialled counts as silent, and does not stop the node."""
+        finder = NodeFinder("source", look_up=lambda: succeed(("-:1",)), ask=Address.parse, clock=Clock())
+        self.assertIn("no host name", self.successResultOf(finder.survey()).silent["-:1"])
 
     def test_queries(self) -> None:
         """The source is read only while a member is missing, less often after a minute; other clusters are ignored."""
