@@ -39,10 +39,13 @@ functional: $(VENV)/.installed ## Run only the tests with real processes
 	@$(BIN)/python tests/run.py --functional
 
 # Without them, these tests are skipped.
-components: ## Install Debian packages that some tests need (as root)
+components: ## Install programs that some tests need (as root)
 	@install="apt-get install -yqq --no-install-recommends $$(cat tests/components.txt)"; \
 		export DEBIAN_FRONTEND=noninteractive; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
+	@# Debian has no Consul.
+	@command -v consul >/dev/null || test -x .components/bin/consul || \
+		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul || echo "tests with Consul are skipped"
 
 acceptance: $(VENV)/.installed components ## Run the long tests: upgrades, other programs, browsers
 	@$(BIN)/python tests/run.py --acceptance
