@@ -117,7 +117,7 @@ class Runs(ExitStack):
                 lengths = replace(lengths, seconds=6 * self._lengths.seconds)
             figures = _KINDS[work.kind](peer, cluster, work, contestant, lengths)
             if self._keeps_clusters:
-                if work.kind in ("http", "gateway"):
+                if work.kind in ("http", "gateway") and not work.tls:
                     lengths = replace(lengths, warmup_seconds=0.0)  # that of wrk is another process, for the servers
                 self._kept[contestant] = (cluster, lengths)
                 self.push(stack.pop_all())
@@ -159,7 +159,7 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
 
 def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Lengths) -> Load:
     return Load(
-        generator="wrk" if wrk.is_installed() else "closed",
+        generator="wrk" if wrk.is_installed() and not work.tls else "closed",  # wrk would count its slow handshakes
         protocol="http",
         addresses=_leader_first(cluster, cluster.http_address)[:1],
         operation=work.operation,
@@ -184,7 +184,7 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
     if contestant.interface == "retired v2 API":  # it has a store of its own
         load = replace(_http_load(cluster, puts, contestant.interface, quiet), generator="closed")
     elif work.tls:  # the generator does not negotiate HTTP/2
-        load = replace(_http_load(cluster, puts, peer.interfaces(puts)[0], quiet), generator="closed")
+        load = _http_load(cluster, puts, peer.interfaces(puts)[0], quiet)
     else:
         outstanding = max(1, min(_PRELOAD_OUTSTANDING, _PRELOAD_BYTES // work.value_bytes))
         load = replace(_native_load(peer, cluster, puts, quiet), outstanding=outstanding)

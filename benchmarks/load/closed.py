@@ -69,7 +69,7 @@ class RedisCodec:
 
 
 class PeerHttpCodec(HttpResponseParser):
-    """HTTP on any interface, if ``wrk`` is not installed."""
+    """HTTP on any interface, with TLS or if ``wrk`` is not installed."""
 
     def __init__(self, load: Load) -> None:
         super().__init__()

@@ -19,7 +19,6 @@ from benchmarks.load.interfaces import request
 from raftkv.bench.load import Load
 
 _MAX_PREPARED: Final = 10_000  # requests that the script holds
-_MIN_TLS_SECONDS: Final = 3  # wrk counts the time of its handshakes
 
 _SCRIPT: Final = """
 local requests = {}
@@ -66,7 +65,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
         if load.warmup_seconds:
             _wrk(load, str(path), load.warmup_seconds)
         begun()
-        result = _wrk(load, str(path), max(load.seconds, _MIN_TLS_SECONDS * load.tls))
+        result = _wrk(load, str(path), load.seconds)
     seconds = result["microseconds"] / 1e6
     good = result["requests"] - result["errors"]
     if good <= 0:
@@ -85,7 +84,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
 def _wrk(load: Load, path: str, seconds: float) -> dict[str, Any]:
     whole = max(1, math.ceil(seconds))  # wrk knows whole seconds only
     command = ["wrk", "-t1", f"-c{load.outstanding}", f"-d{whole}s", "--timeout", "10s", "-s", path]
-    command.append(f"{'https' if load.tls else 'http'}://{load.addresses[0]}/")
+    command.append(f"http://{load.addresses[0]}/")
     ended = subprocess.run(command, capture_output=True, text=True, timeout=whole + 60)
     if ended.returncode:
         raise RuntimeError(f"wrk: {ended.stderr.strip()}")
