@@ -15,7 +15,7 @@ from raftkv.errors import RaftKVError
 from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response, callback
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.kv_translation import key_value, put_operations
-from raftkv.kvstore.commands import error_of_result
+from raftkv.kvstore import commands
 
 MAX_CALLS: Final = 64  #: in one batch
 
@@ -130,11 +130,16 @@ async def _read_keys(call: EtcdCall, requests: list[Request]) -> list[_Outcome]:
 
 
 async def _put_keys(call: EtcdCall, requests: list[Request]) -> list[_Outcome]:
-    check, puts, refused = call.member.checker.check, [], {}
+    checker, puts, refused = call.member.checker, [], {}
     for position, request in enumerate(requests):
+        key, value = request.key, request.value
         try:
-            (put,) = put_operations(request)
-            check(put)
+            if key and not (request.lease or request.ignore_lease) and len(value) <= checker.limits.max_value_bytes:
+                checker.check_key(key)  # the rest is known to be valid, and its check takes a tenth of a call
+                put = commands.put(key, value)
+            else:
+                (put,) = put_operations(request)
+                checker.check(put)
         except RaftKVError as error:
             refused[position] = call.translated(error)
         else:
@@ -143,7 +148,7 @@ async def _put_keys(call: EtcdCall, requests: list[Request]) -> list[_Outcome]:
     header = call.header()
     outcomes: list[_Outcome] = []
     for put, result in zip(puts, results, strict=True):
-        failure = error_of_result(put, result)
+        failure = commands.error_of_result(put, result)
         outcomes.append({"header": {**header, "revision": result[1]}} if failure is None else call.translated(failure))
     for position, refusal in refused.items():
         outcomes.insert(position, refusal)

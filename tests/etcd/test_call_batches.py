@@ -42,6 +42,12 @@ class CallBatchTests(EtcdTestCase):
         b, invalid, c, a = self.together("Range", *({"key": key} for key in (b"b", b"\xff", b"c", b"a")))
         self.assertEqual((b["kvs"][0]["mod_revision"], invalid, "kvs" in c, a["kvs"][0]["key"]), (4, 3, False, b"a"))
 
+    def test_large_value(self) -> None:
+        """The limit on values is exact."""
+        puts = ({"key": b"k", "value": bytes(self.limits.max_value_bytes + more)} for more in (0, 1))
+        largest, larger = self.together("Put", *puts)
+        self.assertEqual((largest["header"]["revision"], larger), (3, 3))
+
     def test_sizes(self) -> None:
         """A batch stays within the limits of a log entry; a larger put is alone."""
         self.together("Put", *({"key": b"k", "value": bytes(size)} for size in (*[0] * 9, 5000, 1500, 1500, 1500)))
