@@ -1,7 +1,7 @@
 """The processor time of a put on three nodes, without and with encryption at rest.
 
 ``python -m benchmarks.encrypted_put [--json]``. Two clusters take turns under the load of ``raftkv bench``. Times are
-the CPU time of all three nodes per put, as the median of the rounds.
+the CPU time of all three nodes per put, as the median of many short rounds.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import argparse
 import json
 import secrets
 import tempfile
+import time
 from pathlib import Path
 from statistics import median
 
@@ -22,11 +23,16 @@ from raftkv.persistence.key_file import KEY_BYTES, key_line
 
 #: Protocol, connections, outstanding requests, bytes of a value, and requests in a round.
 CASES = {
-    "HTTP, 1 client": ("http", 1, 1, 256, 1_000),
-    "HTTP, 64 clients": ("http", 64, 64, 256, 10_000),
-    "RPC, 256 outstanding": ("rpc", 1, 256, 256, 40_000),
-    "RPC, values of 16 KiB": ("rpc", 1, 16, 16_384, 2_000),
+    "HTTP, 1 client": ("http", 1, 1, 256, 100),
+    "HTTP, 64 clients": ("http", 64, 64, 256, 1000),
+    "RPC, 256 outstanding": ("rpc", 1, 256, 256, 5000),
+    "RPC, values of 16 KiB": ("rpc", 1, 16, 16_384, 200),
 }
+
+
+def _cpu_seconds(cluster: Cluster) -> float:
+    # Linux's clock for the CPU time of a process, as from clock_getcpuclockid(3); /proc is too coarse for short rounds.
+    return sum(time.clock_gettime(~server.pid << 3 | 2) for server in cluster.servers)
 
 
 def put_microseconds(cluster: Cluster, case: str) -> float:
@@ -43,10 +49,10 @@ def put_microseconds(cluster: Cluster, case: str) -> float:
         requests=requests,
         keys=1000,
     )
-    before = sum(server.cpu_seconds() for server in cluster.servers)
+    before = _cpu_seconds(cluster)
     if errors := run_closed_loop(load, LocalMonitor(lambda: None)).errors:
         raise RuntimeError(f"puts have failed: {dict(errors)}")
-    return 1e6 * (sum(server.cpu_seconds() for server in cluster.servers) - before) / requests
+    return 1e6 * (_cpu_seconds(cluster) - before) / requests
 
 
 def measure(folder: Path, case: str, rounds: int) -> dict[str, float]:
@@ -68,7 +74,7 @@ def main() -> None:
     """Measure, and print a table or JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true", help="print a line of JSON for each case")
-    parser.add_argument("--rounds", type=int, default=9, choices=range(1, 100), metavar="N", help="(default: 9)")
+    parser.add_argument("--rounds", type=int, default=51, choices=range(1, 100), metavar="N", help="(default: 51)")
     options = parser.parse_args()
     if not options.json:
         print(f"{'µs per put':24}{'plain':>11}{'encrypted':>11}{'added %':>11}", flush=True)

@@ -48,7 +48,11 @@ class FileCipher:
 
         :param context: identifies its place in the file; it cannot be read with another one.
         """
-        return payload
+        return b"".join(self.seal_in_parts(payload, context)) if self.label else payload
+
+    def seal_in_parts(self, payload: bytes, context: bytes) -> tuple[bytes, bytes]:
+        """Likewise, with the nonce at its end apart: a copy of a large payload costs more than its encryption."""
+        return payload, b""
 
     def unseal(self, stored: bytes, context: bytes) -> bytes | None:
         """Return the payload; ``None`` if it was changed or moved."""
@@ -66,12 +70,12 @@ class _GcmCipher(FileCipher):
         self._random_bytes = random_bytes
         self._counter: count[int] | None = None
 
-    def seal(self, payload: bytes, context: bytes) -> bytes:
+    def seal_in_parts(self, payload: bytes, context: bytes) -> tuple[bytes, bytes]:
         if self._counter is None:
             # Not the offset or the index: after a crash, other payloads are written with the same ones.
             self._counter = count(int.from_bytes(self._random_bytes(_COUNTER_BYTES)))
         nonce = (next(self._counter) & _COUNTER_MASK).to_bytes(_COUNTER_BYTES) + _NONCE_END
-        return self._aes.encrypt(nonce, payload, context) + nonce
+        return self._aes.encrypt(nonce, payload, context), nonce
 
     def unseal(self, stored: bytes, context: bytes) -> bytes | None:
         if len(stored) < SEAL_BYTES:

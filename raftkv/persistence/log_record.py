@@ -22,7 +22,7 @@ offset      size  content
 The header has its own checksum, so that a scan recognises records after a damaged one. Each log has another salt, so a
 client cannot forge a record by storing the image of one as a value.
 
-**Encryption.** In an encrypted segment, entries have the flag ``SEALED``. Length, checksum and map describe the
+**Encryption.** In an encrypted segment, entries have the flag ``SEALED``. Length and checksum describe the
 encrypted payload, so interrupted writes and damage are recognised without a key.
 
 **Zero sectors.** After a crash, sectors that were not written are all zeros. To distinguish them, the part of a record
@@ -192,20 +192,22 @@ def encode_record(
     :param cipher: of the segment.
     """
     flags = _LAST if last else 0
+    nonce = b""
     if cipher is not PLAIN and record_type is RecordType.ENTRY:
-        payload = cipher.seal(payload, entry_context(index, term, kind))
+        payload, nonce = cipher.seal_in_parts(payload, entry_context(index, term, kind))
         flags |= _SEALED
-    length = len(payload)
+    payload_checksum = checksums.extend(checksums.value(payload), nonce) if nonce else checksums.value(payload)
+    length = len(payload) + len(nonce)
     zeros = b""
-    if length and zero_parts(payload, position + HEADER_BYTES):
+    # Each part of an encrypted payload has at least 16 random bytes, or its last byte, which is never zero.
+    if length and not nonce and zero_parts(payload, position + HEADER_BYTES):
         flags |= _ZEROS
         size = map_bytes(length)
         zeros = encode_map(zero_parts(payload, position + HEADER_BYTES + size), size)
-    header = HEADER.pack(
-        MAGIC, length, batch, index, term, record_type, kind, flags, checksums.value(payload), previous, 0
-    )[:_CHECKED_BYTES]
+    header = HEADER.pack(MAGIC, length, batch, index, term, record_type, kind, flags, payload_checksum, previous, 0)
+    header = header[:_CHECKED_BYTES]
     checksum = checksums.extend(salt, header)
-    pieces = [header, _CHECKSUM.pack(checksum), zeros, payload, _PADDING[length % ALIGNMENT]]
+    pieces = [header, _CHECKSUM.pack(checksum), zeros, payload, nonce, _PADDING[length % ALIGNMENT]]
     return pieces, aligned(HEADER_BYTES + len(zeros) + length), checksum
 
 

@@ -32,6 +32,14 @@ class KeysTests(SynchronousTestCase):
         for command in ("create", "add"):
             self.assertIn(str(self.path), self.keys(command, status=1))
 
+    def test_storage_engine(self) -> None:
+        """A configuration with a key file and RocksDB is refused, with the alternative."""
+        config = self.path.with_name("node.yaml")
+        raft = "{nodeID: a, bindAddr: '127.0.0.1:7000', dataDir: d, engine: rocksdb}"
+        config.write_text(f"rpcAddr: :7001\nhttpAddr: :7002\nraft: {raft}\nencryption.keyFile: {self.path}")
+        done = CliRunner().invoke(main, ["config", "check", str(config)])
+        self.assertEqual((1, True), (done.exit_code, "needs an encrypted disk" in done.output), done.output)
+
     def test_changes(self) -> None:
         """Changes keep the other keys, comments, the mode and a symbolic link."""
         real, first = self.path, self.path.read_text().strip() + "  # for old backups"

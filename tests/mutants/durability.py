@@ -455,7 +455,7 @@ MUTANTS = (
         name="zero-sectors-not-marked",
         rule="Payloads with sectors of zeros are marked; otherwise damage there would look like a torn write.",
         reference="our design, B41",
-        edits=(Edit(RECORD, "if length and zero_parts(payload, position + HEADER_BYTES):", "if False:"),),
+        edits=(Edit(RECORD, "if length and not nonce and zero_parts(payload, position + HEADER_BYTES):", "if False:"),),
         hints=DAMAGE,
     ),
     Mutant(

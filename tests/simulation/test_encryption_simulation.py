@@ -1,10 +1,12 @@
-"""Keys that change under faults, and whether the simulator notices a key that is lost."""
+"""Keys that change under faults, and whether the simulator notices a wrong key that is taken for damage."""
 
 from __future__ import annotations
 
+import struct
+
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.persistence.node_keyring import NodeKeyring
+from raftkv.persistence import file_cipher
 from raftkv.simulation.encryption_simulation import run_encryption_seed
 
 
@@ -17,8 +19,7 @@ class EncryptionSimulationTests(SynchronousTestCase):
             self.assertTrue(any({**outcome.faults, **outcome.disks}.get(what) for outcome in outcomes), what)
         self.assertEqual(outcomes[0].digest, run_encryption_seed(outcomes[0].seed).digest)
 
-    def test_key_removed_too_early(self) -> None:
-        """A reload that removes a key in use fails a run."""
-        self.patch(NodeKeyring, "_lost_with", lambda self, keys: {})
-        self.assertTrue(any(run_encryption_seed(seed).failure.startswith("Key") for seed in range(5)))
-        self.flushLoggedErrors()
+    def test_wrong_key_taken_for_damage(self) -> None:
+        """Without the check value in its label, a file with a wrong key looks damaged, and the run fails."""
+        self.patch(file_cipher, "_LABEL", struct.Struct("32s16s0s16x"))
+        self.assertTrue(any("unreadable" in run_encryption_seed(seed).failure for seed in range(1, 5)))
