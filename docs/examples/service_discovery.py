@@ -1,11 +1,12 @@
 """Servers announce their addresses while they run, and callers choose one without a request."""
 
+import json
 import random
 
 
 def announce(client, service, address):
     """Announce a server during a ``with`` block. If it dies, it disappears within ten seconds."""
-    return client.register(f"services/{service}/{address}", address, ttl=10)
+    return client.register_service(service, address=address, ttl=10)
 
 
 def open_directory(client, service):
@@ -15,4 +16,5 @@ def open_directory(client, service):
 
 def choose(directory):
     """Return the address of any server, or ``None``."""
-    return random.choice([*directory.values()] or [None])
+    addresses = ["{address}:{port}".format_map(json.loads(value)) for value in directory.values()]
+    return random.choice(addresses or [None])
