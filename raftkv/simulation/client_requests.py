@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from raftkv.errors import Fenced, Outcome, RaftKVError
 from raftkv.interfaces import Command
 from raftkv.kvstore.commands import ABSENT, OK, PRECONDITION_FAILED, SEQUENCE_REUSED, SEQUENCE_TOO_OLD
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationHistory
 from raftkv.simulation.store_queries import Query, answer_of
@@ -130,6 +131,9 @@ class SimulatedRead(SimulatedRequest):
             is_excused = self._workload.is_excused(process.identity.node_id, store.applied_index, query)
             try:
                 found = key_value.get(operation.key) if query is None else answer_of(query, store)
+            except BaseUnreadable as refusal:
+                answer(refusal)  # as the ports do
+                return
             except LookupError:
                 if not is_excused:
                     raise
