@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from raftkv.errors import CorruptData
+from raftkv.errors import CorruptData, KeyUnavailable
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, PLAIN, FileCipher, Keyring
@@ -193,6 +193,11 @@ class _Surveyor:
             if unsealed(record, payload, cipher) is not None:
                 self._ciphers, self._found.ciphers[file] = [cipher], cipher
                 return True
+        if self._found.segments[-1].header is None and file not in self._found.ciphers:
+            # The checksum of the record is right, so a repair would give up an intact entry.
+            raise KeyUnavailable(
+                f"{self._disk.root}/{file} has a damaged header, and none of the given keys decrypts it"
+            )
         return False
 
     def _gap(self, file: str, start: int, stop: int, reason: str) -> None:

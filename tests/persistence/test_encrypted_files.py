@@ -164,13 +164,13 @@ class EncryptedLogTests(SynchronousTestCase):
             self.assertEqual([1] if offset >= HEADER_BYTES + 48 else [], self.repaired(disk))
 
     def test_lost_header(self) -> None:
-        """The entries of a segment without a header are found with their key, and never taken for plain text."""
+        """The entries of a segment without a header are found with their key, and are not given up without it."""
         disk = self.disk.copy()
         disk.replace(FIRST, b"\xee" * HEADER_BYTES + disk.read(FIRST)[HEADER_BYTES:])
         self.assertEqual([], self.repaired(disk.copy()))
         disk.remove(f"log/{segment_name(2)}")
-        slots = LogRepair(disk, IDENTITY, snapshot=None, settings=SETTINGS).survey.log.slots
-        self.assertEqual({False}, {slot.is_readable for slot in slots})
+        error = self.assertRaises(KeyUnavailable, LogRepair, disk, IDENTITY, snapshot=None, settings=SETTINGS)
+        self.assertIn(FIRST, str(error))
 
     def test_changed_entry(self) -> None:
         """An entry whose term was changed is damaged, although its checksums are right."""
