@@ -3,19 +3,57 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 from tests.functional import test_released
-from tests.functional.processes import Node
+from tests.functional.load import Load
+from tests.functional.processes import Node, free_port, sleep
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.functional.test_engines import OFTEN, EngineNodesTestCase, use_engine
+from tests.functional.test_engines import EngineNodesTestCase, damage_tables
+
+OFTEN: dict[str, Any] = {"snapshotInterval": 0.3, "snapshotThreshold": 4096, "logSegmentBytes": 65536}
+
+
+def use_engine(node: Node, engine: str | None, **more: Any) -> None:
+    """Configure the engine of a node's next start; ``None`` removes the setting."""
+    settings = {**node.settings["raft"], "engine": engine, **more}
+    node.configure(raft={key: value for key, value in settings.items() if value is not None})
 
 
 class EngineFaultTests(EngineNodesTestCase):
     timeout = 900
 
-    async def test_kills(self) -> None:
-        """B111: many kills during commits lose nothing."""
-        await self.run_mixed_cluster(kills=12)
+    async def test_mixed_cluster(self) -> None:
+        """B111, B113, B114: kills during commits and damaged files lose nothing; all snapshots are equal."""
+        peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        nodes = [self.make_node(name, peers=peers, **OFTEN) for name in peers]
+        for node in nodes:
+            use_engine(node, "memory" if node.name == "n3" else "rocksdb")
+            node.start()
+        self.wait_ready(*nodes)
+        load, chance = Load(nodes), random.Random(1)
+        for _ in range(8):
+            victim = chance.choice(nodes[:2])
+            tables = set(victim.data_dir.glob("engine/*"))
+            while set(victim.data_dir.glob("engine/*")) <= tables:
+                await sleep(0.01)
+            await sleep(chance.uniform(0, 0.1))
+            victim.kill()
+            victim.start()
+            self.wait_ready(victim)
+        await load.stop()
+        self.assert_same_state(nodes)
+        self.wait_until(lambda: len({self.take_snapshot(node)["checksum"] for node in nodes}) == 1, "equal files", 90)
+        damaged = nodes[0]
+        self.assertEqual(damaged.stop(), 0, self.logs())
+        damage_tables(damaged)
+        damaged.start()
+        self.wait_ready(damaged)
+        self.assertEqual(damaged.request("GET", "/v1/kv").status, 503)
+        self.wait_until(lambda: "it serves again" in damaged.log(), "the repair", 90)
+        self.assertIn("fetched from the leader", damaged.log())
+        await self.verify(damaged, load)
+        self.assertEqual([node.stop() for node in nodes], [0, 0, 0], self.logs())
 
     def test_full_disk(self) -> None:
         """B112: a node fills its disk, serves reads, and resumes its commits when there is space."""

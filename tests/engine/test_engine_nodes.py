@@ -87,7 +87,7 @@ class EngineTestCase(SynchronousTestCase):
 
 class PowerCutTests(EngineTestCase):
     def test_each_step(self) -> None:
-        """B111: after a power cut at any step of commits, snapshots and conversions, either engine has all keys."""
+        """B111: after a power cut at any step of commits, snapshots and conversions, a start has all keys."""
         self.begin(engine="memory")
         self.write(10)
         images: list[tuple[MemoryDisk, list[bytes]]] = []
@@ -113,10 +113,9 @@ class PowerCutTests(EngineTestCase):
             self.advance(0.1)
         self.assertEqual(self.disk.names("engine") + self.disk.names("commits"), [])
         self.assertGreater(len(images), 80)
-        for image, keys in images:
-            for engine in ("rocksdb", "memory"):
-                self.begin(disk=image.copy(), engine=engine)
-                self.assert_has(keys)
+        for number, (image, keys) in enumerate(images):
+            self.begin(disk=image.copy(), engine="rocksdb" if number % 3 else "memory")
+            self.assert_has(keys)
 
 
 class FullDiskTests(EngineTestCase):

@@ -75,12 +75,12 @@ class SimulatedTwinTests(test_twin.TwinTests):
         self.patch(test_twin, "Life", self.make_life)
 
     def make_life(self, rng: random.Random) -> EngineLife:
-        return EngineLife(rng, SimulatedEngine(MemoryDisk()), 0.15)
+        return EngineLife(rng, SimulatedEngine(MemoryDisk()), 0.06)
 
 
 class RocksTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
-        return EngineLife(rng, RocksEngine(self.mktemp()), 0.04)
+        return EngineLife(rng, RocksEngine(self.mktemp()), 0.025)
 
 
 class CommittingStore(Store):

@@ -3,21 +3,11 @@
 from __future__ import annotations
 
 import base64
-import random
 import subprocess
 from typing import Any
 
-from tests.functional.load import Load
-from tests.functional.processes import RAFTKV, Node, environment, free_port, sleep
+from tests.functional.processes import RAFTKV, Node, environment
 from tests.functional.test_cluster import ClusterTestCase
-
-OFTEN: dict[str, Any] = {"snapshotInterval": 0.3, "snapshotThreshold": 4096, "logSegmentBytes": 65536}
-
-
-def use_engine(node: Node, engine: str | None, **more: Any) -> None:
-    """Configure the engine of a node's next start; ``None`` removes the setting."""
-    settings = {**node.settings["raft"], "engine": engine, **more}
-    node.configure(raft={key: value for key, value in settings.items() if value is not None})
 
 
 def damage_tables(node: Node) -> None:
@@ -42,43 +32,8 @@ class EngineNodesTestCase(ClusterTestCase):
         self.assertEqual(answer.status, 200, (answer.body, self.logs()))
         return answer.json
 
-    async def run_mixed_cluster(self, kills: int) -> None:
-        peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
-        nodes = [self.make_node(name, peers=peers, **OFTEN) for name in peers]
-        for node in nodes:
-            use_engine(node, "memory" if node.name == "n3" else "rocksdb")
-            node.start()
-        self.wait_ready(*nodes)
-        load, chance = Load(nodes), random.Random(1)
-        for _ in range(kills):
-            victim = chance.choice(nodes[:2])
-            tables = set(victim.data_dir.glob("engine/*"))
-            while set(victim.data_dir.glob("engine/*")) <= tables:
-                await sleep(0.01)
-            await sleep(chance.uniform(0, 0.1))
-            victim.kill()
-            victim.start()
-            self.wait_ready(victim)
-        await load.stop()
-        self.assert_same_state(nodes)
-        self.wait_until(lambda: len({self.take_snapshot(node)["checksum"] for node in nodes}) == 1, "equal files", 90)
-        damaged = nodes[0]
-        self.assertEqual(damaged.stop(), 0, self.logs())
-        damage_tables(damaged)
-        damaged.start()
-        self.wait_ready(damaged)
-        self.assertEqual(damaged.request("GET", "/v1/kv").status, 503)
-        self.wait_until(lambda: "it serves again" in damaged.log(), "the repair", 90)
-        self.assertIn("fetched from the leader", damaged.log())
-        await self.verify(damaged, load)
-        self.assertEqual([node.stop() for node in nodes], [0, 0, 0], self.logs())
-
 
 class EngineTests(EngineNodesTestCase):
-    async def test_mixed_cluster(self) -> None:
-        """B111, B113, B114: a kill during a commit and damaged files lose nothing; all snapshots are equal."""
-        await self.run_mixed_cluster(kills=1)
-
     def test_one_node(self) -> None:
         """B113: namespaces, etcd's API and the offline tools work, and the only voter repairs its engine."""
         node = self.make_node(engine="rocksdb")
