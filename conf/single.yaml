@@ -1,7 +1,7 @@
 # A single node, with the most important settings.
 #     raftkv run conf/single.yaml
 
-# Address of the RPC server. ":8081" would listen on all interfaces; there is no authentication, so use addresses that
+# Address of the RPC server. ":8081" would listen on all interfaces; without TLS and accounts, use addresses that
 # only trusted machines can reach.
 rpcAddr: "127.0.0.1:8081"
 

@@ -110,7 +110,7 @@ class FakeKeyValue(WithoutAccounts):
         return 0
 
     def state(self) -> Any:
-        return SimpleNamespace(get=self.get, accounts=self.accounts, feature_level=0)
+        return SimpleNamespace(get=lambda key, revision=0: self.get(key), accounts=self.accounts, feature_level=0)
 
     def watch(self, request: Any, receiver: Any) -> Any:
         raise NotImplementedError

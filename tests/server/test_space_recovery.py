@@ -85,15 +85,14 @@ class ReliefTests(ReplicaTestCase):
         self.assertEqual(self.snapshotter.failed + self.snapshotter.taken, taken + 2)
 
     def test_no_room_for_a_snapshot(self) -> None:
-        """A snapshot without space removes older ones, whether or not the log has space; the next one succeeds."""
+        """A snapshot without space removes older ones, whether or not the log has space; its retry succeeds."""
         self.fill(5)
         self.disk.fail_next("write", ".snapshot.tmp", code=errno.ENOSPC)
         failing = self.snapshotter.take()
         failing.addErrback(lambda failure: None)
-        self.run_for(0.5)
-        self.assertEqual((len(self.snapshots()), self.fatal), (1, []))
-        self.snapshotter.take()
-        self.run_for(0.5)
+        older = self.snapshots()
+        self.run_for(1)
+        self.assertEqual((len(set(older) & set(self.snapshots())), self.fatal), (1, []))
         self.assertEqual((len(self.snapshots()), self.replica.status()["alarms"]), (2, []))
 
     def test_first_snapshot(self) -> None:

@@ -305,7 +305,7 @@ class Snapshotter(Service):
         """
         if index < self._node.snapshot_index and not self.is_busy:
             self._log.warn(
-                "{node_id}: the snapshot at index {index} has rotted; another is taken",
+                "{node_id}: the snapshot at index {index} is damaged; another is taken",
                 node_id=self._node.node_id,
                 index=self._node.snapshot_index,
             )
