@@ -121,6 +121,7 @@ class Replica(Service):
         self._clock = clock
         self._parts = parts
         self._node = parts.raft
+        self._accounts_index = parts.accounts_index
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
         parts.driver.on_failure(self._give_up)
@@ -223,6 +224,10 @@ class Replica(Service):
 
     def interrupt(self, reason: type[RaftKVError]) -> None:
         """Fail all pending requests: the state of this node cannot be trusted."""
+        store = self.state_machine.store
+        if store.accounts.in_use():
+            # The state may be replaced by an older one, in which the cluster is open or users have more rights.
+            self._accounts_index = max(self._accounts_index, store.applied_index)
         self._parts.proposals.interrupt(reason)
         self._parts.reads.interrupt(reason)
         self._parts.lock_waiters.interrupt("the node had to stop serving")
@@ -275,7 +280,7 @@ class Replica(Service):
     def is_replaying_accounts(self) -> bool:
         # A new leader may have replaced the end of the log by fewer entries.
         applied_index = self.state_machine.store.applied_index
-        return applied_index < self._parts.accounts_index and applied_index < self._node.last_index
+        return applied_index < self._accounts_index and applied_index < self._node.last_index
 
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
         self.state_machine.on_accounts_changed(listener)

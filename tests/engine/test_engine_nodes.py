@@ -13,6 +13,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import CorruptData, RaftKVError
+from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.commands import put
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.replica import Replica
@@ -202,6 +203,19 @@ class DamageTests(EngineTestCase):
         self.damage()
         self.restart()
         self.assert_has(self.acknowledged)
+
+    def test_accounts_during_rebuild(self) -> None:
+        """B113: a state that is rebuilt from before the first account does not count as open."""
+        self.begin(snapshot_threshold_bytes=10**6, engine_overlay_bytes=4000)
+        replica, seen = self.replica(), []
+        replica.write([set_user("root", roles=["admin"])], lambda outcome: None)
+        self.write(30)
+        replica.state_machine.on_restored(lambda index: seen.append((index, replica.is_replaying_accounts())))
+        self.damage()
+        self.assertRaises(BaseUnreadable, replica.get, b"key0")
+        self.until(lambda: seen)
+        self.until_ready("n1")
+        self.assertEqual((seen, replica.is_replaying_accounts()), ([(0, True)], False))
 
     def test_commit_files(self) -> None:
         """B113: without a readable commit, a start uses snapshot and log."""

@@ -256,6 +256,7 @@ class StateRules:
         self._seen = seen
         self.suspects: set[str] = set()
         self.past_is_right = True
+        self.is_lost: dict[str, bool] = {}  # whether a node has given up its state, possibly within an entry
         self.may_go_back: set[str] = set()  # nodes with a damaged engine
         self._right_from: dict[str, int] = {}
         self._digests: dict[int, tuple[str, int, str]] = {}
@@ -279,7 +280,7 @@ class StateRules:
         if now > view.commit_index:
             raise Violation("applied before committed", f"{name} applied {now}, committed {view.commit_index}")
         watched.applied_index = now
-        if self.is_excused(name, now):
+        if self.is_excused(name, now) or self.is_lost.get(name):
             return
         facts = (state.digest(), state.revision)
         digest, revision, who = self._digests.setdefault(now, (*facts, name))
