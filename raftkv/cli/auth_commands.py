@@ -10,13 +10,13 @@ from typing import Any
 
 import click
 
-from raftkv.cli.account_commands import account_path, rights_rows
 from raftkv.cli.argument_parsing import check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.connection_settings import TOKEN_VARIABLE, store_token, stored_token
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import cell_text, print_table, progress_bar
+from raftkv.cli.user_commands import account_path, rights_rows
 from raftkv.errors import RaftKVError, Unauthenticated
 
 _PAGE_SIZE = 1000

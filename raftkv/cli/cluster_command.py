@@ -292,7 +292,7 @@ def _authority(config: NodeConfig) -> str | None:
 
 
 def _refuse_running(configs: Sequence[NodeConfig]) -> None:
-    """Fail if nodes answer already: the watch would take their answers for those of ours."""
+    """Fail if nodes answer already: they would be mistaken for the new ones."""
     if names := ", ".join(f"{each.node_id} ({_url(each)})" for each in configs if ask_status(each) is not None):
         raise click.ClickException(f"already running: {names}; stop these nodes first, or choose another --data-dir")
 

@@ -18,7 +18,7 @@ from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.namespaces import DEFAULT, Namespace
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.rights import ALL_ROLE, Role
+from raftkv.kvstore.rights import ALL_ROLE, AccessRole
 
 # Part of the format.
 KEPT_CHANGES: Final = 10_000  #: in the audit trail
@@ -130,7 +130,7 @@ class AccountExecution:
             self._record("open" if is_open else "close", "")
         return (OK, True)
 
-    def _set_checked(self, table: DigestedTable[str, Any], name: str, row: Role | User | None) -> None:
+    def _set_checked(self, table: DigestedTable[str, Any], name: str, row: AccessRole | User | None) -> None:
         """Change a user or role, unless that leaves the cluster with the wrong administrators."""
         old = table.rows.get(name)
         table.set(name, row)

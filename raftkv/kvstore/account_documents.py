@@ -16,10 +16,10 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import named_range
 from raftkv.kvstore.commands import Command, range_fields
 from raftkv.kvstore.namespaces import Namespace
-from raftkv.kvstore.rights import Grant, Role
+from raftkv.kvstore.rights import AccessRole, Grant
 
 
-def role_document(role: Role) -> dict[str, Any]:
+def role_document(role: AccessRole) -> dict[str, Any]:
     """Return the document of a role."""
     grants = [
         {"namespace": grant.namespace, **range_fields(grant.start, grant.end), "rights": list(grant.rights)}

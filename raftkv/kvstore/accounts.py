@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller, Signature
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.namespaces import DEFAULT, Namespace
-from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, Grant, Permissions, Role
+from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
 LAST_CHANGE: Final = "last_change"  #: the name of a counter
 _CACHED_PERMISSIONS: Final = 4096
@@ -96,9 +96,9 @@ def token_id(secret_hash: bytes) -> str:
     return hashlib.sha256(secret_hash).hexdigest()[:16]
 
 
-def role_of(name: str, grants: Iterable[tuple[Any, ...]], cluster: tuple[str, ...]) -> Role:
+def role_of(name: str, grants: Iterable[tuple[Any, ...]], cluster: tuple[str, ...]) -> AccessRole:
     """Return a role from the tuples of a command or snapshot."""
-    return Role(name, tuple(map(Grant._make, grants)), cluster)
+    return AccessRole(name, tuple(map(Grant._make, grants)), cluster)
 
 
 class Accounts:
@@ -115,7 +115,7 @@ class Accounts:
         self.version = object()
         self.is_open = True
         self.has_users = False
-        self.role_table: DigestedTable[str, Role] = DigestedTable()
+        self.role_table: DigestedTable[str, AccessRole] = DigestedTable()
         self.user_table: DigestedTable[str, User] = DigestedTable(self._index_user)
         self.token_table: DigestedTable[str, Token] = DigestedTable(self._index_token)
         self.namespace_table: DigestedTable[str, Namespace] = DigestedTable(self._index_namespace)
@@ -194,11 +194,11 @@ class Accounts:
         roles = {role.name for role in self.roles() if ADMIN in role.cluster}
         return sorted(u for u in self._users_by_number.values() if not u.disabled and not roles.isdisjoint(u.roles))
 
-    def role(self, name: str) -> Role | None:
+    def role(self, name: str) -> AccessRole | None:
         """Return a role by name."""
         return BUILT_IN_ROLES.get(name) or self.role_table.rows.get(name)
 
-    def roles(self) -> list[Role]:
+    def roles(self) -> list[AccessRole]:
         """Return all roles by name, the built-in ones included."""
         return sorted((*BUILT_IN_ROLES.values(), *self.role_table.rows.values()))
 

@@ -31,7 +31,7 @@ class Grant(NamedTuple):
     rights: tuple[str, ...]
 
 
-class Role(NamedTuple):
+class AccessRole(NamedTuple):
     """A named set of rights.
 
     :ivar cluster: its rights to the cluster.
@@ -43,8 +43,8 @@ class Role(NamedTuple):
 
 
 _EVERY_KEY: Final = Grant(EVERY_NAMESPACE, b"", b"", RANGE_RIGHTS)
-ADMIN_ROLE: Final = Role("admin", (_EVERY_KEY,), CLUSTER_RIGHTS)
-ALL_ROLE: Final = Role("all", (_EVERY_KEY,), (MONITOR, OPERATE, BACKUP))
+ADMIN_ROLE: Final = AccessRole("admin", (_EVERY_KEY,), CLUSTER_RIGHTS)
+ALL_ROLE: Final = AccessRole("all", (_EVERY_KEY,), (MONITOR, OPERATE, BACKUP))
 BUILT_IN_ROLES: Final = {role.name: role for role in (ADMIN_ROLE, ALL_ROLE)}
 
 
@@ -58,7 +58,7 @@ class Permissions:
 
     __slots__ = ("_ranges", "cluster", "expires_ms", "has_every_key", "is_admin", "roles")
 
-    def __init__(self, roles: Sequence[Role], expires_ms: int = 0) -> None:
+    def __init__(self, roles: Sequence[AccessRole], expires_ms: int = 0) -> None:
         self.roles = tuple(roles)
         self.expires_ms = expires_ms
         granted = {right for role in roles for right in role.cluster}

@@ -37,7 +37,7 @@ from raftkv.kvstore.commands import (
     transaction,
     unlock,
 )
-from raftkv.kvstore.rights import Grant, Permissions, Role
+from raftkv.kvstore.rights import AccessRole, Grant, Permissions
 from tests.kvstore.accounts_test_case import (
     BOUNDS,
     KEYS,
@@ -89,7 +89,7 @@ class RequiredRightsTests(AccountsTestCase):
         for _ in range(2000):
             wanted, *granted = rng.sample(ranges, 4)
             needed, *parts = ({p for p in points if s <= p and (not e or p < e)} for s, e in (wanted, *granted))
-            permissions = Permissions([Role("r", (Grant("n", *each, ("read",)),), ()) for each in granted])
+            permissions = Permissions([AccessRole("r", (Grant("n", *each, ("read",)),), ()) for each in granted])
             self.assertEqual(permissions.allows("read", "n", *wanted), needed <= set().union(*parts))
             self.assertFalse(permissions.allows("write", "n", *wanted) or permissions.allows("read", "m", *wanted))
 

@@ -12,7 +12,7 @@ READING = "raftkv/kvstore/store.py"
 RECORDS = "raftkv/kvstore/records.py"
 SNAPSHOTTING = "raftkv/kvstore/snapshot_chunks.py"
 STORE = "raftkv/kvstore/store.py"
-TENURES = "raftkv/kvstore/lease_commands.py"
+LEASE_COMMANDS = "raftkv/kvstore/lease_commands.py"
 TRANSACTIONS = "raftkv/kvstore/transactions.py"
 
 HISTORY_TESTS = ("tests.kvstore.test_history",)
@@ -145,7 +145,11 @@ MUTANTS = (
         name="key-of-a-lease-stays",
         rule="The end of a lease deletes its keys.",
         reference="our design",
-        edits=(Edit(TENURES, "        if slots:\n            self._records.commit(slots)\n", "        slots = []\n"),),
+        edits=(
+            Edit(
+                LEASE_COMMANDS, "        if slots:\n            self._records.commit(slots)\n", "        slots = []\n"
+            ),
+        ),
         hints=LEASE_TESTS,
     ),
     Mutant(
@@ -154,7 +158,7 @@ MUTANTS = (
         reference="B62",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        if holder is None or not self.leases.is_alive(holder[1].lease, now_ms):\n",
                 "        if holder is None:\n",
             ),
@@ -165,7 +169,7 @@ MUTANTS = (
         name="fence-ignores-the-token",
         rule="A fenced write needs the token of the present holder.",
         reference="B62",
-        edits=(Edit(TENURES, "return None if holder[1].token == token else", "return None if True else"),),
+        edits=(Edit(LEASE_COMMANDS, "return None if holder[1].token == token else", "return None if True else"),),
         hints=LOCK_TESTS,
     ),
     Mutant(
@@ -174,7 +178,7 @@ MUTANTS = (
         reference="B62",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "token=self._records.commit(slots), lease=lease)",
                 "token=self._records.commit(slots) if slots else self._records.revision, lease=lease)",
             ),
@@ -185,7 +189,7 @@ MUTANTS = (
         name="late-waiter-gets-the-lock",
         rule="A request whose wait has ended never gets the lock.",
         reference="our design",
-        edits=(Edit(TENURES, "            if head[1].deadline_ms > now_ms and (", "            if True and ("),),
+        edits=(Edit(LEASE_COMMANDS, "            if head[1].deadline_ms > now_ms and (", "            if True and ("),),
         hints=LOCK_TESTS,
     ),
     Mutant(

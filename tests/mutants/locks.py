@@ -11,7 +11,7 @@ PROPOSALS = "raftkv/server/requests/proposals.py"
 READING = "raftkv/kvstore/store.py"
 RECORDS = "raftkv/kvstore/records.py"
 STORE = "raftkv/kvstore/store.py"
-TENURES = "raftkv/kvstore/lease_commands.py"
+LEASE_COMMANDS = "raftkv/kvstore/lease_commands.py"
 
 HISTORY_TESTS = ("tests.kvstore.test_history", "tests.kvstore.test_twin")
 HOUSEKEEPING_TESTS = ("tests.server.test_leader_tasks",)
@@ -24,14 +24,14 @@ MUTANTS = (
         name="lock-held-with-no-lease",
         rule="The lease of a key stays while a lock is held with it.",
         reference="B62",
-        edits=(Edit(TENURES, "        leases.named_by_tickets = locks.leases\n", ""),),
+        edits=(Edit(LEASE_COMMANDS, "        leases.named_by_tickets = locks.leases\n", ""),),
         hints=LOCK_TESTS,
     ),
     Mutant(
         name="unused-lease-kept",
         rule="A lease that was created for a key ends when neither a key nor a lock uses it.",
         reference="our design",
-        edits=(Edit(TENURES, "        self.leases.remove_if_unused(ticket.lease)\n", ""),),
+        edits=(Edit(LEASE_COMMANDS, "        self.leases.remove_if_unused(ticket.lease)\n", ""),),
         hints=LOCK_TESTS,
     ),
     Mutant(
@@ -110,7 +110,7 @@ MUTANTS = (
         reference="B37",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 (
                     "        if not self.leases.is_alive(lease, now_ms):\n"
                     "            return (LEASE_NOT_FOUND, lease)\n"
@@ -131,7 +131,7 @@ MUTANTS = (
         reference="B60",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        if slots:\n            self._records.commit(slots)\n        if self.leases",
                 "        for slot in slots:\n            self._records.commit([slot])\n        if self.leases",
             ),
@@ -144,7 +144,7 @@ MUTANTS = (
         reference="B37",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        elif lease > NO_LEASE and not self.leases.is_alive(lease, now_ms):\n",
                 "        elif lease > NO_LEASE and self.leases.get(lease) is None:\n",
             ),
@@ -175,7 +175,7 @@ MUTANTS = (
         reference="our design",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        deadlines = (self.leases.next_deadline_ms(), self.locks.next_deadline_ms())\n",
                 "        deadlines = (self.leases.next_deadline_ms(),)\n",
             ),
@@ -255,7 +255,7 @@ MUTANTS = (
         reference="B62",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        self._release_if_expired(name, now_ms)\n        for number in",
                 "        for number in",
             ),
@@ -266,7 +266,7 @@ MUTANTS = (
         name="lock-for-an-ended-lease",
         rule="A request with an ended lease never gets the lock.",
         reference="B62",
-        edits=(Edit(TENURES, "(not head[1].lease or self.leases.is_alive(head[1].lease, now_ms))", "True"),),
+        edits=(Edit(LEASE_COMMANDS, "(not head[1].lease or self.leases.is_alive(head[1].lease, now_ms))", "True"),),
         hints=LOCK_TESTS,
     ),
     Mutant(
@@ -275,7 +275,7 @@ MUTANTS = (
         reference="B62",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        if token and (holder is None or holder[1].token != token):\n",
                 "        if token and holder is None:\n",
             ),
@@ -288,7 +288,9 @@ MUTANTS = (
         reference="B62",
         edits=(
             Edit(
-                TENURES, "            if ticket is None or ticket.name != name:\n", "            if ticket is None:\n"
+                LEASE_COMMANDS,
+                "            if ticket is None or ticket.name != name:\n",
+                "            if ticket is None:\n",
             ),
         ),
         hints=LOCK_TESTS,
@@ -298,7 +300,11 @@ MUTANTS = (
         rule="A client that requests a lock again with the lease that holds it gets the existing token.",
         reference="B63",
         edits=(
-            Edit(TENURES, "            if ticket is not None and ticket.name == name:\n", "            if False:\n"),
+            Edit(
+                LEASE_COMMANDS,
+                "            if ticket is not None and ticket.name == name:\n",
+                "            if False:\n",
+            ),
         ),
         hints=LOCK_TESTS,
     ),
@@ -308,7 +314,7 @@ MUTANTS = (
         reference="our design",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        if lease is not None and lease[2] == OF_LOCK and ticket.lease == number:\n",
                 "        if False:\n",
             ),
@@ -321,7 +327,7 @@ MUTANTS = (
         reference="our design",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        if record is not None and record[4] == ticket.lease:\n",
                 "        if record is not None:\n",
             ),
@@ -332,7 +338,7 @@ MUTANTS = (
         name="leader-key-remains",
         rule="The key of the holder is deleted when the lock is released.",
         reference="our design",
-        edits=(Edit(TENURES, "        self._delete_holder_key(ticket)\n", ""),),
+        edits=(Edit(LEASE_COMMANDS, "        self._delete_holder_key(ticket)\n", ""),),
         hints=LOCK_TESTS,
     ),
     Mutant(
@@ -341,7 +347,7 @@ MUTANTS = (
         reference="our design",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 "        slots = [self._records.change(ticket.key, ticket.value, lease)] if ticket.key else []\n",
                 "        slots = []\n",
             ),
@@ -354,7 +360,7 @@ MUTANTS = (
         reference="B62",
         edits=(
             Edit(
-                TENURES,
+                LEASE_COMMANDS,
                 (
                     "        for ticket in self.locks.of_lease(lease):\n"
                     "            self._leave(ticket, now_ms)\n"
