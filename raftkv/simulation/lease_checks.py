@@ -103,6 +103,10 @@ class LeaseChecker:
             self._leases[result[2]].freed = applied.place  # it may end at any time, together with its key
         elif code == PUT and len(command) == 6 and command[5] > 0:
             self._asked_for(applied, command[5], result)
+        elif code == INCREMENT and len(command) == 5 and result[0] == OK:
+            known = self._leases.get(result[3])
+            if known is not None and applied.cluster_time_ms >= known.renewals[-1][1]:
+                self._created(applied, result[3], command[4])  # with the number of an ended lease that a client chose
         elif code == KEEPALIVE:
             self._asked_for(applied, command[2], result)
             if result[0] == OK:
