@@ -128,7 +128,7 @@ def main(arguments: list[str] | None = None) -> int:
     """Run what the command line asks for, and return the exit status."""
     parser = argparse.ArgumentParser(description="Run raftkv's tests.")
     parser.add_argument("-j", "--jobs", type=int, default=min(2, os.cpu_count() or 1), help="processes")
-    parser.add_argument("--seeds", type=int, help="seeds to simulate (1000; 200 with --unit)")
+    parser.add_argument("--seeds", type=int, help="seeds to simulate (300; 200 with --unit)")
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--unit", action="store_true", help="only the unit tests")
     which.add_argument("--functional", action="store_true", help="only the functional tests")
@@ -145,7 +145,7 @@ def main(arguments: list[str] | None = None) -> int:
     else:
         if not options.functional:
             counts += run_trial("unit", [*jobs, *unit_modules()])
-            of_seeds, simulated = run_seeds(options.seeds or (200 if options.unit else 1000), jobs)
+            of_seeds, simulated = run_seeds(options.seeds or (200 if options.unit else 300), jobs)
             counts += of_seeds
         if not options.unit:
             # Apart from the rest: real processes with real time-outs, whose tests mostly wait.

@@ -119,11 +119,11 @@ class BenchTests(FunctionalTestCase):
         self.assertIn("--prefix of 4090 bytes: key", done.stderr)
         self.assertIn("limits.maxKeyBytes", done.stderr)
         self.assertEqual(self.keys(node), 0)
-        nobody = self.make_node("n2")
-        nobody.http_port = free_port()
-        done = self.bench(nobody, "--timeout", "0.5")
+        stopped = self.make_node("n2")
+        stopped.http_port = free_port()
+        done = self.bench(stopped, "--timeout", "0.5")
         self.assertEqual((done.returncode, len(done.stderr.splitlines())), (1, 1), done)
-        self.assertIn(f"no node answers at {nobody.url}: ", done.stderr)
+        self.assertIn(f"no node answers at 127.0.0.1:{stopped.http_port} ", done.stderr)
 
     def test_interrupted(self) -> None:
         """Ctrl-C ends the load, shows the results, and deletes the keys."""

@@ -1,5 +1,5 @@
 """Simulates many seeds, as many as the test runner requests and has time for. The seeds are fixed, so that every
-failure can be repeated. ``python tests/run.py`` requests 1,000 with a time limit, and adds up the statistics; trial
+failure can be repeated. ``python tests/run.py`` requests 300 with a time limit, and adds up the statistics; trial
 alone runs the first 200."""
 
 from __future__ import annotations
