@@ -204,6 +204,29 @@ class DamageTests(EngineTestCase):
         self.restart()
         self.assert_has(self.acknowledged)
 
+    def test_rebuild_fills_overlay(self) -> None:
+        """B113: writes resume after a rebuild whose entries exceed the limit of the overlay."""
+        self.begin(snapshot_threshold_bytes=10**6, engine_overlay_bytes=4000)
+        self.write(30)
+        self.advance(0.2)
+        self.replica().snapshotter.take(renews=True)
+        self.advance(0.2)
+        self.damage()
+        self.assertRaises(BaseUnreadable, self.replica().get, b"key0")
+        self.advance(3)
+        self.assertEqual(self.write(1), "")
+
+    def test_restart_during_rebuild(self) -> None:
+        """B113: the only voter recovers from a crash after it has removed the damaged commits."""
+        self.begin()
+        self.write(30)
+        self.advance(1)
+        self.damage()
+        self.assertRaises(BaseUnreadable, self.replica().get, b"key0")
+        self.assertTrue(self.cluster.clock.run_while(lambda: bool(self.disk.names("commits")), limit_seconds=5))
+        self.restart()
+        self.assert_has(self.acknowledged)
+
     def test_accounts_during_rebuild(self) -> None:
         """B113: a state that is rebuilt from before the first account does not count as open."""
         self.begin(snapshot_threshold_bytes=10**6, engine_overlay_bytes=4000)
