@@ -228,6 +228,7 @@ class SnapshotDirectory:
             digest=digest,
             cluster_id=self._cluster_id,
             install=self.install,
+            paused=self._report_keys,  # the file has the sender's key, or none
             keyring=self.keyring,
         )
         return self._receiver

@@ -312,6 +312,7 @@ class SnapshotReceiver:
     :param digest: of the file, in hex.
     :param cluster_id: of this node.
     :param install: renames the file.
+    :param paused: called when the file is synced and closed.
     :ivar is_whole: as for :class:`SnapshotWriter`.
     :ivar is_open: whether the transfer is in progress.
     """
@@ -328,8 +329,10 @@ class SnapshotReceiver:
         digest: str,
         cluster_id: str,
         install: Install,
+        paused: Callable[[], None],
         keyring: Keyring,
     ) -> None:
+        self._paused = paused
         self._keyring = keyring
         self.is_open = True
         self._disk = disk
@@ -376,6 +379,7 @@ class SnapshotReceiver:
             self._file.sync()
             self._file.forget_cached()
             self._file.close()
+        self._paused()
 
     def install(self) -> SnapshotInfo:
         """Check the complete file, and rename it.

@@ -159,8 +159,8 @@ MUTANTS = (
             Edit(
                 WRITING,
                 "            self._file.sync()\n"
-                "            self._file.forget_cached()\n            self._file.close()\n\n    def i",
-                "            self._file.close()\n\n    def i",
+                "            self._file.forget_cached()\n            self._file.close()\n        self._paused()",
+                "            self._file.close()\n        self._paused()",
             ),
         ),
         hints=FILE_TESTS,

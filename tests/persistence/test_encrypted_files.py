@@ -242,6 +242,19 @@ class EncryptedSnapshotTests(SynchronousTestCase):
         for lacking in (keys(), WRONG):
             self.assertIn(self.file, str(self.assertRaises(KeyUnavailable, Directory, self.disk, lacking)))
 
+    def test_interrupted_transfer(self) -> None:
+        """The plain text that an interrupted transfer leaves is reported, so that the next snapshot removes it."""
+        sender = MemoryDisk()
+        name = Directory(sender, keys()).take_snapshot()
+        data = sender.on_medium()[name]
+        receiver = self.node.snapshots.receive(index=1, term=1, size_bytes=len(data), digest="0" * 32)
+        receiver.write(0, data[:-1])
+        receiver.pause()
+        self.disk.sync_folder("snapshots")
+        self.assertEqual((True, {"k1", "none"}), (has_canary(self.disk), self.node.keyring.in_use))
+        self.node.snapshots.finish_rotation()
+        self.assertEqual((False, {"k1"}), (has_canary(self.disk), self.node.keyring.in_use))
+
     def test_exchanged_frames(self) -> None:
         """A frame cannot be read at another place."""
         body, tail = self.disk.read(self.file).split(b"TAIL")
