@@ -123,7 +123,7 @@ class PackageTests(FunctionalTestCase):
         self.addCleanup(cluster.terminate)
         self.wait_until(lambda: "Ctrl-C to stop" in output.read_text() or cluster.poll() is not None, "the cluster", 90)
         self.assertIsNone(cluster.poll(), output.read_text())
-        suggested = output.read_text().partition("another terminal:\n")[2].partition("Press")[0]
+        suggested = output.read_text().partition("another terminal:\n")[2].partition("The dashboard")[0]
         done = subprocess.run(
             ["bash", "-ec", suggested],
             cwd=self.folder,

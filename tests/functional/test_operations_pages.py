@@ -27,7 +27,7 @@ class OperationsPagesTests(FunctionalTestCase):
         self.commands = list(commands_of([line.strip() for line in text.splitlines()]))
         self.addCleanup(lambda: self.assertEqual(self.commands, []))
 
-    def run_next(self, node: Node, *, status: int = 0) -> str:
+    def run_next(self, node: Node, *, status: int = 0, address: str = "") -> str:
         """Run the next command for a node, and return its output, which must have the lines that the page shows."""
         command = self.commands.pop(0)
         text = command.text.replace("127.0.0.1:8080", f"127.0.0.1:{node.http_port}")
@@ -35,7 +35,7 @@ class OperationsPagesTests(FunctionalTestCase):
         done = subprocess.run(
             ["bash", "-c", f'raftkv() {{ "{sys.executable}" -m raftkv.cli "$@"; }}; {text}'],
             cwd=self.folder,
-            env=environment({"RAFTKV_ADDRESSES": node.url}),
+            env=environment({"RAFTKV_ADDRESSES": address or node.url}),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -112,8 +112,13 @@ class OperationsPagesTests(FunctionalTestCase):
         self.wait_ready(*nodes)
         self.open_page("monitoring.md")
         self.run_next(nodes[0], status=1)
-        self.assertEqual(self.commands, [])
+        scraper_account = self.commands  # later: the first account needs all members
         self.open_page("membership.md")
         while self.commands:
             self.run_next(nodes[0])
         self.wait_until(lambda: len(roles()) == 2, "two members")
+        self.commands = scraper_account
+        while self.commands:
+            self.run_next(nodes[0], address="unix:data/node1/control.sock")
+        self.assertTrue((self.folder / "raftkv.token").read_text().startswith("rkv_"))
+        (self.folder / "raftkv.token").unlink()
