@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from raftkv.config.setting_kinds import Integer
 from raftkv.config.settings_table import Setting
 
 
@@ -13,6 +14,8 @@ def value_text(setting: Setting, value: Any) -> str:
     """Return a value in YAML; an empty text if there is none, since the file cannot say that."""
     if isinstance(value, bool):
         return str(value).lower()
+    if isinstance(setting.kind, Integer) and value < setting.kind.low:
+        return ""  # the default of an optional number
     if isinstance(value, int | float):
         return number_text(setting, value)
     if isinstance(value, Mapping | tuple):
