@@ -200,6 +200,7 @@ class ClusterShrinkage:
         require(lambda: cluster.committed_configuration().members.keys() == {survivor}, f"{survivor} leads alone")
         self._liveness.check_every_node_answers()
         require(lambda: self._workload.is_idle, "the last reads return")
+        require(self._liveness.is_in_sync, f"{survivor} applies its whole log")  # it may have restarted just before
 
     def _is_alone(self) -> bool:
         """Return whether the last node leads, and is the only voter."""
