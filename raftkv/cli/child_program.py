@@ -79,14 +79,20 @@ def run_while(
             start_new_session=True,
         ) as guard,
     ):
+        assert guard.stdin is not None
+        to_guard = guard.stdin.fileno()
         with starting(program):
-            child = subprocess.Popen(program, env={**os.environ, **variables}, process_group=0 if has_group else None)
+            child = subprocess.Popen(
+                program,
+                env={**os.environ, **variables},
+                process_group=0 if has_group else None,
+                # The child reports itself, since this process may be killed as soon as the program runs.
+                preexec_fn=lambda: os.write(to_guard, b"%d\n" % (-os.getpid() if has_group else os.getpid())),
+            )
 
         def targets() -> list[int]:
             return [-child.pid] if has_group else _with_descendants(child.pid)
 
-        assert guard.stdin is not None
-        guard.stdin.write(b"%d\n" % (-child.pid if has_group else child.pid))
         while (code := child.poll()) is None and may_run():
             while signals:
                 number = signals.pop(0)
