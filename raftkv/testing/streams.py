@@ -220,6 +220,9 @@ class StreamClient:
             if connected.called:
                 end.abortConnection()
                 return
+            if end._is_closed:
+                connected.errback(error.ConnectError(string="reset during the handshake"))
+                return
             _open(end, factory)
             if end.protocol is None:
                 raise TypeError("the factory of a client built no protocol")

@@ -17,6 +17,10 @@ class DiscoverySimulationTests(SynchronousTestCase):
             outcome = run_discovery_seed(seed)
             self.assertEqual(outcome.failure, "", f"seed {seed}: {outcome.details}")
 
+    def test_reset_during_handshake(self) -> None:
+        """The leader dials a member again whose process has ended while their connection was being opened."""
+        self.assertEqual(run_discovery_seed(56).failure, "")
+
     def test_without_promises(self) -> None:
         """The simulator finds two clusters if nodes found one as soon as all report the same set."""
         self.patch(FoundingAgreement, "_collect_promises", lambda agreement, survey: agreement._found())
