@@ -13,6 +13,7 @@ from rich.console import Console
 from benchmarks import chart, report
 from benchmarks.load import wrk
 from benchmarks.peers import PEERS, Peer
+from benchmarks.peers.raftkv import Baseline
 from benchmarks.results import Session, interleaved, machine
 from benchmarks.runs import Contestant, Lengths, Runs, contestants_of
 from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
@@ -25,6 +26,12 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
 )
 @click.option(
     "--peer", "peers", multiple=True, type=click.Choice(list(PEERS)), help="Only this contestant. Can be repeated."
+)
+@click.option(
+    "--baseline",
+    type=click.Path(exists=True, dir_okay=False, executable=True),
+    metavar="PYTHON",
+    help="Add the raftkv nodes of this interpreter as a contestant.",
 )
 @click.option("--seconds", default=5.0, show_default=True, help="Duration of each measurement.")
 @click.option("--warmup", default=1.0, show_default=True, help="Seconds before each measurement.")
@@ -45,6 +52,7 @@ def main(
     only_list: bool,
     names: tuple[str, ...],
     peers: tuple[str, ...],
+    baseline: str | None,
     seconds: float,
     warmup: float,
     rounds: int,
@@ -70,6 +78,10 @@ def main(
     if is_quick:
         works, rounds, seconds, warmup = tuple(map(quick, works)), 1, min(seconds, 1.0), min(warmup, 0.3)
     contestants = [PEERS[name] for name in peers] if peers else list(PEERS.values())
+    if baseline:
+        contestants.append(Baseline(baseline))
+        if lack := contestants[-1].missing():
+            raise click.BadParameter(lack, param_hint="--baseline")
     session = Session(works=works, seconds=seconds, rounds=rounds, is_quick=is_quick, is_brief=is_brief)
     session.machine = machine()
     session.versions = {peer.name: peer.version() for peer in contestants if not peer.missing()}

@@ -23,6 +23,7 @@ from typing import Any, Final
 from benchmarks.load import wrk
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
+from benchmarks.peers.raftkv import RaftKV
 from benchmarks.processes import Server, http_get, wait_until
 from benchmarks.workloads import VALUE_BYTES, Workload
 from raftkv.bench.load import Load
@@ -139,12 +140,17 @@ def _leader_first(cluster: Cluster, address: Callable[[int], str]) -> tuple[str,
     return tuple(address(which) for which in (leader, *others))
 
 
+def _library(peer: Peer) -> str:
+    """Return the name of the Python client for a system."""
+    return RaftKV.name if isinstance(peer, RaftKV) else peer.name
+
+
 def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths) -> Load:
     addresses = _leader_first(cluster, cluster.native_address)
     is_library = not peer.protocol
     return Load(
         generator="clients" if is_library or work.kind == "client" else "closed",
-        protocol=peer.name if is_library or work.kind == "client" else peer.protocol,
+        protocol=_library(peer) if is_library or work.kind == "client" else peer.protocol,
         # All connections go to the leader, which is the fastest for all systems. PySyncObj's client needs all members.
         addresses=addresses if is_library else addresses[:1],
         operation=work.operation,
@@ -261,11 +267,11 @@ def _native(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths
 
 def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
     """Measure a blocking client. raftkv's uses HTTP."""
-    address = cluster.http_address if peer.name == "raftkv" else cluster.native_address
+    address = cluster.http_address if isinstance(peer, RaftKV) else cluster.native_address
     load = replace(
         _native_load(peer, cluster, work, lengths),
         generator="threads",
-        protocol=peer.name,
+        protocol=_library(peer),
         addresses=_leader_first(cluster, address),
         reads=0.5,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 import threading
 import time
@@ -28,6 +29,7 @@ class RaftKV:
     name = "raftkv"
     remark = "every acknowledged write is synced on a majority"
     protocol = "rpc"
+    python: tuple[str, ...] = (sys.executable,)
 
     def missing(self) -> str:
         """Return nothing: it is always available."""
@@ -51,13 +53,37 @@ class RaftKV:
 
     def cluster(self, folder: Path, work: Workload, interface: str) -> RaftKVCluster:
         """Write the configuration files."""
-        return RaftKVCluster(folder, work.nodes, tls=work.tls, engine=work.engine)
+        return RaftKVCluster(folder, work.nodes, tls=work.tls, engine=work.engine, python=self.python)
+
+
+class Baseline(RaftKV):
+    """The nodes of another installation of raftkv. Load generators and clients are those of this one.
+
+    :param python: path of its interpreter.
+    """
+
+    name = "baseline"
+
+    def __init__(self, python: str) -> None:
+        self.python = (python, "-I")  # otherwise it would import the raftkv of the working directory
+
+    def missing(self) -> str:
+        """Return an explanation if the interpreter has no raftkv."""
+        return "" if self.version() else f"{self.python[0]} cannot import raftkv"
+
+    def version(self) -> str:
+        """Return its version; empty if it is not installed."""
+        command = [*self.python, "-c", "import raftkv; print(raftkv.__version__)"]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
 
 class RaftKVCluster:
     """Nodes under twistd."""
 
-    def __init__(self, folder: Path, nodes: int, *, tls: bool = False, engine: str = "") -> None:
+    def __init__(
+        self, folder: Path, nodes: int, *, tls: bool = False, engine: str = "", python: tuple[str, ...] = RaftKV.python
+    ) -> None:
+        self._python = python
         self._engine = {"engine": engine} if engine else {}
         self._tls = ClusterTls(folder, is_used=tls)
         self.authority = self._tls.authority
@@ -82,7 +108,7 @@ class RaftKVCluster:
         configuration.write_text(yaml.safe_dump(value))
         log = folder / f"{name}.log"
         arguments = ["-n", f"--logfile={log}", "raftkv", f"--config={configuration}"]
-        return Server(name, [sys.executable, "-c", _RUN_TWISTD, *arguments], log)
+        return Server(name, [*self._python, "-c", _RUN_TWISTD, *arguments], log)
 
     def _status(self, which: int) -> dict[str, Any]:
         answer = self._tls.get(self._http[which], "/v1/status")

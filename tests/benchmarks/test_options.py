@@ -22,3 +22,9 @@ class OptionTests(SynchronousTestCase):
         result = CliRunner().invoke(main, ["--only", "nothing"])
         self.assertEqual(result.exit_code, 2)
         self.assertIn("unknown workload 'nothing'; see --list", result.output)
+
+    def test_baseline_without_raftkv(self) -> None:
+        """A baseline that cannot import raftkv is reported."""
+        result = CliRunner().invoke(main, ["--only", "put-1", "--baseline", "/bin/sh"])
+        self.assertEqual(result.exit_code, 2)
+        self.assertIn("/bin/sh cannot import raftkv", result.output)
