@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import resource
 import shutil
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
@@ -85,6 +87,8 @@ def main(
     session = Session(works=works, seconds=seconds, rounds=rounds, is_quick=is_quick, is_brief=is_brief)
     session.machine = machine()
     session.versions = {peer.name: peer.version() for peer in contestants if not peer.missing()}
+    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))  # servers inherit it, for 1,000 watchers
     folder = Path(tempfile.mkdtemp(prefix="raftkv-bench-", dir=data))
     try:
         measure(session, contestants, Lengths(seconds=seconds, warmup_seconds=warmup), folder)
@@ -136,12 +140,27 @@ def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder:
     progress = Console(stderr=True, markup=False)
     if any(work.kind in ("http", "gateway") for work in session.works) and not wrk.is_installed():
         session.missing.append("wrk: a slower loop in Python sends the HTTP requests")
-    for work in session.works:
-        with Runs(work, lengths, folder, keeps_clusters=session.is_brief) as runs:
-            for number, (peer, contestant) in interleaved(session.rounds, entrants(session, contestants, work)):
+    for first in session.works:
+        if first.plain:
+            continue
+        with ExitStack() as stack:
+            turns = []
+            for work in (first, *(each for each in session.works if each.plain == first.name)):
+                runs = stack.enter_context(Runs(work, lengths, folder, keeps_clusters=session.is_brief))
+                turns += [(work, runs, *entrant) for entrant in entrants(session, contestants, work)]
+            order = [turn[-1] for turn in turns]
+            turns.sort(key=lambda turn: order.index(turn[-1]))  # a run with TLS follows that without
+            try:
+                for cluster in [runs.launch(peer, contestant) for _, runs, peer, contestant in turns]:
+                    if cluster is not None:
+                        cluster.wait_until_ready()
+            except (RuntimeError, OSError) as error:
+                session.failed.append(f"{first.name}: {error}")
+                continue
+            for number, (work, runs, peer, contestant) in interleaved(session.rounds, turns):
                 progress.print(f"{work.name}, round {number}: {contestant}", highlight=False)
                 try:
-                    session.samples.append(runs.run(peer, contestant, number))
+                    session.add(work, runs.run(peer, contestant, number))
                 except (RuntimeError, OSError) as error:
                     session.failed.append(f"{work.name}, round {number}, {contestant}: {error}")
 

@@ -20,6 +20,7 @@ _UNITS = {
     "failover_seconds": "s",
     "restart_seconds": "s",
     "memory_mib": "MiB",
+    "rate_to_plain": "",
     "rate_during_to_before": "",
     "p99_during_to_before": "",
 }

@@ -8,7 +8,7 @@ import platform
 import statistics
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -64,6 +64,14 @@ class Session:
     def foreign_load(self) -> float:
         """The load average before the first run, which other programs caused; later ones include the benchmark."""
         return self.samples[0].load_average if self.samples else 0.0
+
+    def add(self, work: Workload, sample: Sample) -> None:
+        """Add a sample; with TLS, also its rate relative to the same contestant and round without TLS."""
+        for plain in self.samples:
+            if (plain.work, plain.contestant, plain.round) == (work.plain, sample.contestant, sample.round):
+                relative = ratio(sample.figures["per_second"], plain.figures["per_second"])
+                sample = replace(sample, figures={**sample.figures, "rate_to_plain": relative})
+        self.samples.append(sample)
 
     def lines(self) -> list[Line]:
         """Return the lines of the table."""

@@ -21,16 +21,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.load import wrk
+from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
 from benchmarks.peers.raftkv import RaftKV
 from benchmarks.processes import Server, http_get, wait_until
-from benchmarks.workloads import VALUE_BYTES, Workload
+from benchmarks.workloads import Workload
 from raftkv.bench.load import Load
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
 _GRPC_CONNECTIONS: Final = 16
+_KEPT_VALUE_BYTES: Final = 4096
 _TRANSACTION_PUTS: Final = 128
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
@@ -100,9 +102,19 @@ class Runs(ExitStack):
         self._lengths = lengths
         self._folder = folder
         # etcd keeps every version, so large values would fill its quota.
-        self._keeps_clusters = keeps_clusters and work.kind != "failover" and work.value_bytes <= VALUE_BYTES
+        self._keeps_clusters = keeps_clusters and work.kind != "failover" and work.value_bytes <= _KEPT_VALUE_BYTES
         self._keeps_clusters |= bool(work.engine)  # writing the keys takes minutes
         self._kept: dict[Contestant, tuple[Cluster, Lengths]] = {}
+        self._launched: dict[Contestant, tuple[Cluster, ExitStack]] = {}
+
+    def launch(self, peer: Peer, contestant: Contestant) -> Cluster | None:
+        """Start a cluster that will be kept, without waiting, so that all contestants elect their leaders together."""
+        if not self._keeps_clusters:
+            return None
+        stack = self.enter_context(ExitStack())
+        cluster = self._launch(peer, contestant, stack)
+        self._launched[contestant] = (cluster, stack)
+        return cluster
 
     def run(self, peer: Peer, contestant: Contestant, round_number: int) -> Sample:
         """Run the workload on one contestant.
@@ -118,17 +130,23 @@ class Runs(ExitStack):
                 lengths = replace(lengths, seconds=6 * self._lengths.seconds)
             figures = _KINDS[work.kind](peer, cluster, work, contestant, lengths)
             if self._keeps_clusters:
-                if work.kind in ("http", "gateway") and not work.tls:
-                    lengths = replace(lengths, warmup_seconds=0.0)  # that of wrk is another process, for the servers
                 self._kept[contestant] = (cluster, lengths)
                 self.push(stack.pop_all())
         return Sample(
             work=work.name, contestant=contestant, round=round_number, figures=figures, load_average=load_average
         )
 
-    def _start(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> tuple[Cluster, Lengths]:
+    def _launch(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> Cluster:
         own = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{peer.name}-", dir=self._folder))).resolve()
-        cluster = stack.enter_context(running(peer.cluster(own, self._work, contestant.interface)))
+        return stack.enter_context(running(peer.cluster(own, self._work, contestant.interface), waits=False))
+
+    def _start(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> tuple[Cluster, Lengths]:
+        if contestant in self._launched:
+            cluster, ending = self._launched.pop(contestant)
+            stack.push(ending)
+        else:
+            cluster = self._launch(peer, contestant, stack)
+        cluster.wait_until_ready()
         if self._work.preloaded:
             _preload(peer, cluster, self._work, contestant)
         return cluster, self._lengths
@@ -165,7 +183,7 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
 
 def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Lengths) -> Load:
     return Load(
-        generator="wrk" if wrk.is_installed() and not work.tls else "closed",  # wrk would count its slow handshakes
+        generator="wrk" if wrk.is_installed() else "closed",
         protocol="http",
         addresses=_leader_first(cluster, cluster.http_address)[:1],
         operation=work.operation,
@@ -187,10 +205,12 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
         _preload_in_transactions(cluster, _native_load(peer, cluster, work, Lengths()))
         return
     puts, quiet = replace(work, kind="native", operation="put"), Lengths(warmup_seconds=0.0)
+    if work.operation == "keepalive":
+        puts = replace(puts, operation="grant")
     if contestant.interface == "retired v2 API":  # it has a store of its own
         load = replace(_http_load(cluster, puts, contestant.interface, quiet), generator="closed")
     elif work.tls:  # the generator does not negotiate HTTP/2
-        load = _http_load(cluster, puts, peer.interfaces(puts)[0], quiet)
+        load = replace(_http_load(cluster, puts, peer.interfaces(puts)[0], quiet), generator="closed")
     else:
         outstanding = max(1, min(_PRELOAD_OUTSTANDING, _PRELOAD_BYTES // work.value_bytes))
         load = replace(_native_load(peer, cluster, puts, quiet), outstanding=outstanding)
@@ -291,6 +311,14 @@ def _grpc(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: 
     return generate(replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS), cluster.servers)
 
 
+def _watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    watched = _leader_first(cluster, cluster.http_address)[:1]
+    load = replace(_native_load(peer, cluster, work, lengths), generator="fanout", others=watched, connections=WATCHERS)
+    if work.streams:
+        load = replace(load, protocol="grpc", addresses=watched, connections=work.streams)
+    return generate(load, cluster.servers)
+
+
 def _failover(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
     """Kill the leader while a generator writes to the followers."""
     leader = cluster.leader()
@@ -376,6 +404,7 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "http": _http,
     "gateway": _gateway,
     "grpc": _grpc,
+    "watch": _watch,
     "failover": _failover,
     "footprint": _footprint,
     "snapshot": _snapshot,

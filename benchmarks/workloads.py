@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 Better = Literal["higher", "lower"]
-Kind = Literal["native", "client", "threads", "http", "gateway", "grpc", "failover", "footprint", "snapshot"]
-Operation = Literal["put", "get", "get-stale", "mixed"]
+Kind = Literal["native", "client", "threads", "http", "gateway", "grpc", "watch", "failover", "footprint", "snapshot"]
+Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "grant", "keepalive", "watch"]
 
 KEYS: Final = 10_000  #: default
 VALUE_BYTES: Final = 256
@@ -35,11 +35,14 @@ class Workload:
 
     :ivar kind: ``native`` uses the system's own protocol with a lean generator, ``client`` an asynchronous client for
         Python, ``threads`` a blocking one. ``gateway`` and ``grpc`` use etcd's API of both raftkv and etcd.
-    :ivar operation: ``mixed`` alternates between ``get`` and ``put``.
+    :ivar operation: ``mixed`` alternates between ``get`` and ``put``. :mod:`benchmarks.load.checked_calls`
+        describes ranges, transactions and leases.
     :ivar outstanding: concurrent requests; over HTTP, connections.
     :ivar keys: all are used equally often.
-    :ivar preloaded: whether all keys are written before the measurement.
+    :ivar preloaded: whether all keys, or as many leases, are written before the measurement.
     :ivar tls: whether clients and members connect with TLS.
+    :ivar plain: name of the same workload without TLS; the two take turns.
+    :ivar streams: of gRPC, which the watchers share; 0 if each has a connection, with the system's own protocol.
     :ivar engine: of raftkv, in workloads with many keys; these run six times as long, to include commits.
     :ivar chart: name of the chart that the workload is a point of, and its horizontal position.
     """
@@ -55,12 +58,15 @@ class Workload:
     preloaded: bool = False
     nodes: int = 3
     tls: bool = False
+    plain: str = ""
+    streams: int = 0
     engine: str = ""
     chart: tuple[str, int] | None = None
 
 
 _RATE: Final = (Measure(figure="per_second", better="higher"),)
 _LATENCY: Final = (Measure(figure="p50_ms", better="lower"),)
+_TO_PLAIN: Final = Measure(figure="rate_to_plain", better="higher", label="relative to HTTP", is_ratio=True)
 
 
 def _main_works() -> Iterator[Workload]:
@@ -83,6 +89,20 @@ def _main_works() -> Iterator[Workload]:
     yield native("puts, 64 outstanding", "put", 64, _RATE)
     yield native("linearizable reads, 1,000 outstanding", "get", 1000, _RATE)
     yield native("one put at a time", "put", 1, _LATENCY)
+    yield native("ranges of 1,000 keys, 16 outstanding", "range", 16, _RATE)
+    yield native("transactions of 10 operations, 64 outstanding", "txn", 64, _RATE)
+    yield replace(native("lease keepalives, 1,000 outstanding", "keepalive", 1000, _RATE), keys=1000)
+    watch = Workload(
+        name="watch-1000",
+        title="events at 1,000 watchers, a connection for each",
+        kind="watch",
+        operation="watch",
+        outstanding=10,
+        measures=_RATE,
+    )
+    yield watch
+    # With more watches on a stream, its queue in etcd overflows, and they wait for a timer.
+    yield replace(watch, name="watch-grpc", title="events at 1,000 watchers, on 100 gRPC streams", streams=100)
     yield Workload(
         name="client-put-64",
         title="puts by a Python client, 64 outstanding",
@@ -106,7 +126,8 @@ def _main_works() -> Iterator[Workload]:
     both = (native("puts", "put", 64, _RATE), native("linearizable reads", "get", 64, _RATE))
     for work in both:
         title = f"HTTPS: {work.title}, 64 connections"
-        yield replace(work, kind="http", name=f"https-{work.name}", title=title, tls=True)
+        secure = replace(work, kind="http", name=f"https-{work.name}", title=title, tls=True)
+        yield replace(secure, plain=f"http-{work.name}", measures=(*_RATE, _TO_PLAIN))
     for work in both:
         title = f"etcd's gateway, one node: {work.title}, 64 connections"
         yield replace(work, kind="gateway", name=f"gateway-{work.name}", title=title, nodes=1)
@@ -178,16 +199,16 @@ def _growing_works() -> Iterator[Workload]:
 
 
 WORKLOADS: Final = (*_main_works(), *_engine_works(), *_growing_works())
-#: For a brief run: the main workloads, and the largest values and cluster. etcd takes minutes for a million keys.
+#: For a brief run: the main workloads, large values, and five nodes. etcd takes minutes for a million keys.
 BRIEF: Final = tuple(
     replace(work, keys=200_000, title=work.title.replace("a million", "200,000")) if work.kind == "snapshot" else work
     for work in WORKLOADS
-    if not work.engine and work.chart in (None, ("value bytes", 65536), ("nodes", 5))
+    if not work.engine and work.chart in (None, ("value bytes", 4096), ("value bytes", 65536), ("nodes", 5))
 )
 
 
 def chosen(names: tuple[str, ...]) -> tuple[Workload, ...]:
-    """Return the workloads with these names or prefixes; all without a name.
+    """Return the workloads with these names or prefixes, and those that they are relative to; all without a name.
 
     :raises KeyError: a name matches nothing.
     """
@@ -195,11 +216,12 @@ def chosen(names: tuple[str, ...]) -> tuple[Workload, ...]:
         if not any(work.name.startswith(name) for work in WORKLOADS):
             raise KeyError(name)
     exact = {work.name for work in WORKLOADS}
-    return tuple(
+    named = [
         work
         for work in WORKLOADS
         if not names or any(work.name == name or (name not in exact and work.name.startswith(name)) for name in names)
-    )
+    ]
+    return tuple(work for work in WORKLOADS if any(work.name in (each.name, each.plain) for each in named))
 
 
 def quick(work: Workload) -> Workload:

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from benchmarks.load.checked_calls import OPERATIONS, make_checked_codec
 from benchmarks.load.grpc import GrpcCodec
 from benchmarks.load.interfaces import OWN_INTERFACES, request
 from raftkv.bench.codecs import KEY_NOT_FOUND, Codec, HttpResponseParser
@@ -69,7 +70,7 @@ class RedisCodec:
 
 
 class PeerHttpCodec(HttpResponseParser):
-    """HTTP on any interface, with TLS or if ``wrk`` is not installed."""
+    """HTTP on any interface, if ``wrk`` is not installed."""
 
     def __init__(self, load: Load) -> None:
         super().__init__()
@@ -82,6 +83,8 @@ class PeerHttpCodec(HttpResponseParser):
 
 def make_codec(load: Load) -> Codec:
     """Return a codec for the protocol of a load."""
+    if load.operation in OPERATIONS:
+        return make_checked_codec(load)
     if load.protocol == "grpc":
         return GrpcCodec(load)
     if load.protocol == "resp":

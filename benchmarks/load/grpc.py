@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from itertools import chain, cycle, repeat
 from random import Random
@@ -30,10 +30,15 @@ _FIRST_WINDOW: Final = 65535  # of a connection, until it is raised (RFC 9113, 6
 _RAISE_AFTER_BYTES: Final = 2**24
 _FRAME_HEAD = struct.Struct(">BHBBI")
 
-_PATHS: Final = {
+PATHS: Final = {
     "put": b"/etcdserverpb.KV/Put",
     "get": b"/etcdserverpb.KV/Range",
     "get-stale": b"/etcdserverpb.KV/Range",
+    "range": b"/etcdserverpb.KV/Range",
+    "txn": b"/etcdserverpb.KV/Txn",
+    "grant": b"/etcdserverpb.Lease/LeaseGrant",
+    "keepalive": b"/etcdserverpb.Lease/LeaseKeepAlive",
+    "watch": b"/etcdserverpb.Watch/Watch",
 }
 
 
@@ -108,9 +113,10 @@ class GrpcCodec:
 
     def __init__(self, load: Load) -> None:
         self.codes: Counter[str] = Counter()
-        self._operation = load.operation
-        self._value = load.value
-        self._path = _PATHS[load.operation]
+        operation, value = load.operation, load.value
+        self._value = value
+        self._body: Callable[[bytes], bytes] = lambda key: body(operation, key, value)
+        self._path = PATHS[load.operation]
         self._authority = load.addresses[0].encode()
         self._next = 0
         self._buffer = b""
@@ -139,7 +145,7 @@ class GrpcCodec:
             stream = 2 * self._next + 1
             self._next += 1
             frames.append(frame(_HEADERS, _END_HEADERS, stream, next(self._headers)))
-            message = body(self._operation, key, self._value)
+            message = self._body(key)
             message = b"\0" + struct.pack(">I", len(message)) + message
             fits = len(message) <= min(self._window, self._stream_window, self._max_frame_bytes)
             if fits and not self._waiting:
@@ -172,6 +178,12 @@ class GrpcCodec:
 
     def decode(self, data: bytes) -> tuple[list[int], list[int], bytes]:
         """Decode frames."""
+        return self._decode_frames(data, None)
+
+    def _decode_frames(
+        self, data: bytes, payloads: Mapping[int, list[bytes]] | None
+    ) -> tuple[list[int], list[int], bytes]:
+        """Decode frames, and append the data of each stream to its list in ``payloads``."""
         good: list[int] = []
         bad: list[int] = []
         reply: list[bytes] = []
@@ -186,6 +198,8 @@ class GrpcCodec:
             if kind == _DATA:
                 answered.add(stream)
                 self._unconfirmed += after - at - 9
+                if payloads is not None:
+                    payloads[stream].append(buffer[at + 9 : after])
             elif kind == _HEADERS:
                 if flags & _END_STREAM:
                     if stream in answered:
@@ -230,3 +244,43 @@ class GrpcCodec:
         elif kind == _GOAWAY:
             raise RuntimeError(f"the server closes the connection: {payload[8:]!r:.200}")
         return b""
+
+
+class GrpcStream(GrpcCodec):
+    """A connection with one call that streams in both directions. It can receive 2 GiB."""
+
+    def __init__(self, load: Load) -> None:
+        super().__init__(load)
+        self._stream_windows[1] = _FIRST_WINDOW
+        self._unsent = b""
+
+    @staticmethod
+    def message(request: bytes) -> bytes:
+        """Return a request with the prefix of gRPC."""
+        return len(request).to_bytes(5) + request
+
+    def greeting(self) -> bytes:
+        """Start the connection and the call."""
+        return super().greeting() + frame(_HEADERS, _END_HEADERS, 1, next(self._headers))
+
+    def send(self, messages: bytes) -> bytes:
+        """Return the frames that can be sent now."""
+        self._unsent += messages
+        return self._send_waiting()
+
+    def _send_waiting(self) -> bytes:
+        frames = []
+        while (size := min(len(self._unsent), self._window, self._stream_windows[1], self._max_frame_bytes)) > 0:
+            frames.append(frame(_DATA, 0, 1, self._unsent[:size]))
+            self._unsent = self._unsent[size:]
+            self._window -= size
+            self._stream_windows[1] -= size
+        return b"".join(frames)
+
+    def receive(self, data: bytes) -> tuple[bytes, bytes]:
+        """Return the data of the stream, and a reply that must be sent at once."""
+        parts: list[bytes] = []
+        ended, failed, reply = self._decode_frames(data, {1: parts})
+        if ended or failed:
+            raise RuntimeError("the server has ended the stream")
+        return b"".join(parts), reply

@@ -1,7 +1,7 @@
 """Generates HTTP load with ``wrk``, with one outstanding request on each keep-alive connection.
 
-A Lua script makes the requests, with the same keys as the other generators, and prints the figures. The warm-up is a
-separate run.
+A Lua script makes the requests, with the same keys as the other generators, and prints the figures. It counts the
+responses after the warm-up, so that the rate does not include handshakes. Latencies and errors are of the whole run.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import math
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Callable
@@ -19,21 +20,36 @@ from benchmarks.load.interfaces import request
 from raftkv.bench.load import Load
 
 _MAX_PREPARED: Final = 10_000  # requests that the script holds
+_HANDSHAKE_SECONDS: Final = 0.005  # added to the warm-up for each connection with TLS
 
 _SCRIPT: Final = """
+local ffi = require("ffi")
+ffi.cdef("int clock_gettime(int, long *)")
+local MONOTONIC, time = 1, ffi.new("long[2]")
 local requests = {}
-local next_request = 0
+local sent, warm_at, began, sent_before, is_over = 0
 function init()
-  %s
+  io.stdout:setvbuf("line")
+  %(requests)s
 end
 function request()
-  next_request = next_request %% #requests + 1
-  return requests[next_request]
+  ffi.C.clock_gettime(MONOTONIC, time)
+  local now = tonumber(time[0]) + tonumber(time[1]) / 1e9
+  warm_at = warm_at or now + %(warmup)f
+  if not began and now >= warm_at and sent > %(connections)d then
+    began, sent_before = now, sent
+    print("begin")
+  elseif began and not is_over and now >= began + %(seconds)f then
+    is_over = true
+    print("end", sent - sent_before, now - began)
+  end
+  sent = sent + 1
+  return requests[sent %% #requests + 1]
 end
 function done(summary, latency)
   local e = summary.errors
-  io.write(string.format('\\n{"requests":%%d,"microseconds":%%d,"p50":%%d,"p99":%%d,"p999":%%d,"errors":%%d}\\n',
-    summary.requests, summary.duration, latency:percentile(50), latency:percentile(99), latency:percentile(99.9),
+  io.write(string.format('\\n{"p50":%%d,"p99":%%d,"p999":%%d,"errors":%%d}\\n',
+    latency:percentile(50), latency:percentile(99), latency:percentile(99.9),
     e.connect + e.read + e.write + e.status + e.timeout))
 end
 """
@@ -54,19 +70,21 @@ def script(load: Load) -> str:
         lines.append(
             f"requests[#requests+1] = wrk.format({json.dumps(made.method)}, {json.dumps(made.path)}, {kind}, {body})"
         )
-    return _SCRIPT % "\n  ".join(lines)
+    return _SCRIPT % {
+        "requests": "\n  ".join(lines),
+        "warmup": load.warmup_seconds + load.tls * load.outstanding * _HANDSHAKE_SECONDS,
+        "connections": load.outstanding,
+        "seconds": load.seconds,
+    }
 
 
 def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
-    """Run wrk for the warm-up, and again for the figures."""
+    """Run wrk, and return its figures."""
     with tempfile.TemporaryDirectory(prefix="raftkv-wrk-") as folder:
         path = Path(folder) / "load.lua"
         path.write_text(script(load))
-        if load.warmup_seconds:
-            _wrk(load, str(path), load.warmup_seconds)
-        begun()
-        result = _wrk(load, str(path), load.seconds)
-    seconds = result["microseconds"] / 1e6
+        result = _wrk(load, str(path), begun)
+    seconds = result["seconds"]
     good = result["requests"] - result["errors"]
     if good <= 0:
         raise RuntimeError("wrk: no request has succeeded")
@@ -81,12 +99,21 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
     }
 
 
-def _wrk(load: Load, path: str, seconds: float) -> dict[str, Any]:
-    whole = max(1, math.ceil(seconds))  # wrk knows whole seconds only
-    command = ["wrk", "-t1", f"-c{load.outstanding}", f"-d{whole}s", "--timeout", "10s", "-s", path]
-    command.append(f"http://{load.addresses[0]}/")
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=whole + 60)
-    if ended.returncode:
-        raise RuntimeError(f"wrk: {ended.stderr.strip()}")
-    result: dict[str, Any] = json.loads(ended.stdout.strip().splitlines()[-1])
+def _wrk(load: Load, path: str, begun: Callable[[], None]) -> dict[str, Any]:
+    limit_seconds = math.ceil(load.warmup_seconds + load.seconds) + 20
+    command = ["wrk", "-t1", f"-c{load.outstanding}", f"-d{limit_seconds}s", "--timeout", "10s", "-s", path]
+    command.append(f"{'https' if load.tls else 'http'}://{load.addresses[0]}/")
+    result: dict[str, Any] = {}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        for line in process.stdout or ():
+            match line.split():
+                case ["begin"]:
+                    begun()
+                case ["end", requests, seconds]:
+                    result |= {"requests": int(requests), "seconds": float(seconds)}
+                    process.send_signal(signal.SIGINT)  # wrk prints its figures, and exits
+                case [text] if text.startswith("{"):
+                    result |= json.loads(text)
+    if process.returncode or "seconds" not in result:
+        raise RuntimeError(f"wrk: ended with status {process.returncode} before the measurement was complete")
     return result

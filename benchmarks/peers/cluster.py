@@ -119,12 +119,13 @@ def several(work: Workload) -> int:
 
 
 @contextmanager
-def running(cluster: Cluster) -> Iterator[Cluster]:
-    """Run a cluster within the context, which is entered when there is a leader."""
+def running(cluster: Cluster, *, waits: bool = True) -> Iterator[Cluster]:
+    """Run a cluster within the context. With ``waits``, it is entered when there is a leader."""
     try:
         for server in cluster.servers:
             server.start()
-        cluster.wait_until_ready()
+        if waits:
+            cluster.wait_until_ready()
         yield cluster
     finally:
         for server in cluster.servers:

@@ -31,7 +31,7 @@ class PySyncObj:
         if work.kind in ("http", "gateway", "grpc"):
             return "speaks no HTTP"
         if work.operation != "put":
-            return "has no linearizable reads"
+            return "has no linearizable reads, transactions, leases or watches"
         if work.kind in ("failover", "footprint", "snapshot"):
             return "is a library without a server to restart"
         if work.preloaded:

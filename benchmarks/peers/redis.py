@@ -30,6 +30,8 @@ class Redis:
         """Return what it does not support."""
         if work.kind in ("http", "gateway", "grpc"):
             return "speaks no HTTP"
+        if work.operation in ("range", "txn", "keepalive", "watch"):
+            return "only its puts and reads are measured"
         if work.kind in ("client", "threads"):
             return "its Python client is not measured"
         if work.kind in ("failover", "snapshot"):
