@@ -20,6 +20,7 @@ from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import freeze_long_lived
 from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose, set_level
 from raftkv.daemon.node_process import (
+    exclude_unused_libraries,
     install_reactor,
     tune_interpreter,
     use_monotonic_clock,
@@ -61,6 +62,9 @@ class Options(usage.Options):
 
         :raises SystemExit: with one line that describes the error.
         """
+        is_plain_twistd = self.parent is not None and self.parent.get("logger", "") is None
+        if is_plain_twistd and "twisted.internet.reactor" not in sys.modules:  # no code of the user runs here
+            exclude_unused_libraries()
         install_reactor()
         if self["config"] is None and self["data-dir"] is None:
             raise SystemExit(
@@ -124,14 +128,15 @@ def makeService(options: Options) -> IService:
 
     :raises SystemExit: the node cannot start; with one line that describes the reason.
     """
+    tune_interpreter()  # first, since it makes the imports faster
     from twisted.internet import reactor
 
     from raftkv.composition import compose
 
-    if options.user.uid is not None:
-        import_module("raftkv.transport.tls_contexts")  # the node's user may be unable to read Python's files
+    if options.user.uid is not None:  # the node's user may be unable to read Python's files
+        import_module("raftkv.transport.tls_contexts")
+        import_module("cryptography.hazmat.primitives.ciphers.aead")
     use_monotonic_clock(reactor)
-    tune_interpreter()
     try:
         with options.user.effective():
             service = compose(options.live, reactor, pidfile=options.pidfile)

@@ -13,9 +13,6 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
 from raftkv.errors import InvariantViolation, KeyUnavailable
 from raftkv.persistence.key_file import KEY_BYTES, MAX_ID_BYTES, NO_KEY, MasterKeys
 
@@ -63,6 +60,11 @@ class _GcmCipher(FileCipher):
     added_bytes = SEAL_BYTES
 
     def __init__(self, key_id: str, master_key: bytes, salt: bytes, random_bytes: Callable[[int], bytes]) -> None:
+        # Imported here, which saves a node without encryption and TLS 6 MiB.
+        from cryptography.exceptions import InvalidTag
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        self._invalid_tag = InvalidTag
         derived = hashlib.blake2b(salt, key=master_key, person=b"raftkv file key").digest()
         self.key_id = key_id
         self.label = _LABEL.pack(key_id.encode(), salt, derived[-_CHECK_BYTES:])
@@ -82,7 +84,7 @@ class _GcmCipher(FileCipher):
             return None
         try:
             return self._aes.decrypt(stored[-_NONCE_BYTES:], stored[:-_NONCE_BYTES], context)
-        except InvalidTag:
+        except self._invalid_tag:
             return None
 
 

@@ -16,6 +16,7 @@ from raftkv.raft.messages import Entry
 
 ENTRY_OVERHEAD_BYTES = 32  #: added to the payload of an entry, so that many empty entries have a size, too
 UNBOUNDED = 1 << 62  #: bytes; for a cache without a limit
+SPARE_CACHE_DIVISOR = 16  #: entries that no member needs fill at most the cache divided by this
 _FREED_AT_ONCE = 1000  # discarded entries that each append frees, since freeing all at once would be a pause
 
 
@@ -174,15 +175,26 @@ class Log:
             del self._entries[:dropped]
             self.cached_index = index + 1
 
-    def trim(self, index: int) -> None:
+    @property
+    def exceeds_spare_cache(self) -> bool:
+        """Whether :meth:`trim` may have something to discard; cheap."""
+        return self._cached_bytes > self._cache_bytes // SPARE_CACHE_DIVISOR
+
+    def trim(self, index: int, unneeded_index: int = 0) -> None:
         """Discard the oldest entries in memory if they exceed the limit; they remain on disk.
 
         :param index: the last one that may go. Entries that are not stable stay in any case.
+        :param unneeded_index: entries up to this one are applied and need not be sent, so fewer of them are kept.
         """
-        excess = self._cached_bytes - self._cache_bytes
-        # Wait for some excess, since moving the remaining entries costs more than discarding a few.
-        if excess <= self._cache_bytes >> 4:
-            return
+        # Discard many at once, since moving the remaining entries costs more than discarding a few.
+        spare_bytes = self._cache_bytes // SPARE_CACHE_DIVISOR
+        if self._cached_bytes > spare_bytes and unneeded_index >= self.cached_index:
+            self._shrink(min(index, unneeded_index), spare_bytes - spare_bytes // 8)
+        if self._cached_bytes > self._cache_bytes + spare_bytes:
+            self._shrink(index, self._cache_bytes)
+
+    def _shrink(self, index: int, size_bytes: int) -> None:
+        excess = self._cached_bytes - size_bytes
         limit = min(index, self.stable_index) + 1 - self.cached_index
         count = 0
         while count < limit and excess > 0:

@@ -509,8 +509,14 @@ class RaftNode:
         )
         self._reported = now
         state.configurations.changed = False
-        state.log.trim(state.commit_index)
+        if state.log.exceeds_spare_cache:
+            state.log.trim(state.commit_index, self._unneeded_index())
         return ready
+
+    def _unneeded_index(self) -> int:
+        """Return the last index that is applied and, on a leader, replicated to all peers."""
+        peers = () if self._leadership is None else self._leadership.replication.peers.values()
+        return min([self._state.last_applied, *(progress.match_index for progress in peers)])
 
     def advance(self, write_id: int) -> None:
         """Report that this write and those before it are on disk, and release the messages that waited for them."""

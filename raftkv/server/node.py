@@ -46,6 +46,7 @@ from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.storage import Storage
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft import RaftNode, RaftSettings
+from raftkv.raft.log import SPARE_CACHE_DIVISOR
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.disk_space import DiskSpaceMonitor, look
 from raftkv.server.driver import Driver
@@ -150,7 +151,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             environment.log_reader,
             meta=meta,
             newest_snapshot=saved.newest_meta,
-            settings=replace(environment.log_settings, cache_bytes=config.log_cache_bytes),
+            settings=replace(environment.log_settings, cache_bytes=config.log_cache_bytes // SPARE_CACHE_DIVISOR),
             progress=environment.progress,
             release_reserve=reserve.release,
         )

@@ -31,14 +31,14 @@ MUTANTS = (
         name="memory-freed-before-commitment",
         rule="Uncommitted entries stay in memory, since their total size is limited.",
         reference="our design",
-        edits=(Edit(NODE, "state.log.trim(state.commit_index)", "state.log.trim(state.log.last_index)"),),
+        edits=(Edit(NODE, "state.log.trim(state.commit_index,", "state.log.trim(state.log.last_index,"),),
         hints=READBACK,
     ),
     Mutant(
         name="memory-never-freed",
         rule="The size of the log in memory is limited.",
         reference="our design",
-        edits=(Edit(NODE, "        state.log.trim(state.commit_index)\n", ""),),
+        edits=(Edit(NODE, "if state.log.exceeds_spare_cache:", "if False:"),),
         hints=READBACK,
     ),
     Mutant(

@@ -78,6 +78,15 @@ class CacheTests(SynchronousTestCase):
         self.assertRaises(InvariantViolation, log.slice, 1, 5, 100)
         self.assertEqual(log.slice(5000, 5001, 1)[0].index, 5000)
 
+    def test_unneeded_entries(self) -> None:
+        """Entries that no member needs leave memory long before the limit; those of a lagging member stay."""
+        log = Log(entries=[entry(index, 1, b"x" * 68) for index in range(1, 101)], cache_bytes=16_000)
+        log.trim(100, 40)
+        self.assertEqual(log.cached_index, 41)
+        log.trim(100, 100)
+        self.assertEqual(log.cached_index, 93)
+        self.assertFalse(log.exceeds_spare_cache)
+
     def test_what_has_to_stay(self) -> None:
         """Entries that are not on our disk stay in memory, and so do entries that may still be needed."""
         log = Log(cache_bytes=1)
