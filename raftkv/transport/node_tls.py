@@ -35,6 +35,7 @@ class NodeTls(Service):
     :ivar contexts: the latest valid files; missing until TLS is first turned on.
     :ivar encrypted: the open TLS connections.
     :ivar plain: the transports of connections without TLS, including some that are closed.
+    :ivar on_change: called after each reload, of the configuration or only of the files.
     """
 
     _log = Logger()
@@ -51,6 +52,7 @@ class NodeTls(Service):
         self.clock = clock
         self.encrypted: dict[TlsConnection, tuple[Chain, ConnectionFacts]] = {}
         self.plain: WeakSet[Any] = WeakSet()
+        self.on_change: Callable[[], object] = lambda: None
         self._config = config
         self._wall_seconds = wall_seconds
         self._warn_seldom = warn_seldom
@@ -110,6 +112,7 @@ class NodeTls(Service):
                     self._log.info("loaded {path}: {what}", path=path, what=description)
                 self._close_forbidden()
             self._set_problem(contexts.problem(self._now()) if contexts else "")
+            self.on_change()
 
         return apply
 

@@ -32,6 +32,12 @@ _TOLERANT_ROUTES: Final = frozenset(
 )
 
 
+def is_from_browser(headers: Mapping[bytes, bytes]) -> bool:
+    """Return whether a web page may have caused a request."""
+    agent = headers.get(b"user-agent", b"")
+    return agent.startswith(b"Mozilla/") or b"origin" in headers or b"sec-fetch-site" in headers
+
+
 class HostCheck:
     """Checks the ``Host`` of requests from browsers.
 
@@ -60,9 +66,7 @@ class HostCheck:
         if _NOT_FROM_DNS.fullmatch(host):
             self.local_host = headers[b"host"]
             return
-        agent = headers.get(b"user-agent", b"")
-        is_browser = agent.startswith(b"Mozilla/") or b"origin" in headers or b"sec-fetch-site" in headers
-        if not is_browser or host.decode("latin-1") in allowed or not self._is_open():
+        if not is_from_browser(headers) or host.decode("latin-1") in allowed or not self._is_open():
             return
         reason = f"Host {shown(host)}: expected localhost, an IP address, or a name in the setting httpHosts"
         if allowed or template not in _TOLERANT_ROUTES:

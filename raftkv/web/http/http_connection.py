@@ -700,6 +700,29 @@ class HttpConnection(Protocol):
         self._write_response(response)
         self._finish()
 
+    # -- requests that an HTTP worker has read: see raftkv.workers.key_batches -----------------------------------------
+
+    def awaits_request(self) -> bool:
+        """Return whether the next input would be the start of a request, and would be served at once."""
+        return self.is_idle and not self._is_choked and self._http2 is None
+
+    def begin_request(self, method: bytes) -> None:
+        """Be busy with a request of HTTP/1.1 that keeps the connection open."""
+        self._read = self._await_response
+        self.deadline = None
+        self._method = method
+        self._keeps_open = True
+        self._connection_line = b""
+
+    def end_request(self, response: HttpResponse | None = None) -> None:
+        """End that request; without a response if the worker writes it."""
+        if response is not None:
+            self._respond(response)
+        elif self._site.is_stopping:
+            self.close()
+        else:
+            self._next_request()
+
     # -- sending and closing ------------------------------------------------------------------------------------------
 
     def _flush(self) -> None:
