@@ -27,7 +27,7 @@ from twisted.internet.task import deferLater, react
 from twisted.python.failure import Failure
 
 from raftkv.daemon.garbage_collector import GarbageCollector, tune_collector
-from raftkv.engine.engine_directory import SavedStates, load_rocksdb
+from raftkv.engine.engine_directory import SavedStates, load_engine
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import compact, pack_batch, put
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords, overlay_of
@@ -106,10 +106,10 @@ class EngineRun:
         self.figures: dict[str, float] = {}
         self._reactor = reactor
         self._store = Store(OverlayRecords)
-        self._engine = engine = load_rocksdb(folder, cache_bytes=256 * MIB)
+        self._engine = engine = load_engine("rocksdb", folder, cache_bytes=256 * MIB)
         make_snapshot_folder(engine.disk)
         self._saved = SavedStates(engine.disk, SnapshotDirectory(engine.disk, cluster_id="c1", unreadable=print))
-        self._saved.begin_engine(Meta(cluster_id="c1", node_id="n1", incarnation="1"))
+        self._saved.begin_engine(Meta(cluster_id="c1", node_id="n1", incarnation="1"), "rocksdb")
         self._calls = BlockingCalls(ThreadWorker(reactor, "snapshots"))
         self._jobs = EngineJobs(
             EngineEnvironment(

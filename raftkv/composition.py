@@ -36,7 +36,7 @@ from raftkv.daemon.node_process import (
 from raftkv.daemon.service_user import FileOwner, make_data_directory, refuse_foreign_files, starting_user
 from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
-from raftkv.engine.engine_directory import load_rocksdb
+from raftkv.engine.engine_directory import load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import Identity, INode, IPeerTransport
@@ -165,7 +165,7 @@ def compose_node(
         )
     config = live.current
     if config.engine != "memory":
-        load_rocksdb(config.data_dir)  # a new node needs its package only after it has found its cluster
+        load_engine(config.engine, config.data_dir)  # a new node needs its package only after it has found its cluster
     make_data_directory(config.data_dir)
     refuse_foreign_files(config.data_dir, _DATA_FILES)
     disk = make_disk(config.data_dir)
@@ -250,7 +250,7 @@ def _add_node(
             log_worker=ThreadWorker(reactor, "raftkv-log", latency=sync_latency),
             log_reader=ThreadWorker(reactor, "raftkv-log-reader"),
             snapshot_worker=ThreadWorker(reactor, "raftkv-snapshot"),
-            engine=lambda: _engine(config, reactor, open_files()),
+            engine=lambda name: _engine(name, config, reactor, open_files()),
             transport=network.make_transport,
             forwarder=network.make_forwarder,
             make_id=_make_id,
@@ -424,13 +424,13 @@ def _make_id() -> str:
 
 def _engine_files(config: NodeConfig, open_files: int = 2**31) -> int:
     """Return how many descriptors of the process are for the storage engine."""
-    return 0 if config.engine == "memory" else min(_ENGINE_FILES, open_files // 4)
+    return min(_ENGINE_FILES, open_files // 4) if config.engine == "rocksdb" else 0
 
 
-def _engine(config: NodeConfig, reactor: Any, open_files: int) -> EngineEnvironment:
+def _engine(name: str, config: NodeConfig, reactor: Any, open_files: int) -> EngineEnvironment:
     table_files = _engine_files(config, open_files) // 2  # two tables are open at the end of a commit
     return EngineEnvironment(
-        engine=load_rocksdb(config.data_dir, cache_bytes=config.engine_cache_bytes, open_files=table_files),
+        engine=load_engine(name, config.data_dir, cache_bytes=config.engine_cache_bytes, open_files=table_files),
         commit_worker=ThreadWorker(reactor, "raftkv-commit"),
         export_worker=ThreadWorker(reactor, "raftkv-export"),
     )

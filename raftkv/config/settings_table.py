@@ -240,8 +240,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
     Setting(
         key="raft.engine",
         field="engine",
-        kind=Choice(("memory", "rocksdb")),
-        doc="Where the records are: all in `memory`, or on disk in `rocksdb`.",
+        kind=Choice(("memory", "rocksdb", "lmdb")),
+        doc="Where the records are: all in `memory`, or on disk in `rocksdb` or `lmdb`.",
     ),
     Setting(
         key="raft.engineCacheBytes",
@@ -255,7 +255,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="engine_overlay_bytes",
         kind=Size(MIB, 64 * GIB),
         unit="bytes",
-        doc="Memory for changes that are not yet in RocksDB. At this limit the disk counts as full.",
+        doc="Memory for changes that are not yet in the engine. At this limit the disk counts as full.",
     ),
     Setting(
         key="raft.snapshotRateLimit",

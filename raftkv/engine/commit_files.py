@@ -66,7 +66,7 @@ def read_commit(disk: IDisk, info: SnapshotInfo) -> EngineCommit:
     return EngineCommit(info=info, table=msgpack.unpackb(chunk)[1])
 
 
-def open_store(commit: EngineCommit, engine: StorageEngine) -> tuple[Store, TableBase]:
+def open_store(commit: EngineCommit, engine: StorageEngine, *, for_long: bool = False) -> tuple[Store, TableBase]:
     """Return the state of a commit, and its base. No record is read."""
     restorer, blocks = CommitRestorer(), []
     for chunk in _chunks(engine.disk, COMMIT_FOLDER, commit.info):
@@ -74,7 +74,7 @@ def open_store(commit: EngineCommit, engine: StorageEngine) -> tuple[Store, Tabl
             blocks.append(chunk)
         elif chunk_kind(chunk) != TABLE:
             restorer.feed(chunk)
-    base = restorer.overlay.base = TableBase(engine.open(commit.table), blocks)
+    base = restorer.overlay.base = TableBase(engine.open(commit.table, for_long=for_long), blocks)
     return restorer.finish(), base
 
 
@@ -147,11 +147,16 @@ def load_into_table(
 
 def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> SnapshotInfo:
     """Write a snapshot with the state of a commit, and compare all records with its digest."""
-    store, _ = open_store(commit, engine)
+    store, _ = open_store(commit, engine, for_long=True)
     try:
         return _write_file(engine.disk, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info), store.capture())
     except SnapshotError as error:
         raise CorruptData(f"{engine.disk.root}/{ENGINE_FOLDER}/{commit.table}", 0, str(error)) from error
+
+
+def check_table(commit: EngineCommit, engine: StorageEngine) -> int:
+    """Read all records of a commit, and return their number. It is a job, since damage may kill the reader."""
+    return sum(1 for _ in engine.open(commit.table).items(b"", None))
 
 
 def _head_of(info: SnapshotInfo) -> SnapshotHead:

@@ -1,7 +1,7 @@
-"""The engine's part of a data directory: finds the newest state, and changes between ``memory`` and an engine.
+"""The engine's part of a data directory: finds the newest state, and changes the engine by way of a snapshot.
 
 ``meta`` has the engine's format version from before the first commit until the last one is removed, so that programs
-without engines refuse the directory. A change that a crash interrupts is repeated by the next start.
+without that engine refuse the directory. A change that a crash interrupts is repeated by the next start.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftkv.interfaces import IDisk
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
-    ENGINE_FORMAT_VERSION,
+    ENGINE_FORMAT_VERSIONS,
     FORMAT_VERSION,
     SNAPSHOT_FOLDER,
     Meta,
@@ -28,16 +28,22 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
 
 
-def load_rocksdb(root: str, **limits: int) -> StorageEngine:
-    """Return the engine ``rocksdb`` for a data directory.
+def load_engine(name: str, root: str, **limits: int) -> StorageEngine:
+    """Return the engine ``rocksdb`` or ``lmdb`` for a data directory.
 
-    :raises raftkv.errors.ConfigurationError: its package is not installed.
+    :param limits: of RocksDB's cache and files; LMDB has one file, which the operating system caches.
+    :raises raftkv.errors.ConfigurationError: its package, which is optional, is not installed.
     """
     try:
-        from raftkv.engine.rocksdb_engine import RocksEngine  # the package is optional
+        if name == "lmdb":
+            from raftkv.engine.lmdb_engine import LmdbEngine
+
+            return LmdbEngine(root)
+        from raftkv.engine.rocksdb_engine import RocksEngine
     except ImportError as error:
+        package = "rocksdict" if name == "rocksdb" else name
         raise ConfigurationError(
-            "raft.engine: rocksdb needs the package rocksdict: pip install 'raftkv[rocksdb]'"
+            f"raft.engine: {name} needs the package {package}: pip install 'raftkv[{name}]'"
         ) from error
     return RocksEngine(root, **limits)
 
@@ -83,26 +89,26 @@ class SavedStates:
                 discard(self._disk, f"{COMMIT_FOLDER}/{name}")
             self._disk.sync_folder(COMMIT_FOLDER)
 
-    def begin_engine(self, meta: Meta) -> None:
-        """Prepare the directory for commits; called at each start with an engine."""
+    def begin_engine(self, meta: Meta, name: str) -> None:
+        """Prepare the directory for commits; called at each start with an engine, after the end of another one."""
         with storage_errors("create", f"{self._disk.root}/{ENGINE_FOLDER}"):
             self._disk.make_folder(COMMIT_FOLDER)
             self._disk.make_folder(ENGINE_FOLDER)
             self._disk.sync_folder("")
-        if meta.format_version != ENGINE_FORMAT_VERSION:
-            store_meta(self._disk, replace(meta, format_version=ENGINE_FORMAT_VERSION))
+        if meta.engine != name:
+            store_meta(self._disk, replace(meta, format_version=ENGINE_FORMAT_VERSIONS[name]))
         self.commits.clean()
 
     def end_engine(self, meta: Meta, engine: StorageEngine, job_name: str) -> None:
         """Replace the commits and their tables by a snapshot."""
-        self.begin_engine(meta)
+        self.begin_engine(meta, meta.engine)
         commit, snapshot = self.commits.newest(), self.snapshots.newest()
         if commit is not None and (snapshot is None or snapshot.name < commit.name):
             written = engine.run(partial(export_snapshot, job_name, read_commit(self._disk, commit)))
             self.snapshots.install(temporary_file(SNAPSHOT_FOLDER, job_name), written)
         elif commit is None and (damaged := self._disk.names(COMMIT_FOLDER)):
             path = f"{self._disk.root}/{COMMIT_FOLDER}/{damaged[-1]}"
-            raise CorruptData(path, 0, "no commit is readable; start with raft.engine: rocksdb to repair the state")
+            raise CorruptData(path, 0, f"no commit is readable; start with raft.engine: {meta.engine} to repair it")
         self.remove_commits()
         for name in self.unused_tables():
             engine.remove(name)

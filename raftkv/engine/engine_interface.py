@@ -16,13 +16,18 @@ T = TypeVar("T")
 
 
 class EngineTable(Protocol):
-    """An open table, for any thread. It is closed with its last reference."""
+    """An open table, which is closed with its last reference.
+
+    :ivar reads_in_parallel: whether a second thread may call :meth:`get_many`, which releases the interpreter's lock.
+    """
+
+    reads_in_parallel: bool
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or ``None``."""
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Do the same for several keys, without holding the interpreter's lock."""
+        """Do the same for several keys."""
 
     def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys of a range with their values, in order; ``None`` for no end."""
@@ -35,8 +40,11 @@ class StorageEngine(Protocol):
     def disk(self) -> IDisk:
         """The data directory."""
 
-    def open(self, name: str) -> EngineTable:
-        """Open a table, without writing to the disk."""
+    def open(self, name: str, *, for_long: bool = False) -> EngineTable:
+        """Open a table, also on a full disk.
+
+        :param for_long: whether it stays open during many commits. Opening it may then take long.
+        """
 
     def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Create a table, and sync it. Not for the process of a node.

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 import msgpack
 
-from raftkv.engine.commit_files import EngineCommit, export_snapshot, ingest_snapshot, write_commit
+from raftkv.engine.commit_files import EngineCommit, check_table, export_snapshot, ingest_snapshot, write_commit
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import CorruptData, InvariantViolation, NoRoom, SnapshotFailed, StorageError
 from raftkv.raft.configuration import Configuration
@@ -33,7 +33,7 @@ from raftkv.snapshot.snapshot_format import SnapshotHead
 T = TypeVar("T")
 
 _CANCEL_CHECK_SECONDS: Final = 0.05
-_JOBS: Final[tuple[Callable[..., Any], ...]] = (write_commit, ingest_snapshot, export_snapshot)
+_JOBS: Final[tuple[Callable[..., Any], ...]] = (write_commit, ingest_snapshot, export_snapshot, check_table)
 _VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
 
 

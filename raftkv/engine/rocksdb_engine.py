@@ -17,9 +17,9 @@ import rocksdict
 
 from raftkv import checksums
 from raftkv.engine.job_process import run_in_child, serve_job
+from raftkv.engine.table_folders import TableFolders
 from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.persistence.data_directory import ENGINE_FOLDER
-from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.file_access import read_note, read_whole, storage_errors, write_note
 
 T = TypeVar("T")
@@ -48,6 +48,8 @@ def engine_error(operation: str, path: str, error: Exception) -> Exception:
 
 class RocksTable:
     """An :class:`~raftkv.engine.engine_interface.EngineTable`."""
+
+    reads_in_parallel = True
 
     def __init__(self, database: Any, path: str) -> None:
         self._database = database
@@ -86,7 +88,7 @@ class RocksTable:
             raise engine_error("read", self._path, error) from None
 
 
-class RocksEngine:
+class RocksEngine(TableFolders):
     """A :class:`~raftkv.engine.engine_interface.StorageEngine`. Open no table before a fork: threads do not survive it.
 
     :param root: the data directory.
@@ -95,14 +97,14 @@ class RocksEngine:
     """
 
     def __init__(self, root: str, cache_bytes: int = _JOB_CACHE_BYTES, open_files: int = 64) -> None:
-        self.disk = LocalDisk(root)
+        super().__init__(root)
         self._cache = rocksdict.Cache(cache_bytes)
         self._open_files = open_files
 
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         return run_in_child(__name__, self.disk.root, job, is_cancelled)
 
-    def open(self, name: str) -> RocksTable:
+    def open(self, name: str, *, for_long: bool = False) -> RocksTable:
         self._checked_files(name)
         try:
             return RocksTable(self._database(name, rocksdict.AccessType.read_only(False)), self._path(name))
@@ -127,22 +129,6 @@ class RocksEngine:
                     opened.sync()
             write_note(self.disk, f"{folder}/{_INVENTORY}", inventory)
             self.disk.sync_folder(ENGINE_FOLDER)
-
-    def remove(self, name: str) -> None:
-        with storage_errors("remove", self._path(name)), contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(self._path(name))
-
-    def size_bytes(self) -> int:
-        sizes = {}
-        for folder, _, files in os.walk(self._path("")):
-            for file in files:
-                with storage_errors("read", folder), contextlib.suppress(FileNotFoundError):  # a job removed it
-                    status = os.stat(f"{folder}/{file}")
-                    sizes[status.st_ino] = status.st_size
-        return sum(sizes.values())
-
-    def _path(self, name: str) -> str:
-        return f"{self.disk.root}/{ENGINE_FOLDER}/{name}"
 
     def _inventory(self, name: str) -> dict[str, int]:
         """Return the size of each shared file, which has its own checksums, and the checksum of the other data."""

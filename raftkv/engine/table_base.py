@@ -50,6 +50,7 @@ class TableBase:
 
     def __init__(self, table: EngineTable, blocks: Iterable[bytes]) -> None:
         self.failed: Callable[[StorageError], Exception] = lambda error: error
+        self.can_prefetch = table.reads_in_parallel
         self._table = table
         self._firsts: list[bytes] = []
         self._ranks = [0]  # number of keys before each block, and of all keys

@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import tempfile
+import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 from raftkv.config import NodeConfig
-from raftkv.engine.engine_directory import load_rocksdb
+from raftkv.engine.engine_directory import load_engine
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk
@@ -129,14 +130,21 @@ def restore(
 
 @contextlib.contextmanager
 def temporary_engine(config: NodeConfig) -> Iterator[StorageEngine | None]:
-    """Provide an engine for a state that need not fit into memory, if the node has one; its directory must exist."""
+    """Provide an engine for a state that need not fit into memory, if the node has one; lock its directory first."""
+    # If this process is killed, the next restore removes the folder, and so does the node: it is an unused table.
+    folder = Path(config.data_dir, ENGINE_FOLDER, "restore")
+    shutil.rmtree(folder, ignore_errors=True)
     if config.engine == "memory":
         yield None
         return
-    with tempfile.TemporaryDirectory(prefix="restore-", dir=config.data_dir) as folder:
-        engine = load_rocksdb(folder)
-        engine.disk.make_folder(ENGINE_FOLDER)
+    engine = load_engine(config.engine, str(folder))
+    with storage_errors("create", str(folder)):
+        for each in (folder.parent, folder, folder / ENGINE_FOLDER):
+            each.mkdir(0o700, exist_ok=True)
+    try:
         yield engine
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 def refuse_used(disk: IDisk) -> None:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
-from raftkv.engine.commit_files import read_commit
-from raftkv.engine.engine_directory import load_rocksdb
+from raftkv.engine.commit_files import check_table, read_commit
+from raftkv.engine.engine_directory import load_engine
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.persistence.data_directory import COMMIT_FOLDER, Meta, load_existing_meta
@@ -83,7 +84,7 @@ def inspect(disk: IDisk, keyring: Keyring = NO_KEYS) -> DirectoryReport:
     commits = directory.beside(COMMIT_FOLDER)
     for info in commits.list():
         if _checks_out(commits, info, note):
-            _check_table(disk, info, note)
+            _check_table(disk, meta.engine, info, note)
             snapshots.append(replace(info, name=f"{COMMIT_FOLDER}/{info.name}"))
     survey = survey_log(disk, meta.log_identity, keyring=keyring)
     findings = DirectoryReport(meta=meta, hard_state=hard_state, survey=survey, snapshots=snapshots)
@@ -125,10 +126,9 @@ def _checks_out(directory: SnapshotDirectory, info: SnapshotInfo, note: Callable
     return True
 
 
-def _check_table(disk: IDisk, commit: SnapshotInfo, note: Callable[[CorruptData], None]) -> None:
+def _check_table(disk: IDisk, engine: str, commit: SnapshotInfo, note: Callable[[CorruptData], None]) -> None:
     try:
-        for _ in load_rocksdb(disk.root).open(read_commit(disk, commit).table).items(b"", None):
-            pass
+        load_engine(engine, disk.root).run(partial(check_table, read_commit(disk, commit)))
     except CorruptData as error:
         note(error)
 

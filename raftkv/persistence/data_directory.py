@@ -39,7 +39,7 @@ from raftkv.raft.messages import HardState
 META_FILE = "meta"
 FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no longer read it
 ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
-ENGINE_FORMAT_VERSION = 3  #: while the directory may have commits of a storage engine
+ENGINE_FORMAT_VERSIONS = {"rocksdb": 3, "lmdb": 4}  #: while the directory may have commits of that storage engine
 JOINED_FILE = "joined"
 REMOVED_FILE = "removed"
 FENCED_FILE = "fenced"
@@ -84,6 +84,11 @@ class Meta:
     former_cluster_id: str = ""
     founding: PendingConfiguration | None = None
     format_version: int = FORMAT_VERSION
+
+    @property
+    def engine(self) -> str:
+        """The storage engine whose files the directory may have."""
+        return {version: name for name, version in ENGINE_FORMAT_VERSIONS.items()}.get(self.format_version, "memory")
 
     @property
     def log_identity(self) -> bytes:
@@ -181,7 +186,7 @@ def decode_meta(data: bytes, path: str) -> Meta:
     :raises raftkv.errors.ConfigurationError: a newer version of the program wrote it.
     """
     value = decode_note(data, path)
-    if value["format_version"] not in (FORMAT_VERSION, ENCRYPTED_FORMAT_VERSION, ENGINE_FORMAT_VERSION):
+    if value["format_version"] not in (FORMAT_VERSION, ENCRYPTED_FORMAT_VERSION, *ENGINE_FORMAT_VERSIONS.values()):
         raise ConfigurationError(
             f"{path} is of format version {value['format_version']}, which this program cannot read; "
             "start the version of raftkv that wrote it"
@@ -232,7 +237,7 @@ def refuse_engine_files(disk: IDisk, meta: Meta) -> None:
 
     :raises raftkv.errors.ConfigurationError: it has such files.
     """
-    if meta.format_version == ENGINE_FORMAT_VERSION:
+    if meta.engine != "memory":
         raise ConfigurationError(
             f"{disk.root} has the files of a storage engine, which cannot be encrypted; "
             "first start the node with raft.engine: memory and without a key file"

@@ -25,7 +25,7 @@ from raftkv.server.state.quarantine import DIGEST_INTERVAL
 TransportFactory = Callable[[Identity, ISnapshotSource, ISnapshotSink, Callable[[], int]], IPeerTransport]
 
 
-def _no_engine() -> EngineEnvironment:
+def _no_engine(name: str) -> EngineEnvironment:
     raise ConfigurationError("raft.engine: the environment of this node has no storage engine")
 
 
@@ -42,7 +42,7 @@ class Environment:
     :ivar log_worker: the thread that writes and syncs the log.
     :ivar log_reader: the thread that reads log entries from disk, so that reads do not delay writes.
     :ivar snapshot_worker: the thread for blocking calls on snapshot files, so that they do not delay log writes.
-    :ivar engine: creates the storage engine; called if the configuration or the data directory has one.
+    :ivar engine: creates the storage engine with a name; called if the configuration or the data directory has one.
     :ivar transport: creates the transport to the other members from this node's identity, the source and the sink of
         snapshot files, and a function that returns the current term.
     :ivar forwarder: creates the client that forwards writes to the leader; called after ``transport``.
@@ -84,7 +84,7 @@ class Environment:
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
     machine: Callable[[], dict[str, Any]] = dict
     tls_status: Callable[[], dict[str, Any]] = dict
-    engine: Callable[[], EngineEnvironment] = _no_engine
+    engine: Callable[[str], EngineEnvironment] = _no_engine
     archive: ArchiveEnvironment | None = None
     keyring: NodeKeyring = field(default_factory=NodeKeyring)
 

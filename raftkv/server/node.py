@@ -34,7 +34,6 @@ from raftkv.offline.cluster_recovery import finish_recovery
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENCRYPTED_FORMAT_VERSION,
-    ENGINE_FORMAT_VERSION,
     RemovedNode,
     load_fence,
     refuse_removed,
@@ -126,21 +125,21 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     snapshots.clean()
     saved = SavedStates(disk, snapshots)
     make_snapshotter: Callable[..., Snapshotter] = partial(Snapshotter, directory=snapshots)
+    if meta.engine not in ("memory", config.engine):
+        _log.info("{setting} has changed: a snapshot replaces {what}'s files", setting="raft.engine", what=meta.engine)
+        saved.end_engine(meta, environment.engine(meta.engine).engine, environment.make_id())
+        keyring.report(COMMIT_FOLDER, ())
     if config.engine != "memory":
         make_snapshotter = partial(
             EngineSnapshotter,
-            environment.engine(),
+            environment.engine(config.engine),
             saved=saved,
             cluster_id=meta.cluster_id,
             overlay_bytes=config.engine_overlay_bytes,
             make_id=environment.make_id,
             quarantine=lambda: quarantine.state_lost(),
         )
-        saved.begin_engine(meta)
-    elif meta.format_version == ENGINE_FORMAT_VERSION:
-        _log.info("{setting} is memory: replacing the files of the engine by a snapshot", setting="raft.engine")
-        saved.end_engine(meta, environment.engine().engine, environment.make_id())
-        keyring.report(COMMIT_FOLDER, ())
+        saved.begin_engine(meta, config.engine)
     segment_bytes = environment.log_settings.segment_bytes
     reserve = DiskReserve(disk, size_bytes=config.disk_reserve_bytes, segment_bytes=segment_bytes)
     reserve.fill()

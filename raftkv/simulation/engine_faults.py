@@ -27,6 +27,7 @@ class EngineFaults(FaultSchedule):
     ) -> None:
         super().__init__(cluster, random=random, pause_seconds=2.0, without=without)
         self._with_engine = {name for name in cluster.names if random.random() < 0.7}
+        self._engines: dict[str, str] = {}  # both are simulated alike, but a change between them converts the files
         self._overlay_bytes = random.choice((8000, 64_000, 2**28))
         self._victim = random.choice(cluster.names) if may_damage else ""
         self._with_engine.add(self._victim)
@@ -34,7 +35,7 @@ class EngineFaults(FaultSchedule):
         self._adapt, cluster.adapt = cluster.adapt, self._configure
 
     def _configure(self, config: NodeConfig) -> NodeConfig:
-        engine = "rocksdb" if config.node_id in self._with_engine else "memory"
+        engine = self._engines.get(config.node_id, "rocksdb") if config.node_id in self._with_engine else "memory"
         return replace(self._adapt(config), engine=engine, engine_overlay_bytes=self._overlay_bytes)
 
     def start(self, expected_alarms: set[str]) -> None:
@@ -56,6 +57,7 @@ class EngineFaults(FaultSchedule):
         if name != self._victim:
             kind = "change_engine"
             self._with_engine ^= {name}
+            self._engines[name] = rng.choice(("rocksdb", "lmdb"))
         else:
             kind = "damage_table"
             files = [file for table in disk.names(ENGINE_FOLDER) if disk.read(file := f"{ENGINE_FOLDER}/{table}")]

@@ -1,8 +1,11 @@
-"""Long tests of nodes with RocksDB: many kills, disks that fill up, and the data of a released revision."""
+"""Long tests of nodes with each engine: many kills, disks that fill up, and the data of a released revision."""
 
 from __future__ import annotations
 
+import os
 import random
+import signal
+from base64 import b64encode
 from typing import Any
 
 from tests.functional import test_released
@@ -28,7 +31,7 @@ class EngineFaultTests(EngineNodesTestCase):
         peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
         nodes = [self.make_node(name, peers=peers, **OFTEN) for name in peers]
         for node in nodes:
-            use_engine(node, "memory" if node.name == "n3" else "rocksdb")
+            use_engine(node, "memory" if node.name == "n3" else self.engine)
             node.start()
         self.wait_ready(*nodes)
         load, chance = Load(nodes), random.Random(1)
@@ -61,7 +64,7 @@ class EngineFaultTests(EngineNodesTestCase):
             require_small_disks(self.folder)
         except NoSmallDisk as reason:
             self.skipTest(str(reason))  # type: ignore[no-untyped-call]
-        node, chance, values = self.make_node(engine="rocksdb", diskReserve=2**20, **OFTEN), random.Random(1), {}
+        node, chance, values = self.make_node(engine=self.engine, diskReserve=2**20, **OFTEN), random.Random(1), {}
         disk = SmallDisk(node, "8m")
         self.addCleanup(disk.remove)
         self.addCleanup(node.kill)
@@ -83,19 +86,79 @@ class EngineFaultTests(EngineNodesTestCase):
         self.assertEqual({key: node.get(key) for key in values}, values)
         self.assertEqual(node.stop(), 0, self.logs())
 
+    def test_accounts(self) -> None:
+        """Users, rights, quotas, leases and past revisions hold after a start from a commit, also in etcd's API."""
+        node = self.make_node(engine=self.engine)
+        node.start()
+        self.wait_ready(node)
+        grant = {"namespace": "team", "prefix": "app/", "rights": ["read", "write"]}
+        for path, body in (
+            ("/v1/namespaces/team", {"max_keys": 2}),
+            ("/v1/auth/roles/app", {"grants": [grant]}),
+            ("/v1/auth/users/root", {"roles": ["admin"], "password": "correct horse"}),
+            ("/v1/auth/users/app", {"roles": ["app"], "password": "battery staple"}),
+        ):
+            self.assertEqual(node.control("PUT", path, body).status // 100, 2, path)
+        self.assertEqual(node.control("POST", "/v1/auth/close").status, 200)
+
+        def etcd(call: str, **fields: Any) -> Any:
+            body = {name: b64encode(each).decode() if type(each) is bytes else each for name, each in fields.items()}
+            login = {"Authorization": f"Basic {b64encode(b'app:battery staple').decode()}"}
+            return node.request("POST", f"/ns/team/v3/{call}", body, headers=login).json
+
+        lease = etcd("lease/grant", TTL=600)["ID"]
+        revision = etcd("kv/put", key=b"app/a", value=b"old")["header"]["revision"]
+        etcd("kv/put", key=b"app/a", value=b"new")
+        etcd("kv/put", key=b"app/" + b"long" * 200, value=b"leased", lease=lease)
+        self.assertEqual(node.control("POST", "/v1/snapshots").status, 200)
+        node.kill()
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual(node.control("GET", "/v1/status").json["engine"]["overlay_bytes"], 0)
+        self.assertEqual(node.request("GET", "/ns/team/v1/kv/app/a").status, 401)
+        self.assertEqual(node.control("GET", "/v1/kv/app/a").status, 404)
+        self.assertIn("permission denied", etcd("kv/range", key=b"other")["message"])
+        self.assertEqual(etcd("kv/range", key=b"app/a", revision=revision)["kvs"][0]["value"], "b2xk")
+        self.assertEqual(etcd("kv/put", key=b"app/third")["code"], 8)
+        etcd("lease/revoke", ID=lease)
+        self.assertEqual(etcd("kv/range", key=b"app/", range_end=b"app0")["count"], "1")
+        self.assertIn("header", etcd("kv/put", key=b"app/third"))
+
+
+class LmdbFaultTests(EngineFaultTests):
+    engine = "lmdb"
+
+    def test_fatal_page(self) -> None:
+        """B113: after a page has killed the node, the next start replaces the database."""
+        node = self.make_node(engine="lmdb")
+        node.start()
+        self.wait_ready(node)
+        node.set("key", "value")
+        self.take_snapshot(node)
+        [path] = node.data_dir.glob("engine/*/data.mdb")
+        data = path.read_bytes()
+        os.truncate(path, 8192)  # has the effect of an unreadable sector
+        self.assertRaises(OSError, node.get, "key")
+        self.assertEqual(node.wait(), -signal.SIGBUS)
+        path.write_bytes(data)
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual(node.get("key"), "value")
+        self.assertIn("has killed a process; the state is rebuilt", node.log())
+
 
 class ReleasedDataTests(test_released.ReleasedTests):
     def test_conversions(self) -> None:
-        """B115: released nodes change to RocksDB one by one, and back; the old program refuses RocksDB's data."""
+        """B115: released nodes change among all engines one by one, and back; the old program refuses an engine."""
         old, nodes = str(test_released.unpack_released(self)), self.released_nodes()
 
         def restart(node: Node, engine: str | None) -> None:
             self.assertEqual(node.stop(), 0, self.logs())
-            if engine == "memory":
+            if version := {"rocksdb": 3, "lmdb": 4}.get(node.settings["raft"].get("engine")):
                 use_engine(node, None)
                 node.start(first_path=old)
                 self.assertNotEqual(node.wait(), 0)
-                self.assertIn("format version 3", node.log())
+                self.assertIn(f"format version {version}", node.log())
             use_engine(node, engine)
             node.start(first_path=None if engine else old)
             self.wait_ready(*nodes)
@@ -103,9 +166,10 @@ class ReleasedDataTests(test_released.ReleasedTests):
         for node in nodes:
             node.start(first_path=old)
         self.wait_ready(*nodes)
-        for engine in ("rocksdb", "memory", None):
-            for node in nodes:
+        for engines in (("rocksdb", "lmdb", "lmdb"), ("lmdb", "rocksdb", "memory"), ("memory",) * 3, (None,) * 3):
+            for node, engine in zip(nodes, engines, strict=True):
                 restart(node, engine)
                 self.assert_holds_all(node)
-                self.assertEqual(any(node.data_dir.glob("engine/*")), engine == "rocksdb")
+                self.assertEqual(any(node.data_dir.glob("engine/*/*.sst")), engine == "rocksdb")
+                self.assertEqual(any(node.data_dir.glob("engine/*/*.mdb")), engine == "lmdb")
         self.assert_same_state(nodes)

@@ -33,7 +33,7 @@ class Commits:
         self.engine = engine
         make_snapshot_folder(engine.disk)
         self.saved = SavedStates(engine.disk, SnapshotDirectory(engine.disk, cluster_id="c1", unreadable=print))
-        self.saved.begin_engine(Meta(cluster_id="c1", node_id="n1", incarnation="1"))
+        self.saved.begin_engine(Meta(cluster_id="c1", node_id="n1", incarnation="1"), "rocksdb")
         self._names = map(str, count())
 
     def commit(self, store: Store) -> None:

@@ -104,7 +104,7 @@ class PowerCutTests(EngineTestCase):
             step(operation, name, growth)
 
         self.patch(self.disk, "step", cut_power_in_a_copy)
-        for engine, threshold_bytes in (("rocksdb", 200), ("rocksdb", 10**6), ("memory", 10**6)):
+        for engine, threshold_bytes in (("rocksdb", 200), ("rocksdb", 10**6), ("lmdb", 10**6), ("memory", 10**6)):
             self.restart(engine=engine, snapshot_threshold_bytes=threshold_bytes)
             self.until_ready("n1")
             self.write(8)
@@ -115,7 +115,7 @@ class PowerCutTests(EngineTestCase):
         self.assertEqual(self.disk.names("engine") + self.disk.names("commits"), [])
         self.assertGreater(len(images), 80)
         for number, (image, keys) in enumerate(images):
-            self.begin(disk=image.copy(), engine="rocksdb" if number % 3 else "memory")
+            self.begin(disk=image.copy(), engine=("memory", "rocksdb", "lmdb")[number % 3])
             self.assert_has(keys)
 
 

@@ -8,8 +8,9 @@ from types import ModuleType
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine import table_base
+from raftkv.engine import lmdb_buckets, table_base
 from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.lmdb_engine import LmdbEngine
 from raftkv.engine.rocksdb_engine import RocksEngine
 from raftkv.kvstore import Store, commit_chunks
 from raftkv.kvstore.commands import Result, compact, expire
@@ -81,6 +82,12 @@ class SimulatedTwinTests(test_twin.TwinTests):
 class RocksTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
         return EngineLife(rng, RocksEngine(self.mktemp()), 0.025)
+
+
+class LmdbTwinTests(SimulatedTwinTests):
+    def make_life(self, rng: random.Random) -> EngineLife:
+        self.patch(lmdb_buckets, "BUCKET_BYTES", 30)
+        return EngineLife(rng, LmdbEngine(self.mktemp()), 0.025)
 
 
 class CommittingStore(Store):

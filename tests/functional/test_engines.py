@@ -1,4 +1,4 @@
-"""Nodes with ``raft.engine: rocksdb``."""
+"""Nodes with ``raft.engine: rocksdb`` and ``lmdb``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,12 @@ from tests.functional.test_cluster import ClusterTestCase
 
 
 def damage_tables(node: Node) -> None:
-    """Overwrite some bytes of the first records in each file of RocksDB."""
+    """Overwrite some bytes of the first records in each file of RocksDB, or the end of each page of LMDB."""
+    for path in node.data_dir.glob("engine/*/data.mdb"):
+        with path.open("r+b") as file:
+            for end in range(3 * 4096, path.stat().st_size + 1, 4096):
+                file.seek(end - 3)
+                file.write(b"bad")
     for path in node.data_dir.glob("engine/*/*.sst"):
         with path.open("r+b") as file:
             file.seek(8)
@@ -19,6 +24,8 @@ def damage_tables(node: Node) -> None:
 
 
 class EngineNodesTestCase(ClusterTestCase):
+    engine, package = "rocksdb", "rocksdict"
+
     def raftkv(self, *arguments: str, status: int = 0) -> str:
         """Run a command, and return its output."""
         done = subprocess.run(
@@ -36,7 +43,7 @@ class EngineNodesTestCase(ClusterTestCase):
 class EngineTests(EngineNodesTestCase):
     def test_one_node(self) -> None:
         """B113: namespaces, etcd's API and the offline tools work, and the only voter repairs its engine."""
-        node = self.make_node(engine="rocksdb")
+        node = self.make_node(engine=self.engine)
         node.start()
         self.wait_ready(node)
         self.assertEqual(node.control("PUT", "/v1/namespaces/team", {"max_keys": 1}).status // 100, 2)
@@ -50,8 +57,10 @@ class EngineTests(EngineNodesTestCase):
         self.raftkv("recover", "data/n1", "--force-new-cluster", "--node-id", "n1", "--yes")
         damage_tables(node)
         self.assertIn("checksum mismatch", self.raftkv("wal", "check", "data/n1", status=1))
-        restored = self.make_node("m1", engine="rocksdb")
+        restored = self.make_node("m1", engine=self.engine)
+        (restored.data_dir / "engine/restore/engine/snapshot").mkdir(parents=True)  # of a restore that was killed
         self.raftkv("snapshot", "restore", "backup", "--config", restored.path.name)
+        self.assertEqual(list(restored.data_dir.glob("engine/*")), [])
         node.start()
         restored.start()
         self.wait_ready(node, restored)
@@ -63,8 +72,12 @@ class EngineTests(EngineNodesTestCase):
             self.assertEqual(each.control("PUT", "/ns/team/v1/kv/b", b"v").json["error"]["code"], "quota_exceeded")
 
     def test_missing_package(self) -> None:
-        """A start without rocksdict says what to install."""
-        (self.folder / "rocksdict.py").write_text("raise ImportError")
-        node = self.make_node(engine="rocksdb")
+        """A start without the engine's package says what to install."""
+        (self.folder / f"{self.package}.py").write_text("raise ImportError")
+        node = self.make_node(engine=self.engine)
         done = self.run_twistd("-n", "raftkv", f"--config={node.path}", first_path=str(self.folder))
-        self.assert_refused(done, "pip install 'raftkv[rocksdb]'")
+        self.assert_refused(done, f"pip install 'raftkv[{self.engine}]'")
+
+
+class LmdbEngineTests(EngineTests):
+    engine = package = "lmdb"

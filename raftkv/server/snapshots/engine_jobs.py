@@ -114,7 +114,9 @@ class EngineJobs:
 
     def prefetch(self, overlay: Overlay, payload: bytes) -> None:
         """Read the old records of an entry while it is replicated, in the worker of the exports if that is idle."""
-        if isinstance(overlay.base, TableBase) and len(keys := overlay.base_keys(payload)) >= _MIN_PREFETCH_KEYS:
+        if not isinstance(overlay.base, TableBase) or not overlay.base.can_prefetch:
+            return
+        if len(keys := overlay.base_keys(payload)) >= _MIN_PREFETCH_KEYS:
             read = overlay.base.prefetch(keys)
             if not self._is_exporting:
                 # After an error, the state machine repeats the read and reports it.

@@ -199,7 +199,7 @@ class SimulatedCluster:
             feature_level=node.feature_level,
             watch=watch,
             keyring=life.keyring,
-            engine=lambda: EngineEnvironment(
+            engine=lambda name: EngineEnvironment(
                 engine=SimulatedEngine(node.disk), commit_worker=worker(), export_worker=worker()
             ),
             archive=self.archive_of(name, life.clock),

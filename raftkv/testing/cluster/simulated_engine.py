@@ -22,6 +22,8 @@ T = TypeVar("T")
 class SimulatedTable:
     """An :class:`~raftkv.engine.engine_interface.EngineTable` whose reads fail once its file is damaged or removed."""
 
+    reads_in_parallel = True
+
     def __init__(self, disk: MemoryDisk, file: str) -> None:
         self._disk = disk
         self._file = file
@@ -55,7 +57,7 @@ class SimulatedEngine:
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         return job(self)
 
-    def open(self, name: str) -> SimulatedTable:
+    def open(self, name: str, *, for_long: bool = False) -> SimulatedTable:
         return SimulatedTable(self.disk, f"{ENGINE_FOLDER}/{name}")
 
     def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:

@@ -1,0 +1,163 @@
+"""LMDB's tables with long keys, interrupted writes and damage."""
+
+from __future__ import annotations
+
+import errno
+import multiprocessing
+import os
+import random
+import signal
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+import lmdb
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.engine import lmdb_buckets, lmdb_engine
+from raftkv.engine.lmdb_buckets import Change
+from raftkv.engine.lmdb_engine import LmdbEngine, lmdb_error
+from raftkv.errors import CorruptData, NoRoom, StorageError
+
+
+def status_in_child(function: Callable[[], object]) -> int | None:
+    child = multiprocessing.get_context("fork").Process(target=function)
+    child.start()
+    child.join()
+    return child.exitcode
+
+
+class LmdbTableTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.random = random.Random(1)
+        self.engine = LmdbEngine(self.mktemp())
+        self.engine.disk.make_folder("engine")
+        self.values = {b"%04d" % number: self.random.randbytes(100) for number in range(100)}
+        self.engine.write("a", "", self.values.items())
+        self.data = Path(self.engine.disk.root, "engine/a/data.mdb")
+        self.patch(lmdb_buckets, "STEP_BYTES", 20_000)
+
+    def assert_table(self, name: str, values: dict[bytes, bytes]) -> None:
+        table = self.engine.open(name)
+        self.assertEqual({key: table.get(key) for key in values}, values)
+        self.assertEqual(list(table.items(b"", None)), sorted(values.items()))
+
+    def test_any_table(self) -> None:
+        """B110: each table keeps its records, whichever one the next derives from, with keys around LMDB's limit."""
+        rng, tables = self.random, {"a": self.values}
+        stems = (b"k", b"k" * 508, b"k" * 509, b"k" * 3000, b"\xff" * 509)
+        ends = (b"", b"\x00", b"a", b"\xff")
+        keys = sorted({*self.values, *(stem + one + two for stem in stems for one in ends for two in ends)})
+        for name in map(str, range(25)):
+            previous, kept = rng.choice(list(tables)), rng.choice((0, 0.5, 1))
+            changes = {
+                key: rng.randbytes(rng.choice((1, 100, 5000))) if rng.random() < kept else None
+                for key in sorted(rng.sample(keys, rng.choice((0, 5, 60, len(keys)))))
+            }
+            self.engine.write(name, previous, changes.items())
+            tables[name] = {key: value for key, value in (tables[previous] | changes).items() if value}
+            if len(tables) > 3:
+                self.engine.remove(removed := rng.choice(list(tables)))
+                del tables[removed]
+            for each, values in tables.items():
+                self.assert_table(each, values)
+                table, (start, end) = self.engine.open(each, for_long=rng.random() < 0.2), sorted(rng.sample(keys, 2))
+                self.assertEqual(table.get_many(keys), list(map(values.get, keys)))
+                expected = sorted(item for item in values.items() if start <= item[0] < end)
+                self.assertEqual(list(table.items(start, end)), expected)
+                self.assertEqual(list(table.items(start, end, reverse=True)), expected[::-1])
+
+    def test_killed_writer(self) -> None:
+        """B111: the steps of a killed writer appear neither in the previous table nor in the next one."""
+
+        def changes() -> Iterator[Change]:
+            yield from ((key, b"lost") for key in self.values)
+            os.kill(os.getpid(), signal.SIGKILL)
+
+        self.assertEqual(status_in_child(partial(self.engine.write, "b", "a", changes())), -signal.SIGKILL)
+        self.assertIn(b"lost", self.data.read_bytes())
+        self.assertRaises(CorruptData, self.engine.open, "b")
+        self.engine.write("c", "a", [(b"0001", b"new")])
+        self.assert_table("a", self.values)
+        self.assert_table("c", self.values | {b"0001": b"new"})
+
+    def test_space_is_reused(self) -> None:
+        """The file stops growing under overwrites, also while a snapshot is written."""
+        exported, sizes = self.engine.open("a", for_long=True), []
+        for previous, name in zip(("a", *map(str, range(15))), map(str, range(16)), strict=True):
+            self.engine.write(name, previous, [(key, self.random.randbytes(100)) for key in self.values])
+            self.engine.remove(previous)
+            sizes.append(self.engine.size_bytes())
+        self.assertLess(sizes[-1], 1.2 * sizes[5])
+        self.assertEqual(dict(exported.items(b"", None)), self.values)
+
+    def test_damage(self) -> None:
+        """B113: with a flipped bit in the structure or the records of any page, reads are right or report damage."""
+
+        def read() -> None:
+            try:
+                self.assert_table("a", self.values)
+            except CorruptData:
+                os._exit(7)
+
+        self.engine.write("b", "a", [(b"0050", None)])
+        data, statuses = self.data.read_bytes(), []
+        for page in range(0, len(data), 4096):
+            for at in (10, 12, 16, 17, 128, 144, 4074, 4088, *self.random.sample(range(4096), 2)):
+                damaged = bytearray(data)
+                damaged[page + at] ^= 1 << self.random.randrange(8)
+                self.data.write_bytes(damaged)
+                self.data.with_name("fault").write_bytes(b"")
+                statuses.append(status_in_child(read) and status_in_child(read))  # the first one may be killed
+        self.assertEqual(set(statuses), {0, 7})
+
+    def test_hidden_keys(self) -> None:
+        """B113: the keys of a bucket that LMDB has lost do not count as missing."""
+        with lmdb.open(str(self.data.parent)) as database, database.begin(write=True) as transaction:
+            cursor = transaction.cursor()
+            cursor.set_range(lmdb_buckets.place_of(b"0050"))
+            cursor.delete()
+        self.assertRaises(CorruptData, self.engine.open("a").get, b"0050")
+        self.assertRaises(CorruptData, self.engine.write, "b", "a", [(b"0050", b"v")])
+
+    def test_lost_transaction(self) -> None:
+        """B113: a database that has gone back to an earlier transaction is damaged."""
+        earlier = self.data.read_bytes()
+        self.engine.write("b", "a", [(b"0050", None)])
+        with self.data.open("r+b") as file:
+            file.write(earlier)
+        self.assertRaises(CorruptData, self.engine.open, "b")
+
+    def test_missing_files(self) -> None:
+        """B113: a missing file or a truncated database is reported before LMDB reads it."""
+        for path in list(self.data.parent.iterdir()):
+            moved = path.rename(path.with_name("moved"))
+            self.assertRaises(CorruptData, self.engine.open, "a")
+            moved.rename(path)
+        os.truncate(self.data, 8192)
+        self.assertIn("truncated", str(self.assertRaises(CorruptData, self.engine.open, "a")))
+
+    def test_fatal_page(self) -> None:
+        """B113: a database that has killed a process is not opened again; a crash elsewhere does not count."""
+
+        def crash(*, in_lmdb: bool) -> None:
+            table = self.engine.open("a")
+            os.truncate(self.data, 8192) if in_lmdb else os.abort()
+            table.get(b"0050")
+
+        data = self.data.read_bytes()
+        self.assertEqual(status_in_child(partial(crash, in_lmdb=False)), -signal.SIGABRT)
+        self.assertEqual(status_in_child(partial(crash, in_lmdb=True)), -signal.SIGBUS)
+        self.data.write_bytes(data)
+        self.assertIn("has killed a process", str(self.assertRaises(CorruptData, self.engine.open, "a")))
+
+    def test_errors(self) -> None:
+        """The error decides whether the node retries, stops or replaces its state."""
+        for code, is_nearly_full, expected in (
+            (errno.ENOSPC, False, NoRoom),
+            (errno.EIO, True, NoRoom),
+            (errno.EIO, False, StorageError),
+            (errno.EINVAL, False, CorruptData),
+        ):
+            self.patch(lmdb_engine, "_NEARLY_FULL_BYTES", is_nearly_full * 2**60)
+            self.assertIs(type(lmdb_error("write", ".", lmdb.Error(f"mdb_txn_commit: {os.strerror(code)}"))), expected)
