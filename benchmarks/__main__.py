@@ -7,6 +7,7 @@ import resource
 import shutil
 import tempfile
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -17,7 +18,7 @@ from benchmarks.load import wrk
 from benchmarks.peers import PEERS, Peer
 from benchmarks.peers.raftkv import Baseline
 from benchmarks.results import Session, interleaved, machine
-from benchmarks.runs import Contestant, Lengths, Runs, contestants_of
+from benchmarks.runs import Contestant, Lengths, Runs, Sample, contestants_of
 from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
 
 
@@ -47,6 +48,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
     show_default=True,
     help="Folder on the disk to measure.",
 )
+@click.option("--states", type=click.Path(file_okay=False), help="Keep the large states of engine- here for reuse.")
 @click.option("--json", "json_path", type=click.Path(), help="Write all results to this file as JSON.")
 @click.option("--chart", "chart_path", type=click.Path(), help="Write a chart to this SVG file.")
 @click.option("--page", type=click.Path(), help="Write the table to this Markdown file for the manual.")
@@ -61,6 +63,7 @@ def main(
     is_brief: bool,
     is_quick: bool,
     data: str,
+    states: str | None,
     json_path: str | None,
     chart_path: str | None,
     page: str | None,
@@ -91,7 +94,8 @@ def main(
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))  # servers inherit it, for 1,000 watchers
     folder = Path(tempfile.mkdtemp(prefix="raftkv-bench-", dir=data))
     try:
-        measure(session, contestants, Lengths(seconds=seconds, warmup_seconds=warmup), folder)
+        lengths = Lengths(seconds=seconds, warmup_seconds=warmup)
+        measure(session, contestants, lengths, folder, Path(states or folder).resolve())
     except KeyboardInterrupt:
         session.failed.append("interrupted; the rest was not measured")
     finally:
@@ -135,7 +139,16 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
     return taking_part
 
 
-def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder: Path) -> None:
+def same_run(session: Session, work: Workload, contestant: Contestant, number: int) -> Sample | None:
+    """Return etcd's sample of a workload that differs only in raftkv's engine."""
+    alike = {each.name for each in session.works if work.engine and each.engine and each.keys == work.keys}
+    for sample in session.samples:
+        if sample.work in alike and sample.round == number and sample.contestant.peer == contestant.peer == "etcd":
+            return replace(sample, work=work.name)
+    return None
+
+
+def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder: Path, states: Path) -> None:
     """Run all workloads. A run that fails is recorded, and the others continue."""
     progress = Console(stderr=True, markup=False)
     if any(work.kind in ("http", "gateway") for work in session.works) and not wrk.is_installed():
@@ -146,7 +159,7 @@ def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder:
         with ExitStack() as stack:
             turns = []
             for work in (first, *(each for each in session.works if each.plain == first.name)):
-                runs = stack.enter_context(Runs(work, lengths, folder, keeps_clusters=session.is_brief))
+                runs = stack.enter_context(Runs(work, lengths, folder, states, keeps_clusters=session.is_brief))
                 turns += [(work, runs, *entrant) for entrant in entrants(session, contestants, work)]
             order = [turn[-1] for turn in turns]
             turns.sort(key=lambda turn: order.index(turn[-1]))  # a run with TLS follows that without
@@ -160,7 +173,7 @@ def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder:
             for number, (work, runs, peer, contestant) in interleaved(session.rounds, turns):
                 progress.print(f"{work.name}, round {number}: {contestant}", highlight=False)
                 try:
-                    session.add(work, runs.run(peer, contestant, number))
+                    session.add(work, same_run(session, work, contestant, number) or runs.run(peer, contestant, number))
                 except (RuntimeError, OSError) as error:
                     session.failed.append(f"{work.name}, round {number}, {contestant}: {error}")
 

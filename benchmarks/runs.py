@@ -12,28 +12,27 @@ import subprocess
 import sys
 import tempfile
 import time
-from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks import large_state
 from benchmarks.load import wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
 from benchmarks.peers.raftkv import RaftKV
-from benchmarks.processes import Server, http_get, wait_until
+from benchmarks.processes import Server, wait_until
 from benchmarks.workloads import Workload
 from raftkv.bench.load import Load
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
+_LARGE_START_SECONDS: Final = 900.0
 _GRPC_CONNECTIONS: Final = 16
 _KEPT_VALUE_BYTES: Final = 4096
-_TRANSACTION_PUTS: Final = 128
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
 
@@ -93,17 +92,19 @@ class Runs(ExitStack):
     """The runs of one workload. Clusters that are kept end with this context.
 
     :param folder: on the disk to measure; each cluster uses a temporary subfolder.
+    :param states: the folder for :mod:`benchmarks.large_state`.
     :param keeps_clusters: whether a contestant has the same cluster in all rounds, if the workload allows it.
     """
 
-    def __init__(self, work: Workload, lengths: Lengths, folder: Path, *, keeps_clusters: bool) -> None:
+    def __init__(self, work: Workload, lengths: Lengths, folder: Path, states: Path, *, keeps_clusters: bool) -> None:
         super().__init__()
         self._work = work
         self._lengths = lengths
         self._folder = folder
+        self._states = states
         # etcd keeps every version, so large values would fill its quota.
         self._keeps_clusters = keeps_clusters and work.kind != "failover" and work.value_bytes <= _KEPT_VALUE_BYTES
-        self._keeps_clusters |= bool(work.engine)  # writing the keys takes minutes
+        self._keeps_clusters &= not work.engine  # its commits would continue during the run of another contestant
         self._kept: dict[Contestant, tuple[Cluster, Lengths]] = {}
         self._launched: dict[Contestant, tuple[Cluster, ExitStack]] = {}
 
@@ -125,8 +126,6 @@ class Runs(ExitStack):
         with ExitStack() as stack:
             cluster, lengths = self._kept.get(contestant) or self._start(peer, contestant, stack)
             if work.engine:
-                # Another number of keys gives another order, so that a round does not repeat cached keys.
-                work = replace(work, keys=work.keys - 101 * (round_number % 10))
                 lengths = replace(lengths, seconds=6 * self._lengths.seconds)
             figures = _KINDS[work.kind](peer, cluster, work, contestant, lengths)
             if self._keeps_clusters:
@@ -138,7 +137,12 @@ class Runs(ExitStack):
 
     def _launch(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> Cluster:
         own = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{peer.name}-", dir=self._folder))).resolve()
-        return stack.enter_context(running(peer.cluster(own, self._work, contestant.interface), waits=False))
+        cluster = peer.cluster(own, self._work, contestant.interface)
+        if self._work.engine and isinstance(peer, RaftKV):
+            large_state.copy_node(self._states, self._work.engine, self._work.keys, own / "node1")
+        elif self._work.engine:
+            (own / "etcd0").symlink_to(large_state.etcd_directory(self._states, self._work.keys))
+        return stack.enter_context(running(cluster, waits=False))
 
     def _start(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> tuple[Cluster, Lengths]:
         if contestant in self._launched:
@@ -146,8 +150,10 @@ class Runs(ExitStack):
             stack.push(ending)
         else:
             cluster = self._launch(peer, contestant, stack)
+        if self._work.engine:
+            wait_until("the start with all keys", lambda: cluster.is_ready(0), cluster.servers, _LARGE_START_SECONDS)
         cluster.wait_until_ready()
-        if self._work.preloaded:
+        if self._work.preloaded and not self._work.engine:
             _preload(peer, cluster, self._work, contestant)
         return cluster, self._lengths
 
@@ -174,6 +180,7 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
         operation=work.operation,
         outstanding=work.outstanding,
         connections=peer.connections(work),
+        prefix=large_state.PREFIX if work.engine else "",
         value_bytes=work.value_bytes,
         keys=work.keys,
         warmup_seconds=lengths.warmup_seconds,
@@ -201,9 +208,6 @@ def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Length
 
 def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant) -> None:
     """Write every key once."""
-    if work.engine and peer.name == "etcd":
-        _preload_in_transactions(cluster, _native_load(peer, cluster, work, Lengths()))
-        return
     puts, quiet = replace(work, kind="native", operation="put"), Lengths(warmup_seconds=0.0)
     if work.operation == "keepalive":
         puts = replace(puts, operation="grant")
@@ -217,20 +221,6 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
     result = generate(replace(load, requests=work.keys), cluster.servers)
     if result["errors"]:
         raise RuntimeError(f"{result['errors']:.0f} of {work.keys} keys could not be written before the measurement")
-
-
-def _preload_in_transactions(cluster: Cluster, load: Load) -> None:
-    """Write the keys through etcd's gateway, which is several times faster than single puts."""
-    url, value = f"http://{cluster.http_address(0)}/v3/kv/txn", b64encode(load.value)
-
-    def write(first: int) -> None:
-        keys = map(load.key, range(first, min(first + _TRANSACTION_PUTS, load.keys)))
-        puts = b",".join(b'{"requestPut":{"key":"%b","value":"%b"}}' % (b64encode(key), value) for key in keys)
-        if http_get(url, b'{"success":[%b]}' % puts, 60.0) is None:
-            raise RuntimeError("the keys could not be written before the measurement")
-
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(write, range(0, load.keys, _TRANSACTION_PUTS)))
 
 
 class Generator:

@@ -169,7 +169,7 @@ def _main_works() -> Iterator[Workload]:
 
 
 def _engine_works() -> Iterator[Workload]:
-    for engine, keys in (("memory", 1_000_000), ("rocksdb", 10_000_000)):
+    for engine, keys in (("memory", 1_000_000), ("rocksdb", 10_000_000), ("lmdb", 10_000_000)):
         yield Workload(
             name=f"engine-{engine}",
             title=f"one node, {keys:,} keys of 100 bytes, engine {engine}: puts, 1,000 outstanding",

@@ -58,7 +58,10 @@ class Etcd:
 class EtcdCluster:
     """etcd servers with default settings."""
 
-    def __init__(self, folder: Path, nodes: int, *, tls: bool, with_v2: bool) -> None:
+    def __init__(
+        self, folder: Path, nodes: int, *, tls: bool, with_v2: bool, more_options: dict[str, str] | None = None
+    ) -> None:
+        self._more_options = more_options or {}
         self._tls = ClusterTls(folder, is_used=tls)
         self.authority = self._tls.authority
         ports = free_ports(2 * nodes)
@@ -83,6 +86,7 @@ class EtcdCluster:
             "quota-backend-bytes": str(8 * 1024**3),  # ten million keys exceed the default
             "log-level": "error",
             **({"enable-v2": "true"} if with_v2 else {}),
+            **self._more_options,
         }
         if self._tls.authority:
             certificate = self._tls.add_server(f"etcd{number}")

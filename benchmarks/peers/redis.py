@@ -34,6 +34,8 @@ class Redis:
             return "only its puts and reads are measured"
         if work.kind in ("client", "threads"):
             return "its Python client is not measured"
+        if work.engine:
+            return "has no storage engine"
         if work.kind in ("failover", "snapshot"):
             return "is a single server"
         return ""

@@ -91,9 +91,11 @@ class EngineFaultTests(EngineNodesTestCase):
         node = self.make_node(engine=self.engine)
         node.start()
         self.wait_ready(node)
-        grant = {"namespace": "team", "prefix": "app/", "rights": ["read", "write"]}
+        grant = {"prefix": "app/", "rights": ["read", "write"]}
         for path, body in (
-            ("/v1/namespaces/team", {"max_keys": 2}),
+            ("/v1/namespaces/default", {"max_keys": 2}),
+            ("/v1/namespaces/team", {}),
+            ("/ns/team/v1/kv/app/a", b"of the team"),
             ("/v1/auth/roles/app", {"grants": [grant]}),
             ("/v1/auth/users/root", {"roles": ["admin"], "password": "correct horse"}),
             ("/v1/auth/users/app", {"roles": ["app"], "password": "battery staple"}),
@@ -104,7 +106,7 @@ class EngineFaultTests(EngineNodesTestCase):
         def etcd(call: str, **fields: Any) -> Any:
             body = {name: b64encode(each).decode() if type(each) is bytes else each for name, each in fields.items()}
             login = {"Authorization": f"Basic {b64encode(b'app:battery staple').decode()}"}
-            return node.request("POST", f"/ns/team/v3/{call}", body, headers=login).json
+            return node.request("POST", f"/v3/{call}", body, headers=login).json
 
         lease = etcd("lease/grant", TTL=600)["ID"]
         revision = etcd("kv/put", key=b"app/a", value=b"old")["header"]["revision"]
@@ -116,7 +118,7 @@ class EngineFaultTests(EngineNodesTestCase):
         self.wait_ready(node)
         self.assertEqual(node.control("GET", "/v1/status").json["engine"]["overlay_bytes"], 0)
         self.assertEqual(node.request("GET", "/ns/team/v1/kv/app/a").status, 401)
-        self.assertEqual(node.control("GET", "/v1/kv/app/a").status, 404)
+        self.assertEqual(node.control("GET", "/ns/team/v1/kv/app/a").body, b"of the team")
         self.assertIn("permission denied", etcd("kv/range", key=b"other")["message"])
         self.assertEqual(etcd("kv/range", key=b"app/a", revision=revision)["kvs"][0]["value"], "b2xk")
         self.assertEqual(etcd("kv/put", key=b"app/third")["code"], 8)
