@@ -7,9 +7,12 @@ iteration, which costs more than many of the events. Behaviour is otherwise unch
 from __future__ import annotations
 
 import errno
+import os
+import weakref
 from collections import deque
 from collections.abc import Callable
-from select import EPOLLIN
+from functools import partial
+from select import EPOLLET, EPOLLIN
 from typing import Any, Final
 
 from twisted.internet.epollreactor import EPollReactor
@@ -17,7 +20,7 @@ from twisted.logger import Logger
 
 # Private names of Twisted's reactors that are used here.
 _PRIVATE_NAMES: Final = (
-    *("_pendingTimedCalls", "_newTimedCalls", "_justStopped", "threadCallQueue"),
+    *("_pendingTimedCalls", "_newTimedCalls", "_justStopped"),
     *("_selectables", "_poller", "_doReadOrWrite", "_disconnectSelectable"),
 )
 
@@ -37,7 +40,13 @@ class NodeReactor(EPollReactor):
 
     def __init__(self) -> None:
         self._soon: deque[Callable[[], object]] = deque()
+        self._is_waiting = False  # for events, or about to
         super().__init__()
+        # Edge-triggered, so that each write ends a wait and nothing has to be read, unlike with Twisted's pipe.
+        self._wake_descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        weakref.finalize(self, os.close, self._wake_descriptor).atexit = False
+        if hasattr(self, "_poller"):  # otherwise make_reactor discards this reactor
+            self._poller.register(self._wake_descriptor, EPOLLIN | EPOLLET)
 
     def call_soon(self, call: Callable[[], object]) -> None:
         """Call a function after the current events were handled, and before waiting for new ones.
@@ -45,6 +54,13 @@ class NodeReactor(EPollReactor):
         This costs a third of ``callLater(0, call)``. It cannot be cancelled, and only the reactor thread may use it.
         """
         self._soon.append(call)
+
+    def callFromThread(self, f: Callable[..., Any], *args: object, **kwargs: object) -> None:
+        """Call a function in the reactor thread; for other threads and for signal handlers."""
+        # doPoll sets the flag and then looks at the queue. With the opposite order here, one side sees the other.
+        self._soon.append(partial(f, *args, **kwargs))
+        if self._is_waiting:
+            os.eventfd_write(self._wake_descriptor, 1)
 
     def runUntilCurrent(self) -> None:
         """Run the calls that are due; called by Twisted in each iteration."""
@@ -54,14 +70,9 @@ class NodeReactor(EPollReactor):
             try:
                 call()
             except Exception:
-                self._node_log.failure("error in a function passed to call_soon")
+                self._node_log.failure("error in a function passed to call_soon or callFromThread")
         timers = self._pendingTimedCalls
-        if (
-            self.threadCallQueue
-            or self._newTimedCalls
-            or self._justStopped
-            or (timers and timers[0].time <= self.seconds())
-        ):
+        if self._newTimedCalls or self._justStopped or (timers and timers[0].time <= self.seconds()):
             super().runUntilCurrent()
 
     def timeout(self) -> float | None:
@@ -71,16 +82,19 @@ class NodeReactor(EPollReactor):
     def doPoll(self, timeout: float | None) -> None:
         """Wait for events and handle them; called by Twisted in each iteration."""
         selectables = self._selectables
+        self._is_waiting = True
         try:
-            events = self._poller.poll(-1 if timeout is None else timeout, len(selectables))
+            events = self._poller.poll(0 if self._soon else timeout, len(selectables) + 1)
         except OSError as error:
             if error.errno == errno.EINTR:
                 return
             raise
+        finally:
+            self._is_waiting = False
         for descriptor, event in events:
             selectable = selectables.get(descriptor)
             if selectable is None:
-                continue  # closed by the handler of an earlier event
+                continue  # the wake descriptor, or closed by the handler of an earlier event
             try:
                 if event == EPOLLIN:
                     self._read(selectable, descriptor)

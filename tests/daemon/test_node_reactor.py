@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -104,6 +105,19 @@ class NodeReactorTests(SynchronousTestCase):
         self.iterate()
         self.assertEqual(self.events, ["next"])
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+
+    def test_threads_end_each_wait(self) -> None:
+        """A call from a thread ends the wait for events, whether it comes before the wait or during it."""
+        limit = self.reactor.callLater(60, lambda: None)
+        for number in range(40):
+            thread = threading.Timer(number % 2 / 1000, self.reactor.callFromThread, (self.events.append, number))
+            timeout = self.reactor.timeout()
+            thread.start()
+            while number not in self.events:
+                self.reactor.doIteration(timeout)
+                self.reactor.runUntilCurrent()
+            thread.join()
+            self.assertTrue(limit.active())
 
     def test_timers_and_threads(self) -> None:
         """Timers that are due are called, those that are not wait, and so is what threads hand over."""

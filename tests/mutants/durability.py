@@ -286,14 +286,14 @@ MUTANTS = (
         name="due-timer-not-called",
         rule="A timer is called when it is due, even if nothing else happens.",
         reference="our design",
-        edits=(Edit(REACTOR, "            or (timers and timers[0].time <= self.seconds())\n", ""),),
+        edits=(Edit(REACTOR, " or (timers and timers[0].time <= self.seconds())", ""),),
         hints=("tests.daemon.test_node_reactor",),
     ),
     Mutant(
         name="stop-of-the-reactor-delayed",
         rule="A stopped reactor begins its shutdown at once.",
         reference="our design",
-        edits=(Edit(REACTOR, "            or self._justStopped\n", ""),),
+        edits=(Edit(REACTOR, " or self._justStopped", ""),),
         hints=("tests.daemon.test_node_reactor",),
     ),
     Mutant(
