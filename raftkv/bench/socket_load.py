@@ -12,6 +12,7 @@ import selectors
 import socket
 import ssl
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -27,6 +28,7 @@ _CONNECT_SECONDS: Final = 10.0
 _RECONNECT_SECONDS: Final = 1.0  # shorter, because all other connections wait meanwhile
 _LATE_SECONDS: Final = 1.0  # a tick that is later than this means that this process was stopped
 _READ_BYTES: Final = 1024 * 1024  # more than a record of TLS, so that no data waits where select cannot see it
+_READ_BUFFER: Final = memoryview(bytearray(_READ_BYTES))  # recv() would map and unmap this much memory for each read
 _NOT_READY: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 # Error codes of connections that failed without a response.
@@ -60,7 +62,7 @@ class LoadConnection:
         self.is_draining = False
         self.slot = slot
         self._next = 0
-        self._unsent = memoryview(b"")
+        self._unsent: deque[bytes | memoryview] = deque()
         self.send(codec.greeting())
         if isinstance(codec, RpcCodec) and codec.login():
             try:
@@ -84,9 +86,9 @@ class LoadConnection:
 
     def request(self, keys: list[bytes]) -> None:
         """Send a request for each key."""
-        now = time.perf_counter()
+        now, sent = time.perf_counter(), self.sent
         for number in range(self._next, self._next + len(keys)):
-            self.sent[number] = now
+            sent[number] = now
         self._next += len(keys)
         self.send(self.codec.encode(keys))
 
@@ -98,15 +100,18 @@ class LoadConnection:
 
     def send(self, data: bytes) -> None:
         """Send as much as the socket accepts, and keep the rest."""
-        if self._unsent:
-            data = bytes(self._unsent) + data
-        self._unsent = memoryview(data)
-        while self._unsent:
+        unsent = self._unsent
+        if data:
+            unsent.append(data)
+        while unsent:
             try:
-                count = self.socket.send(self._unsent)
+                count = self.socket.send(unsent[0])
             except _NOT_READY:
                 return
-            self._unsent = self._unsent[count:]
+            if count == len(unsent[0]):
+                unsent.popleft()
+            else:
+                unsent[0] = memoryview(unsent[0])[count:]
 
     def receive(self) -> tuple[list[int], list[int]]:
         """Return the numbers of the requests that have succeeded, and of those that have failed.
@@ -115,7 +120,7 @@ class LoadConnection:
         :raises raftkv.bench.codecs.UnexpectedProtocol: the data is not a response.
         """
         try:
-            data = self.socket.recv(_READ_BYTES)
+            data = bytes(_READ_BUFFER[: self.socket.recv_into(_READ_BUFFER)])
         except _NOT_READY:
             return [], []
         if not data:
