@@ -158,8 +158,8 @@ class IFile(Interface):
     def sync() -> None:
         """Return when all earlier writes are on the disk (``fdatasync``)."""
 
-    def forget_cached() -> None:
-        """Ask the system to drop the file from its cache, so that it is read from the disk."""
+    def forget_cached(offset: int = 0, length: int = 0) -> None:
+        """Ask the system to drop a range from its cache, so that it is read from the disk; length 0 for the rest."""
 
     def close() -> None:
         """Close the file; closing twice is allowed."""

@@ -245,8 +245,8 @@ class LocalFile:
     def sync(self) -> None:
         _fdatasync(self._open_descriptor())
 
-    def forget_cached(self) -> None:
-        forget_cached(self._open_descriptor())
+    def forget_cached(self, offset: int = 0, length: int = 0) -> None:
+        forget_cached(self._open_descriptor(), offset, length)
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, None
@@ -259,10 +259,10 @@ class LocalFile:
         return self._descriptor
 
 
-def forget_cached(descriptor: int) -> None:
-    """Remove a synced file from the page cache, if the system supports it (macOS does not)."""
+def forget_cached(descriptor: int, offset: int = 0, length: int = 0) -> None:
+    """Remove a synced file, or a range of it, from the page cache, if the system supports it (macOS does not)."""
     if hasattr(os, "posix_fadvise"):
-        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+        os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
 
 
 def _sync_directory(path: str) -> None:

@@ -125,19 +125,16 @@ def zero_parts(payload: bytes, position: int) -> list[int]:
 
     :param position: offset of the payload in the file.
     """
-    length = len(payload)
-    first_end = min(length, -position % SECTOR_BYTES or SECTOR_BYTES)
-    last_start = max(0, length - ((position + length) % SECTOR_BYTES or SECTOR_BYTES))
-    # Most payloads have no zeros at the start of a part, so check these bytes before comparing whole parts.
-    if payload[:1] != b"\0" and payload[last_start : last_start + 1] != b"\0":
-        starts = payload[first_end::SECTOR_BYTES]
-        if b"\0" not in starts:
-            return []
-    return [
-        number
-        for number, (start, stop) in enumerate(sector_parts(position, position + length))
-        if payload[start - position : stop - position] == _ZERO_SECTOR[: stop - start]
-    ]
+    first_end = -position % SECTOR_BYTES or SECTOR_BYTES
+    # Few parts start with a zero, and only these are compared.
+    first_bytes = payload[:1] + payload[first_end::SECTOR_BYTES]
+    found = []
+    number = -1
+    while (number := first_bytes.find(0, number + 1)) >= 0:
+        stop = first_end + number * SECTOR_BYTES
+        if _ZERO_SECTOR.startswith(payload[max(0, stop - SECTOR_BYTES) : stop]):
+            found.append(number)
+    return found
 
 
 def map_bytes(payload_length: int) -> int:

@@ -43,6 +43,9 @@ from raftkv.raft.log import TermRuns
 from raftkv.raft.messages import Entry, EntryKind
 
 LOG_FOLDER = "log"
+_PIECE_BYTES = MIB // 4
+_UNCACHED_BATCH_BYTES = MIB // 8
+_CACHE_UNIT_BYTES = 2 * MIB  # the largest unit of Linux's page cache
 
 Progress = Callable[[int, int], None]  #: called with bytes read and total bytes
 
@@ -338,7 +341,7 @@ class SegmentedLog:
         with storage_errors("open", self._path):
             self._file = self._disk.open(f"{LOG_FOLDER}/{name}")
             self._file.allocate(header.capacity)  # has no effect unless the file was shortened
-            self._file.write_at(end.offset - len(last_batch), last_batch + bytes(stop - end.offset))
+            _write_in_pieces(self._file, end.offset - len(last_batch), last_batch + bytes(stop - end.offset))
             self._file.sync()
         self._capacity = header.capacity
         self._zeroed = stop
@@ -442,6 +445,9 @@ class SegmentedLog:
                 self._zero_ahead(file, start, position)
             step = "fdatasync"
             file.sync()
+            if position - start >= _UNCACHED_BATCH_BYTES:
+                step = "fadvise"
+                _forget_completed(file, start, position)
         except OSError as error:
             raise storage_error(step, self._path, error) from error
         self._end = SegmentEnd(
@@ -558,6 +564,22 @@ class SegmentedLog:
         if self._file is None:
             raise InvariantViolation("the log is not open")
         return self._file
+
+
+def _write_in_pieces(file: IFile, offset: int, data: bytes) -> None:
+    """Write data that small batches will overwrite.
+
+    Linux caches a large write in large units, and each later write and sync visits all blocks of its unit.
+    """
+    for start in range(0, len(data), _PIECE_BYTES):
+        file.write_at(offset + start, data[start : start + _PIECE_BYTES])
+
+
+def _forget_completed(file: IFile, start: int, end: int) -> None:
+    """Drop the units that a synced batch has completed from the page cache, so that later batches reuse the memory."""
+    start, end = start - start % _CACHE_UNIT_BYTES, end - end % _CACHE_UNIT_BYTES
+    if start < end:
+        file.forget_cached(start, end - start)
 
 
 def size_bound(payload_bytes: int) -> int:

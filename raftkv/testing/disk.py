@@ -168,7 +168,8 @@ class MemoryFile:
             raise
         self._content.sync()
 
-    def forget_cached(self) -> None:
+    def forget_cached(self, offset: int = 0, length: int = 0) -> None:
+        # Not only the range: a system may drop clean sectors at any time.
         self._disk.counts["sectors evicted"] += self._content.evict(lambda: True)
 
     def close(self) -> None:

@@ -22,7 +22,7 @@ from raftkv.persistence.log_record import (
 )
 from raftkv.persistence.log_segment import used_bytes
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
-from raftkv.testing.disk import MemoryDisk
+from raftkv.testing.disk import MemoryDisk, MemoryFile
 from tests.persistence.test_damage import IDENTITY, entries, open_log
 
 SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=256)
@@ -81,6 +81,8 @@ class RecordTests(SynchronousTestCase):
     def test_zero_parts_agree_with_a_plain_twin(self) -> None:
         """The shortcut that finds zero sectors finds the same as looking at each of them."""
         payloads = [b"", b"\0", b"a", bytes(2000), b"a" * 511 + bytes(513), bytes(3) + b"a" * 700, b"a" * 1024 + b"\0"]
+        draw = random.Random(1)
+        payloads += [b"".join(draw.choices([b"a", b"\0", bytes(15), bytes(511)], k=12)) for _ in range(100)]
         for payload in payloads:
             for position in range(0, 512, 16):
                 parts = list(sector_parts(position, position + len(payload)))
@@ -118,6 +120,17 @@ class LogTests(SynchronousTestCase):
         self.log, found = open_log(self.disk, SETTINGS)
         self.assertEqual(self.log.last_index, found[-1].index if found else self.log.base_index)
         return [(entry.index, entry.term) for entry in found]
+
+    def test_page_cache(self) -> None:
+        """Large batches leave the page cache, except the part that the next batch continues; small ones stay."""
+        dropped: list[tuple[int, int]] = []
+        self.patch(MemoryFile, "forget_cached", lambda _, offset, length: dropped.append((offset, length)))
+        disk, settings = MemoryDisk(), LogSettings.sized(8 << 20)
+        create_log(disk, IDENTITY, settings)
+        self.log, _ = open_log(disk, settings)
+        for index, size in enumerate([100_000] * 25 + [500_000] * 5, 1):
+            self.append(index, size=size)
+        self.assertEqual(dropped, [(2 << 20, 2 << 20)])
 
     def test_comes_back(self) -> None:
         """Entries come back as they were written, across segments."""
