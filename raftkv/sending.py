@@ -1,4 +1,4 @@
-"""Socket options and immediate sends, in addition to Twisted's TCP transports.
+"""Socket options, and immediate sends and reads, in addition to Twisted's TCP transports.
 
 Twisted sends written data in the next turn of the reactor, which takes two more system calls to watch the socket. If no
 data is waiting in the transport, it can be sent at once.
@@ -71,3 +71,17 @@ def send_at_once(transport: Any, data: bytes) -> None:
             return
         data = data[sent:]
     transport.write(data)
+
+
+def receive_at_once(transport: Any, max_bytes: int) -> bytes:
+    """Return data that a TCP transport would read in the next turn; empty if there is none, and for other transports.
+
+    After an error or the end of the stream, the transport's next read closes the connection.
+    """
+    if type(transport) not in _OWN_SOCKET or not transport.connected or transport.disconnecting or transport.TLS:
+        return b""
+    try:
+        data: bytes = transport.socket.recv(max_bytes)
+    except OSError:
+        return b""
+    return data

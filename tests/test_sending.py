@@ -6,7 +6,7 @@ import socket
 from typing import Any
 
 from twisted.internet import tcp
-from twisted.internet.error import ConnectionLost
+from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
@@ -14,9 +14,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
+from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, MessageLineReceiver, pack_lines
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.sending import send_at_once
+from tests.protocols.test_framing import Recorder
 
 
 class WatchingReactor:
@@ -157,6 +158,41 @@ class SendAtOnceTests(SynchronousTestCase):
         transport = StringTransport()
         send_at_once(transport, b"hello")
         self.assertEqual(transport.value(), b"hello")
+
+
+class FurtherReadTests(SynchronousTestCase):
+    """A connection whose read was full, with one more message in its socket."""
+
+    def setUp(self) -> None:
+        ours, self.other_end = socket.socketpair()
+        self.addCleanup(ours.close)
+        self.addCleanup(self.other_end.close)
+        clock = Clock()
+        self.protocol = Recorder(clock=clock, limits=FrameLimits(), warnings=RateLimitedLog(Logger(), clock=clock))
+        self.protocol.transport = tcp.Server(ours, self.protocol, ("127.0.0.1", 1), None, 1, WatchingReactor())
+
+    def reads_further(self, count: int) -> bool:
+        """Deliver a full read of about ``count`` messages; return whether the rest is read, too."""
+        messages = [*[bytes(TRANSPORT_BUFFER_BYTES // count)] * count, "last"]
+        data = pack_lines(messages)
+        self.other_end.sendall(data[TRANSPORT_BUFFER_BYTES:])
+        self.other_end.close()
+        self.protocol.dataReceived(data[:TRANSPORT_BUFFER_BYTES])
+        return self.protocol.messages == messages
+
+    def test_large_messages(self) -> None:
+        """After a few large messages the rest is read at once, and the transport still sees the end of the stream."""
+        self.assertTrue(self.reads_further(4))
+        self.assertIsInstance(self.protocol.transport.doRead(), ConnectionDone)
+
+    def test_small_messages(self) -> None:
+        """After many messages, other connections have their turn."""
+        self.assertFalse(self.reads_further(256))
+
+    def test_paused(self) -> None:
+        """A paused connection reads nothing."""
+        self.protocol.pause_reading()
+        self.assertFalse(self.reads_further(4))
 
 
 class SilenceTests(SynchronousTestCase):

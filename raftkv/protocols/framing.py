@@ -24,7 +24,7 @@ from zope.interface import implementer
 
 from raftkv.errors import ProtocolViolation
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.sending import send_at_once, set_up_socket
+from raftkv.sending import receive_at_once, send_at_once, set_up_socket
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -34,6 +34,8 @@ TRANSPORT_BUFFER_BYTES: Final = (
 )  #: size of a read, and of unsent data before the transport pauses its producer
 _UNPACKER_BUFFER_BYTES: Final = 16 * KIB  # msgpack's default is 1 MiB for each connection
 UNCOUNTED_BYTES: Final = _UNPACKER_BUFFER_BYTES  #: of a partial message, since every connection has this buffer anyway
+_FURTHER_READS: Final = 3  # in the same turn of the reactor, after a full one,
+_FEW_MESSAGES: Final = 32  # until there are so many messages
 _HEAD_BYTES: Final = 24  # enough for the header of an array and its first two numbers
 
 TERMINATOR: Final = b"\n"
@@ -43,6 +45,7 @@ _NEVER: Final = float("inf")
 
 #: Packs one message; shared, since all protocols run in the reactor's thread.
 pack: Final[Callable[[Any], bytes]] = msgpack.Packer(use_bin_type=True).pack
+_line_packer: Final = msgpack.Packer(use_bin_type=True, autoreset=False)
 
 #: Registers a function that is called when everything that should be sent together is queued. Returns ``False`` if no
 #: such call is planned; then the messages are sent in the next turn of the reactor.
@@ -68,6 +71,16 @@ class FrameLimits:
     partial_message_seconds: float = 10.0
     hello_seconds: float = 5.0
     linger_seconds: float = 5.0
+
+
+def pack_lines(messages: Iterable[Any]) -> bytes:
+    """Pack messages, each with its newline. This copies them once less than joining results of :func:`pack`."""
+    _line_packer.reset()
+    for message in messages:
+        _line_packer.pack(message)
+        _line_packer.pack(_NEWLINE)
+    lines: bytes = _line_packer.bytes()
+    return lines
 
 
 def _refuse_extension(code: int, data: bytes) -> NoReturn:
@@ -198,6 +211,11 @@ class MessageLineReceiver(Protocol):
             self._queue.append(TERMINATOR)
         self.flush()
 
+    def send_lines(self, lines: bytes) -> None:
+        """Send the result of :func:`pack_lines` now."""
+        self._queue.append(lines)
+        self.flush()
+
     def queue_message(self, message: Any) -> None:
         """Send a message at the end of this reactor turn, in one write with all others of the turn."""
         queue = self._queue
@@ -326,17 +344,26 @@ class MessageLineReceiver(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Unpack and handle messages; called by Twisted."""
-        if len(data) <= TRANSPORT_BUFFER_BYTES:
+        if len(data) < TRANSPORT_BUFFER_BYTES:
             self._receive(data)
             return
         # TLS and fakes can deliver more than one read at a time, for which the unpacker's buffer has no space.
         view = memoryview(data)
+        count = 0
         for start in range(0, len(data), TRANSPORT_BUFFER_BYTES):
-            self._receive(view[start : start + TRANSPORT_BUFFER_BYTES])
+            count += self._receive(view[start : start + TRANSPORT_BUFFER_BYTES])
+        # A read holds only a few large values. With further reads in this turn, more of them share a log entry.
+        for _ in range(_FURTHER_READS):
+            if count >= _FEW_MESSAGES or self.reading_paused or self.closing:
+                return
+            if not (data := receive_at_once(self.transport, TRANSPORT_BUFFER_BYTES)):
+                return
+            count += self._receive(data)
 
-    def _receive(self, data: bytes | memoryview) -> None:
+    def _receive(self, data: bytes | memoryview) -> int:
+        """Handle one read; return the number of its complete messages."""
         if self.closing or self._ignores_input:
-            return
+            return 0
         messages: list[Any] = []
         problem = self._unpack(data, messages)
         self._deliver(messages)
@@ -344,29 +371,26 @@ class MessageLineReceiver(Protocol):
             self.malformed_input(data, problem)
         elif not self.closing:
             self._watch_partial(data, completed=bool(messages))
+        return len(messages)
 
     def _unpack(self, data: bytes | memoryview, messages: list[Any]) -> str | None:
         """Append all complete messages; return why the stream is malformed, or ``None``."""
         unpacker = self._unpacker
         value = self._unterminated
+        self._received_bytes += len(data)
+        if self._received_bytes - self._complete_bytes > _UNPACKER_BUFFER_BYTES:
+            self._has_large_buffer = True
         try:
-            # In small pieces, since the unpacker's buffer grows to the largest piece and never shrinks.
-            size_bytes = len(data)
-            for start in range(0, size_bytes, _UNPACKER_BUFFER_BYTES):
-                piece = data if size_bytes <= _UNPACKER_BUFFER_BYTES else data[start : start + _UNPACKER_BUFFER_BYTES]
-                self._received_bytes += len(piece)
-                unpacker.feed(piece)
-                for found in unpacker:
-                    if value is _NOTHING:
-                        value = found
-                    elif type(found) is int and found == _NEWLINE:
-                        messages.append(value)
-                        value = _NOTHING
-                        self._complete_bytes = unpacker.tell()
-                    else:
-                        return f"expected a newline after the message, got {_brief(found)}"
-                if self._received_bytes - self._complete_bytes > UNCOUNTED_BYTES:
-                    self._has_large_buffer = True
+            unpacker.feed(data)
+            for found in unpacker:
+                if value is _NOTHING:
+                    value = found
+                elif type(found) is int and found == _NEWLINE:
+                    messages.append(value)
+                    value = _NOTHING
+                    self._complete_bytes = unpacker.tell()
+                else:
+                    return f"expected a newline after the message, got {_brief(found)}"
         except Exception as error:  # msgpack raises anything from ValueError to RuntimeError
             return f"malformed msgpack: {type(error).__name__}: {error}"
         self._unterminated = value

@@ -493,6 +493,17 @@ class RequestTests(RpcTestCase):
 class ValidationTests(RpcTestCase):
     """Validation: a malformed command in the log would stop every node."""
 
+    def test_bad_key_among_reads(self) -> None:
+        """Of the reads that arrive together, only one with a malformed key fails."""
+        client, answers = self.client(), {}
+        for key in (b"a", b"\xff", b"b"):
+            client.get([key], "linearizable", partial(answers.__setitem__, key))
+        self.network.flush()
+        self.key_value.confirm()
+        self.network.flush()
+        self.assertIsInstance(answers.pop(b"\xff"), errors.BadRequest)
+        self.assertEqual(answers, {b"a": (None,), b"b": (None,)})
+
     def test_bad_commands(self) -> None:
         """Every malformed command gets an error that names the problem, and the connection stays open."""
         session = in_session(b"c", 0, put(b"k", b"v"))

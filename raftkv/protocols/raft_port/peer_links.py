@@ -21,13 +21,11 @@ from zope.interface import implementer
 from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity
 from raftkv.protocols.connecting import Reconnector, ReconnectPolicy, connection_problem
-from raftkv.protocols.framing import MIB, FrameLimits, MessageLineReceiver, pack
+from raftkv.protocols.framing import MIB, FrameLimits, MessageLineReceiver
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.raft_port.known_peers import KnownPeers, PeerLiveness
-from raftkv.protocols.raft_port.raft_codec import MAX_ENTRIES, encode, split
 from raftkv.protocols.raft_port.snapshot_transfer import TransferSettings
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.raft.messages import AppendEntries, Message
 
 _AVOID_SECONDS: Final = 10.0
 
@@ -215,8 +213,8 @@ class PeerLink:
         ):
             connection.close()
 
-    def send(self, messages: Sequence[Message]) -> None:
-        """Send messages in one write, or drop them."""
+    def send(self, lines: bytes) -> None:
+        """Send packed messages in one write, or drop them."""
         connection = self._connection
         if connection is None or connection.closing:
             self._report()
@@ -226,10 +224,9 @@ class PeerLink:
         elif self._unsent_bytes > self._links.settings.max_unsent_bytes:
             self._report()
             return
-        frames = _frames(messages)
         if connection.output_paused:
-            self._unsent_bytes += sum(map(len, frames)) + len(frames)
-        connection.send_packed(frames)
+            self._unsent_bytes += len(lines)
+        connection.send_lines(lines)
 
     def connected(self, connection: OutgoingPeerProtocol, hello: Hello) -> None:
         """Use a connection after its handshake."""
@@ -352,13 +349,3 @@ class PeerLinks:
 
     def _link_closed(self, result: None, closing: Deferred[None]) -> None:
         self._closing.discard(closing)
-
-
-def _frames(messages: Sequence[Message]) -> list[bytes]:
-    frames: list[bytes] = []
-    for message in messages:
-        if type(message) is AppendEntries and len(message.entries) > MAX_ENTRIES:
-            frames.extend(pack(encode(part)) for part in split(message))
-        else:
-            frames.append(pack(encode(message)))
-    return frames

@@ -17,17 +17,18 @@ from zope.interface import implementer
 from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity, IPeerReceiver, IPeerTransport
 from raftkv.protocols.connecting import ListeningPort
-from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
+from raftkv.protocols.framing import FrameLimits, MessageLineReceiver, pack_lines
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.raft_port.known_peers import KnownPeers, PeerLiveness
 from raftkv.protocols.raft_port.outgoing_snapshots import OutgoingSnapshots
 from raftkv.protocols.raft_port.peer_links import PeerLink, PeerLinks, PeerSettings
-from raftkv.protocols.raft_port.raft_codec import decode
+from raftkv.protocols.raft_port.raft_codec import MAX_ENTRIES, Wire, decode, encode, split
 from raftkv.protocols.raft_port.snapshot_transfer import IncomingSnapshot, ISnapshotSink, ISnapshotSource
 from raftkv.protocols.raft_port.state_probe import is_discovery_probe, send_state
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import (
+    AppendEntries,
     AppendEntriesResponse,
     HeartbeatResponse,
     InstallSnapshot,
@@ -144,13 +145,20 @@ class PeerService(Service):
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send all messages for the same member in one write, or drop them."""
-        by_peer: dict[str, list[Message]] = {}
+        by_peer: dict[str, list[Wire]] = {}
         for message in messages:
-            by_peer.setdefault(message.to, []).append(message)
+            theirs = by_peer.setdefault(message.to, [])
+            if type(message) is AppendEntries and len(message.entries) > MAX_ENTRIES:
+                theirs += map(encode, split(message))
+            else:
+                theirs.append(encode(message))
+        packed, lines = None, b""
         for peer, theirs in by_peer.items():
             link = self._links.by_peer.get(peer) or self._link_to_non_member(peer)
             if link is not None:
-                link.send(theirs)
+                if theirs != packed:  # usually all followers get the same entries
+                    packed, lines = theirs, pack_lines(theirs)
+                link.send(lines)
 
     def set_members(self, configuration: Configuration) -> None:
         """Connect to the other members of a configuration, and disconnect from all other nodes."""

@@ -1,9 +1,8 @@
 """Checks the commands that arrive at the RPC port.
 
 Everything is checked here, since a malformed command in the log would stop every node. The rules for plain commands are
-in
-:mod:`raftkv.kvstore.command_checks`; this module adds sessions, and commands that only nodes may send. The most
-    frequent commands take a short path, since every command of every native client is checked.
+in :mod:`raftkv.kvstore.command_checks`; this module adds sessions, and commands that only nodes may send. The most
+frequent commands take a short path, since every command of every native client is checked.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ class CommandRules:
         """
         total_bytes = 0
         for command in commands:
-            size_bytes = self._plain_bytes(command)
+            size_bytes = self.plain_bytes(command)
             if not size_bytes:
                 if type(command) is not tuple:
                     raise BadRequest(f"expected an array for a command, got {type(command).__name__}")
@@ -67,7 +66,7 @@ class CommandRules:
             total_bytes += size_bytes
         return total_bytes
 
-    def _plain_bytes(self, command: Any) -> int:
+    def plain_bytes(self, command: Any) -> int:
         """Return the size of a valid put without options, with or without a session; 0 for all other commands."""
         client_bytes = 0
         if type(command) is tuple and len(command) == 5:

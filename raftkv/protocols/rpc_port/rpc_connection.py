@@ -165,30 +165,33 @@ class RpcServerProtocol(HandshakeProtocol):
     # -- requests ----------------------------------------------------------------------------------------------------
 
     def messages_received(self, messages: list[Any]) -> None:
-        """Take the requests of one read. A write of one command, the most frequent request, takes a short path."""
+        """Take the requests of one read. A write of one command and a read of one key take a short path."""
         if self.peer_hello is None or self._refuses_requests:
             super().messages_received(messages)
             return
-        check, from_node = self._check_commands, self._from_node
+        plain_bytes = self._settings.rules.plain_bytes
         for message in messages:
             if type(message) is tuple and len(message) == 4:
-                kind, request_id, commands, flags = message
+                kind, request_id, items, option = message
                 if (
-                    type(kind) is int
-                    and kind == WRITE
-                    and type(request_id) is int
+                    type(kind) is type(request_id) is type(option) is int
                     and 0 <= request_id < MAX_REQUEST_ID
-                    and type(commands) is tuple
-                    and len(commands) == 1
-                    and type(flags) is int
-                    and flags == 0
-                    and not self._write_forwarded
+                    and type(items) is tuple
+                    and len(items) == 1
                 ):
                     try:
-                        self._add_write(request_id, commands, check(commands, from_node=from_node))
+                        if kind == WRITE and option == 0 and not self._write_forwarded:
+                            size_bytes = plain_bytes(items[0]) or self._check_commands(items, from_node=self._from_node)
+                            self._add_write(request_id, items, size_bytes)
+                            continue
+                        if kind == GET and (gets := self._gets.get((option,))):
+                            self._check_key(items[0])
+                            self._outstanding += 1
+                            gets.append((request_id, items, False))
+                            continue
                     except RaftKVError as error:
                         self._respond_error(request_id, error)
-                    continue
+                        continue
             if self.closing:
                 return
             self.handle_message(message)
