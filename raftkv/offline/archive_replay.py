@@ -21,6 +21,7 @@ from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError, Store
 from raftkv.kvstore.commands import wall_time_ms
+from raftkv.kvstore.records import Records
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
@@ -295,7 +296,7 @@ def rebuild_state(
 
 
 def read_snapshot(
-    place: StoredFile, progress: Progress, engine: StorageEngine | None = None
+    place: StoredFile, progress: Progress, engine: StorageEngine | None = None, make_records: type[Records] = Records
 ) -> tuple[SnapshotInfo, Store]:
     """Load a complete snapshot file, into memory or into an empty engine.
 
@@ -310,7 +311,7 @@ def read_snapshot(
 
     try:
         if engine is None:
-            restorer = Restorer()
+            restorer = Restorer(make_records)
             for chunk in chunks():
                 restorer.feed(chunk)
             store = restorer.finish()

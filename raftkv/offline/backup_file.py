@@ -5,11 +5,18 @@ The file gets its name after it was received completely, synced and read back.
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Sequence
+from itertools import compress, pairwise, starmap
+from operator import lt
 from types import TracebackType
 from typing import Any, Final
 
 from raftkv.errors import CorruptData
+from raftkv.kvstore import Restorer, SnapshotError
+from raftkv.kvstore.digest import Record
+from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.persistence.disk import LocalDisk, forget_cached
 from raftkv.persistence.file_access import storage_errors
@@ -102,12 +109,37 @@ class BackupFile:
         return decode_tail(self._held, self._temporary, max(0, self.received_bytes - TAIL.size))
 
 
+def _recent_records(place: StoredFile) -> type[Records]:
+    """Return records that count all of a backup, but keep only those that the check of its history needs."""
+    with contextlib.closing(place.open_snapshot()) as reader:
+        restorer = Restorer()
+        with contextlib.suppress(SnapshotError):  # reported when the whole file is read
+            restorer.feed(next(reader.chunks(), b""))
+    oldest = restorer.header.compact_revision if restorer.header else 0
+
+    class RecentRecords(Records):
+        _count = 0
+        _last: Sequence[bytes] = ()
+
+        def __len__(self) -> int:
+            return self._count
+
+        def _append(self, keys: Sequence[bytes], records: Sequence[Record]) -> None:
+            if not all(starmap(lt, pairwise([*self._last, *keys]))):
+                raise ValueError("the keys are not in order")
+            self._count, self._last = self._count + len(keys), keys[-1:] or self._last
+            are_recent = [record[2] >= oldest for record in records]
+            super()._append(list(compress(keys, are_recent)), list(compress(records, are_recent)))
+
+    return RecentRecords
+
+
 def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
     """Read a complete backup, and return its properties.
 
     :raises raftkv.errors.CorruptData: it is damaged.
     """
-    info, store = read_snapshot(place, progress)
+    info, store = read_snapshot(place, progress, make_records=_recent_records(place))
     configuration = info.meta.configuration
     return {
         "cluster_id": info.cluster_id,

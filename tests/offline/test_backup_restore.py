@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from collections.abc import Callable, Sequence
 from itertools import product
 from pathlib import Path
@@ -13,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import NodeConfig
 from raftkv.errors import Compacted, ConfigurationError, CorruptData, InvariantViolation, StorageError
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import Command, delete, expire, grant, pack_batch, put
+from raftkv.kvstore.commands import Command, compact, delete, expire, grant, pack_batch, put
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
 from raftkv.offline.backup_file import backup_facts
 from raftkv.offline.backup_restore import RestoredDirectory, restore
@@ -296,6 +297,22 @@ class ReplayTests(BackupTestCase):
         """An archive of a program that knows other commands stops the restore."""
         self.archived(1, 1, entries=[entry_at(1, commands=[(99, 0)])])
         self.assertRaises(InvariantViolation, self.rebuild_state)
+
+    def test_facts_of_a_large_state(self) -> None:
+        """The records from before the history are verified without being kept in memory."""
+        store = Store()
+        store.apply(1, pack_batch(1, 1, [put(b"%d" % number, bytes(10_000)) for number in range(3000)]))
+        store.apply(2, pack_batch(1, 1, [compact(2999), put(b"1", b"again"), delete(b"2")]))
+        meta = SnapshotMeta(index=2, term=1, configuration=Configuration(), configuration_index=0)
+        writer = self.directory(self.old).create(meta, store.revision)
+        for chunk in store.capture():
+            writer.write(chunk)
+        place = StoredFile(disk=self.old, file=f"snapshots/{writer.commit().name}")
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        facts = backup_facts(place, quietly)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 10_000_000)
+        self.assertEqual((facts["keys"], facts["state_digest"]), (2999, store.digest()))
 
     def test_facts(self) -> None:
         """A backup is read completely before it is described; an error contains the place of the damage."""
