@@ -51,6 +51,12 @@ class ClusterChecksTests(SynchronousTestCase):
         self.assertEqual(self.found(a=a, b=a)["encryption"][0], "ok")
         self.assertEqual(self.found(a=a, b=b)["encryption"][:2], ("warning", "a uses k1, b uses k1 and none"))
 
+    def test_encryption_and_engine(self) -> None:
+        """A node with a storage engine in an encrypted cluster is a problem."""
+        a = status(encryption={"active": "k1", "in_use": ["k1"]}, engine={"name": "memory"})
+        result, message, _ = self.found(a=a, b=status(engine={"name": "lmdb"}))["encryption"]
+        self.assertEqual((result, message.rpartition(": ")[2]), ("problem", "b"))
+
     def test_problems(self) -> None:
         """Each problem names the node and has an advice."""
         for check, changed, message, advice in (

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from twisted.logger import capturedLogs
+
 from raftkv.errors import ConfigurationError
 from raftkv.kvstore.commands import put
 from raftkv.persistence.data_directory import load_existing_meta
@@ -96,6 +98,15 @@ class RotationTests(LevelTestCase):
         self.rotate(["n1"], "k1")
         self.assertFalse(has_canary(node.disk))
         self.assertIn("is encrypted", str(self.assertRaises(ConfigurationError, start, "rocksdb")))
+
+    def test_member_with_engine(self) -> None:
+        """A node with a storage engine warns once if another member encrypts."""
+        self.cluster.adapt = lambda config: replace(config, engine="lmdb")
+        self.restart("n3", 3)
+        with capturedLogs() as events:
+            self.rotate(["n1"], "k1")
+            self.run_for(3)
+        self.assertEqual([each["node_id"] for each in events if "turned encryption on" in each["log_format"]], ["n3"])
 
     def test_older_member(self) -> None:
         """It gets no encrypted snapshot, and the level rises after its upgrade."""

@@ -22,6 +22,7 @@ from raftkv.engine.table_base import TableBase
 from raftkv.errors import CorruptData, Fenced, RaftKVError, ShuttingDown, SnapshotFailed, StorageError
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords, overlay_of
+from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment, EngineJobs
@@ -75,6 +76,7 @@ class EngineSnapshotter(Snapshotter):
         self._is_committing = False
         self._lacks_commits = False  # they were removed, and the state is about to be replaced
         self._was_overlay_full = False
+        self._feature_level = 0  # at the last tick
         self._free_bytes = overlay_bytes  # of the overlay, after the last slice of entries
         self._loading: Deferred[Store] | None = None
         self._load_pause: Deferred[None] | None = None
@@ -174,6 +176,7 @@ class EngineSnapshotter(Snapshotter):
     def tick(self) -> None:
         """Commit a large overlay, and take care of the snapshot of the only voter; called by the driver."""
         state_machine, now = self._state_machine(), self._clock.seconds()
+        self._note_level(state_machine.store.feature_level)
         if self._damage is not None and self._is_only_voter and not (self._lacks_commits or self._loading):
             ensureDeferred(self._rebuild(self._damage)).addErrback(self._disk_failed)
         if self._given_up or self.is_busy or state_machine.is_restoring or not self._is_trusted():
@@ -183,6 +186,16 @@ class EngineSnapshotter(Snapshotter):
             self.export(self._node.snapshot_index).addErrback(lambda failure: failure.trap(RaftKVError))
         if overlay_of(state_machine.store).size_bytes >= self._overlay_bytes // 2 and now >= self._next_commit:
             self._take_quietly()
+
+    def _note_level(self, level: int) -> None:
+        if self._feature_level < level == ENCRYPTION_LEVEL:
+            self._log.warn(
+                "{node_id}: a member has turned encryption on; while it encrypts, this node cannot catch up from its "
+                "snapshots, because {setting} is not memory",
+                node_id=self._node.node_id,
+                setting="raft.engine",
+            )
+        self._feature_level = level
 
     def _capture(self, store: Store) -> CommitView:
         return CommitView(store)
