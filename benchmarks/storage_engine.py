@@ -160,9 +160,10 @@ class EngineRun(StoreRun):
     async def _measure(self) -> None:
         for _ in range(2):  # random changes give the database its usual levels or free pages
             await self._put(self._some())
-            await self._commit()
+            with self._timed(f"commit of {CHANGES:,} keys"):
+                await self._commit()
         await self._measure_requests()
-        with self._timed(f"commit of {CHANGES:,} keys"):
+        with self._timed("commit, each changed twice"):  # their records are scattered in memory
             await self._commit()
         self.figures["put with prefetch, CPU µs of the reactor"] = await self._put(self._some(), self._jobs)
         await self._measure_pauses()

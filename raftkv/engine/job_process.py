@@ -42,6 +42,7 @@ def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable
 
     :param module: calls :func:`serve_job` when it is run.
     :param root: the data directory.
+    :param job: lists among its arguments are emptied, so that their memory is free while the child works.
     :raises raftkv.errors.SnapshotFailed: the child could not start, or was killed or cancelled.
     """
     try:
@@ -81,8 +82,9 @@ def _pieces(value: object, packer: msgpack.Packer) -> Iterator[bytes]:
     """Pack lists element by element: packing all chunks at once would hold the interpreter's lock for long."""
     if isinstance(value, list):
         yield packer.pack_array_header(len(value))
-        for element in value:
-            yield from _pieces(element, packer)
+        value.reverse()
+        while value:
+            yield from _pieces(value.pop(), packer)
     else:
         yield packer.pack(value)
 

@@ -136,7 +136,6 @@ class EngineJobs:
                         end = self._clock.seconds() + _SLICE_SECONDS
             write = partial(commit_files.write_commit, job.name, previous, head, chunks)
             info, blocks = await self._run(job, self._commit_calls, write)
-            chunks.clear()
             base = await self._commit_calls.run(lambda: TableBase(self._engine.open(job.name), blocks))
             return await self._install_commit(job, info), base
 
