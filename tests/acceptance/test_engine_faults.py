@@ -105,8 +105,8 @@ class EngineFaultTests(EngineNodesTestCase):
 
         def etcd(call: str, **fields: Any) -> Any:
             body = {name: b64encode(each).decode() if type(each) is bytes else each for name, each in fields.items()}
-            login = {"Authorization": f"Basic {b64encode(b'app:battery staple').decode()}"}
-            return node.request("POST", f"/v3/{call}", body, headers=login).json
+            login = node.request("POST", "/v3/auth/authenticate", {"name": "app", "password": "battery staple"}).json
+            return node.request("POST", f"/v3/{call}", body, headers={"Authorization": login["token"]}).json
 
         lease = etcd("lease/grant", TTL=600)["ID"]
         revision = etcd("kv/put", key=b"app/a", value=b"old")["header"]["revision"]
@@ -118,7 +118,7 @@ class EngineFaultTests(EngineNodesTestCase):
         self.wait_ready(node)
         self.assertEqual(node.control("GET", "/v1/status").json["engine"]["overlay_bytes"], 0)
         self.assertEqual(node.request("GET", "/ns/team/v1/kv/app/a").status, 401)
-        self.assertEqual(node.control("GET", "/ns/team/v1/kv/app/a").body, b"of the team")
+        self.assertEqual(node.control("GET", "/ns/team/v1/kv/app/a").json["value"], "of the team")
         self.assertIn("permission denied", etcd("kv/range", key=b"other")["message"])
         self.assertEqual(etcd("kv/range", key=b"app/a", revision=revision)["kvs"][0]["value"], "b2xk")
         self.assertEqual(etcd("kv/put", key=b"app/third")["code"], 8)

@@ -26,6 +26,7 @@ from tests.mutants import (
     snapshots,
     state_digests,
     state_machine,
+    storage_engines,
     transactions,
     watch,
 )
@@ -38,6 +39,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "membership": ("tests.membership",),
     "persistence": ("tests.persistence",),
     "snapshot": ("tests.snapshot",),
+    "engine": ("tests.engine",),
     "protocols": ("tests.protocols",),
     "server": ("tests.server",),
     "offline": ("tests.server",),
@@ -60,6 +62,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Memory": memory.MUTANTS,
     "Disk space": disk_space.MUTANTS,
     "Snapshots": snapshots.MUTANTS,
+    "Storage engines": storage_engines.MUTANTS,
     "Backups and archives": backups.MUTANTS,
     "Disaster recovery": disaster_recovery.MUTANTS,
     "The state machine": state_machine.MUTANTS,

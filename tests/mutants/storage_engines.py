@@ -1,0 +1,66 @@
+"""Violations of the rules for storage engines: unchanging tables, and the detection of damage (B110 to B113)."""
+
+from __future__ import annotations
+
+from tests.mutants.mutant import Edit, Mutant
+
+BUCKETS = "raftkv/engine/lmdb_buckets.py"
+DIRECTORY = "raftkv/engine/engine_directory.py"
+LMDB = "raftkv/engine/lmdb_engine.py"
+ROCKSDB = "raftkv/engine/rocksdb_engine.py"
+SNAPSHOTTER = "raftkv/server/snapshots/engine_snapshotter.py"
+
+LMDB_TABLES = ("tests.engine.test_lmdb_engine",)
+NODES = ("tests.engine.test_engine_nodes",)
+
+MUTANTS = (
+    Mutant(
+        name="engine-keeps-failed-commit",
+        rule="The next table lacks the changes of a failed commit.",
+        reference="B111",
+        edits=(Edit(LMDB, "if replaced:", "if False:"),),
+        hints=LMDB_TABLES,
+    ),
+    Mutant(
+        name="engine-cuts-undo-log",
+        rule="The undo log reaches back to the oldest table.",
+        reference="B110",
+        edits=(Edit(LMDB, "min(self._steps_of", "max(self._steps_of"),),
+        hints=LMDB_TABLES,
+    ),
+    Mutant(
+        name="engine-hides-keys",
+        rule="A key is missing only if the bucket of its range lacks it.",
+        reference="B113",
+        edits=(Edit(BUCKETS, " or not content[0] < place", ""),),
+        hints=LMDB_TABLES,
+    ),
+    Mutant(
+        name="engine-crashes-again",
+        rule="A database that has killed a process is not opened again.",
+        reference="B113",
+        edits=(Edit(LMDB, "if _OUR_FAULT.search(fault):", "if False:"),),
+        hints=LMDB_TABLES,
+    ),
+    Mutant(
+        name="engine-ends-range-at-damage",
+        rule="A damaged block is not the end of a range.",
+        reference="B113",
+        edits=(Edit(ROCKSDB, "cursor.status()", "pass"),),
+        hints=("tests.engine.test_rocksdb_engine",),
+    ),
+    Mutant(
+        name="engine-ends-without-snapshot",
+        rule="A change of the engine saves the newest commit as a snapshot.",
+        reference="B111",
+        edits=(Edit(DIRECTORY, "(snapshot is None or snapshot.name < commit.name)", "snapshot is None"),),
+        hints=NODES,
+    ),
+    Mutant(
+        name="engine-of-only-voter-cuts-log",
+        rule="The only voter keeps the log after its snapshot.",
+        reference="B113",
+        edits=(Edit(SNAPSHOTTER, "index = min(index, self._snapshot.meta.index if self._snapshot else 0)", "pass"),),
+        hints=NODES,
+    ),
+)
