@@ -92,6 +92,7 @@ from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
 from raftkv.web import Api, ApiSite, HttpService
 from raftkv.web.host_check import HostCheck
 from raftkv.web.prometheus_metrics import DurationMetric
+from raftkv.workers.worker_pool import HttpWorkerPool, WorkerEndpoint
 
 Calls = Mapping[str, Callable[[Mapping[str, Any]], object]]
 
@@ -215,7 +216,7 @@ def _add_node(
     raft_socket, rpc_socket, http_socket = endpoints
     raft_port = TlsListener(tls, raft_socket, "raft")
     rpc_port = TlsListener(tls, rpc_socket, "rpc")
-    http_port = TlsListener(tls, http_socket, "http")
+    workers = HttpWorkerPool(lambda: live.current, tls, reactor)
     quota, rpc_settings = _connection_quota(live, open_files), _rpc_settings(live)
     network = PeerNetwork(
         live, reactor, raft_port, max_connections=peer_connections(open_files()), secure=partial(MemberDialer, tls)
@@ -293,13 +294,14 @@ def _add_node(
             access_log=config.http_access_log,
             clock=reactor,
             wall_seconds=time.time,
-            collectors=(ProcessCollector(registry=None), log_writes),
+            collectors=(ProcessCollector(registry=None), log_writes, workers),
             backups=node.backups,
             etcd=etcd if config.etcd_api else None,
             hosts=hosts if config.http_addr.is_loopback else None,
             reload=partial(logged_reload, live),
         )
         site, control = ApiSite(reactor=reactor, api=api, quota=quota), config.control_socket_path
+        http_port = WorkerEndpoint(workers, http_socket, site) if config.http_workers else http_socket
         rpc = RpcService(
             identity=identity,
             endpoint=rpc_port,
@@ -313,7 +315,7 @@ def _add_node(
         return [
             authorizer,
             rpc,
-            HttpService(endpoint=http_port, site=site),
+            HttpService(endpoint=TlsListener(tls, http_port, "http"), site=site),
             *([ControlSocket(control, site=site, reactor=reactor)] if control else []),
         ]
 
@@ -350,6 +352,8 @@ def _add_node(
         stopped.addCallback(lambda _: add_parts(services, node_services())).addErrback(failed)
 
     add_parts(services, [tls, network.make_self_check(config), *(discovery.make_registrations() if discovery else ())])
+    if config.http_workers:
+        add_parts(services, [workers])
     if config.is_alone or has_begun(disk):
         add_parts(services, node_services())
     else:

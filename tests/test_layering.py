@@ -118,6 +118,10 @@ class LayeringTests(SynchronousTestCase):
             *("errors", "alarms", "bench", "client", "config", "descriptors", "persistence", "offline", "__version__"),
             "transport",
         },
+        "workers": {
+            *("errors", "interfaces", "config", "kvstore", "sending", "descriptors", "transport", "access"),
+            *("protocols", "web", "daemon", "__version__"),
+        },
         "daemon": {"errors", "config", "interfaces"},
     }
 
@@ -157,7 +161,7 @@ class LayeringTests(SynchronousTestCase):
                 "namespaces",
             )
         }
-        for name in ("reading", "protocols", "client", "web", "bench"):
+        for name in ("reading", "protocols", "client", "web", "workers", "bench"):
             for path in modules(PACKAGE / name):
                 for node in ast.walk(ast.parse(path.read_text(), str(path))):
                     if isinstance(node, ast.ImportFrom) and node.module == "raftkv.kvstore":
@@ -168,7 +172,7 @@ class LayeringTests(SynchronousTestCase):
 
     def test_one_authorization_point(self) -> None:
         """The ports get the store from the authorizer: none of them accepts the unchecked one."""
-        for name in ("protocols", "etcd", "web"):
+        for name in ("protocols", "etcd", "web", "workers"):
             for path in modules(PACKAGE / name):
                 names = {node.name for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.alias)}
                 self.assertEqual(names & {"IKeyValue", "Replica", "LocalAccounts"}, set(), str(path))

@@ -163,6 +163,7 @@ class NodeConfig:
     lease_reads: bool = False
     clock_drift_bound: float = 0.05
     http_access_log: bool = False
+    http_workers: int = 0
     http_hosts: tuple[str, ...] = ()
     control_socket: str = ""
     auth_initial: str = ""

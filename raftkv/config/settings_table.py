@@ -107,6 +107,12 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         doc="Log each HTTP request. This costs a fifth to a third of the HTTP throughput.",
     ),
     Setting(
+        key="httpWorkers",
+        field="http_workers",
+        kind=Integer(0, 32),
+        doc="Number of processes that serve HTTP and its TLS on [more cores](running.md#more-cores).",
+    ),
+    Setting(
         key="etcdApi",
         field="etcd_api",
         kind=Boolean(),

@@ -260,6 +260,14 @@ _TABLE: Final = (
         "Open HTTP connections.",
         "near limits.maxConnections: raise the limit, or let clients reuse connections",
     ),
+    Metric("raftkv_http_workers", "gauge", "HTTP workers that are ready.", "below httpWorkers: see the log"),
+    Metric("raftkv_http_worker_failures_total", "counter", "HTTP workers that have failed.", "growing: see the log"),
+    Metric(
+        "raftkv_http_worker_requests_total",
+        "counter",
+        "Requests that HTTP workers have parsed for the node.",
+        "a small share of all requests: workers save only TLS and sockets",
+    ),
     # -- the process; exported by prometheus_client
     Metric(
         "process_cpu_seconds_total",

@@ -1,0 +1,184 @@
+"""Executes the operations that an HTTP worker offers, through the node's authorizer.
+
+The operations of a batch have one caller, and share a proposal or a read barrier. The worker renders successes and
+missing keys; the node itself responds with any other error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from functools import partial
+from typing import Any, Final
+
+from twisted.internet.interfaces import IReactorTime
+
+from raftkv import __version__
+from raftkv.access.caller_access import Access
+from raftkv.access.credentials import Credentials
+from raftkv.config import NodeConfig
+from raftkv.errors import InvariantViolation, NoLeader, RaftKVError, RequestTimeout
+from raftkv.interfaces import Consistency, Result
+from raftkv.kvstore.commands import OK, error_of_result
+from raftkv.web.http.error_responses import fail
+from raftkv.web.http.exchange import Exchange, Headers, header_lines
+from raftkv.web.http.http_server import ApiSite
+from raftkv.web.store_access import staleness_header
+from raftkv.workers.tunnels import Tunnel, TunnelLink
+from raftkv.workers.worker_link import BatchKind
+
+_SMALL_VALUE_BYTES: Final = 8192  # larger ones count against limits.maxUnreadBytes on their way
+_WORKER_SETTINGS: Final = ("node_id", "http_access_log", "tls_dir", "tls_mode", "tls_node_name")
+
+_ByTunnel = dict[Tunnel, Any]  # operations, or their outcomes
+
+
+class LinkToWorker(TunnelLink):
+    """The node's end of the link.
+
+    :ivar operations: how many it has accepted.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        super().__init__(clock)
+        self.operations = 0
+        self._unconfirmed_settings = 0
+
+    def configure(self, config: NodeConfig) -> None:
+        """Send the settings that a worker needs, which makes it load the certificates."""
+        self._unconfirmed_settings += 1
+        settings = {name: getattr(config, name) for name in _WORKER_SETTINGS}
+        self.send("configure", 0, __version__, settings, asdict(config.limits))
+        self.flush()  # before another worker can deliver the response to a reload
+
+    def on_configured(self) -> None:
+        self._unconfirmed_settings -= 1
+
+    def on_batch(self, fields: Sequence[Any], numbers: Sequence[int], operations: Sequence[Any]) -> None:
+        """Accept the operations of connections that are between two requests, if their caller was admitted before."""
+        kind, offered = BatchKind(*fields), {}
+        for number, operation in zip(numbers, operations, strict=True):
+            tunnel = self.connections.get(number)
+            if tunnel is None or tunnel.disconnecting:
+                continue
+            if tunnel.backlog is None and tunnel.connection.awaits_request():
+                offered[tunnel] = operation
+            else:
+                tunnel.send("decline")
+        if not offered:
+            return
+        first, access = next(iter(offered)), None
+        if not self._unconfirmed_settings:
+            access = first.site.api.authorizer.readmit(first.connection_facts, Credentials(kind.token), kind.namespace)
+        if access is None:
+            for tunnel in offered:
+                tunnel.send("decline")
+            return
+        access.count_requests(len(offered) - 1)
+        self.operations += len(offered)
+        method = kind.method
+        for tunnel in offered:
+            tunnel.connection.begin_request(method)
+        batch = _KeyBatch(self, first.site, access, kind)
+        if kind.consistency is None:
+            batch.write(offered)
+        else:
+            batch.read(offered, kind.consistency)
+
+
+class _KeyBatch:
+    """Accepted requests of one kind."""
+
+    def __init__(self, link: LinkToWorker, site: ApiSite, access: Access, kind: BatchKind) -> None:
+        self._link = link
+        self._site = site
+        self._access = access
+        self._kind = kind
+        self._started = site.api.seconds()
+        self._staleness: Headers = ()
+
+    def write(self, commands: _ByTunnel) -> None:
+        self._access.write([*commands.values()], partial(self._written, commands))
+
+    def _written(self, commands: _ByTunnel, outcome: Sequence[Result] | RaftKVError) -> None:
+        if isinstance(outcome, RaftKVError):
+            # A limit or a full disk refuses a whole proposal, though some of its commands would pass alone.
+            may_differ = outcome.outcome == "not_applied" and not isinstance(outcome, (NoLeader, RequestTimeout))
+            for tunnel, command in commands.items():
+                if may_differ and len(commands) > 1:
+                    self.write({tunnel: command})
+                else:
+                    self._fail(tunnel, outcome)
+            return
+        results = dict(zip(commands, outcome, strict=True))
+        for tunnel in [tunnel for tunnel, result in results.items() if result[0] != OK]:
+            error = error_of_result(commands[tunnel], results.pop(tunnel))
+            self._fail(tunnel, error or InvariantViolation("a result is neither a success nor a refusal"))
+        self._answer(results, 200)
+
+    def read(self, keys: _ByTunnel, consistency: Consistency) -> None:
+        for tunnel in [*keys]:
+            try:
+                self._access.limit_read()
+            except RaftKVError as error:
+                del keys[tunnel]
+                self._fail(tunnel, error)
+        if keys:
+            readable = partial(self._readable, keys)
+            self._access.barrier(consistency, readable, max_stale_seconds=self._kind.max_stale_seconds)
+
+    def _readable(self, keys: _ByTunnel, error: RaftKVError | None) -> None:
+        if error is not None:
+            for tunnel in keys:
+                self._fail(tunnel, error)
+            return
+        if self._kind.consistency == "stale":
+            self._staleness = staleness_header(self._access.staleness())
+        get = self._access.state().get
+        found: _ByTunnel = {}
+        missing: _ByTunnel = {}
+        for tunnel, (key, revision) in keys.items():
+            try:
+                record = get(key, revision)
+            except Exception as problem:
+                self._fail(tunnel, problem)
+                continue
+            if record is None:
+                missing[tunnel] = None
+            elif len(record[0]) <= _SMALL_VALUE_BYTES or tunnel.disconnecting:
+                found[tunnel] = record
+            else:
+                tunnel.send("answer", record, *self._lines(), len(record[0]))
+                tunnel.on_unread(len(record[0]))
+                self._finish({tunnel: record}, 200)
+        self._answer(found, 200)
+        self._answer(missing, 404)
+
+    def _lines(self) -> tuple[bytes, bytes, bytes]:
+        """Return the header lines that only the node knows."""
+        closing = b"Connection: close\r\n" if self._site.is_stopping else b""
+        return self._site.api.common_headers.lines(200), header_lines(self._staleness), closing
+
+    def _answer(self, outcomes: _ByTunnel, status: int) -> None:
+        if outcomes:
+            self._link.send("answers", 0, [tunnel.number for tunnel in outcomes], [*outcomes.values()], self._lines())
+            self._finish(outcomes, status)
+
+    def _finish(self, outcomes: _ByTunnel, status: int) -> None:
+        api, route, method = self._site.api, self._kind.route, self._kind.method
+        seconds, record = api.seconds() - self._started, api.metrics.record
+        for tunnel in outcomes:
+            record(route, method, status, seconds)
+            if not tunnel.disconnecting:
+                tunnel.connection.end_request()
+
+    def _fail(self, tunnel: Tunnel, error: Exception) -> None:
+        def send(response: Any) -> None:
+            if not tunnel.disconnecting:
+                tunnel.connection.end_request(response)
+                tunnel.send("answered")
+
+        exchange = Exchange(self._kind.method, b"", b"", {}, b"", self._started, send, tunnel.connection_facts)
+        exchange.route = self._kind.route
+        exchange.observed_by(self._site.api.metrics.observe)
+        fail(exchange, error, self._staleness)

@@ -1,0 +1,127 @@
+"""Runs the routes for single keys in an HTTP worker, up to the point at which they need the store.
+
+Only the plain form of a request is recognised. The node gets the bytes of any other, including all invalid ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Any, Final, cast
+
+from raftkv.config import Limits
+from raftkv.errors import KeyNotFound, RaftKVError
+from raftkv.interfaces import Command, Consistency, Record
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.web.host_check import is_from_browser
+from raftkv.web.http.error_responses import error_response
+from raftkv.web.http.exchange import Exchange, HttpResponse
+from raftkv.web.http.request_parser import parse_headers, parse_request_line
+from raftkv.web.key_routes import KEY_PREFIX, KeyRoutes
+from raftkv.web.request_credentials import NAMESPACE_PATH, credentials_of, split_namespace
+from raftkv.web.request_parameters import Parameters, consistency_of, max_stale_of, number_of, query_parameters
+from raftkv.web.store_access import Render, StoreAccess
+
+MAX_REQUEST_BYTES: Final = 64 * 1024  #: the node reads larger ones, and counts them against its limit on buffers
+
+_METHODS: Final = (b"GET /", b"PUT /", b"POST /", b"DELETE /")
+_MAX_HEAD_BYTES: Final = 8192
+
+
+class KeyRequest(Exchange):
+    """A request that a route has turned into an operation. It is answered through ``render``.
+
+    :ivar kind: the fields of :class:`~raftkv.workers.worker_link.BatchKind`.
+    :ivar operation: the command; for a read, key and revision.
+    :ivar render: returns the response, given the command's result, or the record or ``None``.
+    """
+
+    __slots__ = ("consistency", "kind", "max_stale_seconds", "operation", "render")
+
+    kind: tuple[Any, ...]
+    operation: tuple[Any, ...]
+    render: Callable[[Any], HttpResponse]
+
+    def __init__(self, method: bytes, path: bytes, headers: Mapping[bytes, bytes], body: bytes) -> None:
+        self.method = method
+        self.path = path
+        self.headers = headers
+        self.body = body
+        self.consistency: Consistency | None = None
+        self.max_stale_seconds: float | None = None
+
+
+class _RecordingStore(StoreAccess):
+    def write_checked(self, exchange: Exchange, command: Command, render: Render) -> None:
+        request = cast(KeyRequest, exchange)
+        request.operation, request.render = self._wrapped(exchange, command), render
+
+
+class KeyRequestParser(KeyRoutes):
+    """The routes for single keys, with reads and writes that are recorded instead of executed."""
+
+    def __init__(self, limits: Limits) -> None:
+        super().__init__(_RecordingStore(limits))
+        self._by_path = {route.template.encode("ascii"): route for route in self.routes()}
+        self._key_route = self._by_path[KEY_PREFIX + b"{key}"]
+        self._max_head_bytes = min(_MAX_HEAD_BYTES, limits.max_header_bytes)
+        self._max_body_bytes = min(MAX_REQUEST_BYTES, limits.max_value_bytes, limits.max_body_bytes)
+
+    def parse(self, data: bytes) -> KeyRequest | bool:
+        """Return the request if the data is exactly one; otherwise whether only a part of its body is missing."""
+        end = data.find(b"\r\n\r\n", 0, self._max_head_bytes) if data.startswith(_METHODS) else -1
+        if end < 0:
+            return False
+        line_end, namespace = data.find(b"\r\n"), DEFAULT_NAMESPACE
+        try:
+            verb, target, minor, _ = parse_request_line(data, 0, line_end)
+            path, _, query = target.partition(b"?")
+            if path.startswith(NAMESPACE_PATH):
+                namespace, path = split_namespace(path)
+            route = self._key_route if path.startswith(KEY_PREFIX) else self._by_path.get(path)
+            if route is None or minor != b"1" or (method := route.methods.get(verb)) is None:
+                return False
+            head = _plain_head(data[line_end + 2 : end])
+            if head is None or head[0] > self._max_body_bytes:
+                return False
+            length, headers, token = head
+            body = data[end + 4 :]
+            if len(body) != length:
+                return len(body) < length
+            request = KeyRequest(verb, path, headers, body)
+            method.serve(request, query_parameters(query, method.query))
+        except RaftKVError:
+            return False  # the node reports it, after it has checked the credentials
+        request.kind = token, namespace, route.template, verb, request.consistency, request.max_stale_seconds
+        return request
+
+    def _read(
+        self,
+        exchange: Exchange,
+        key: bytes,
+        text: str,
+        parameters: Parameters,
+        render: Callable[[Exchange, str, Record], HttpResponse],
+    ) -> None:
+        def respond(record: Record | None) -> HttpResponse:
+            return render(exchange, text, record) if record else error_response(KeyNotFound(key), is_write=False)
+
+        request = cast(KeyRequest, exchange)
+        request.operation = key, number_of(parameters, "revision") if "revision" in parameters else 0
+        request.render = respond
+        request.consistency = consistency_of(parameters) if "consistency" in parameters else "linearizable"
+        if "max_stale" in parameters:
+            request.max_stale_seconds = max_stale_of(parameters, request.consistency)
+
+
+@lru_cache(maxsize=256)
+def _plain_head(block: bytes) -> tuple[int, Mapping[bytes, bytes], bytes] | None:
+    """Return the length of the body, the headers and the token; ``None`` if the node has to see the headers."""
+    head = parse_headers(block)
+    headers = head.headers
+    if not head.has_host or head.is_chunked or head.expects_continue or head.says_close or is_from_browser(headers):
+        return None
+    if b"if-match" in headers or b"if-none-match" in headers:
+        return None  # the node could not derive the status for its metrics from the outcome
+    credentials = credentials_of(headers)
+    return None if credentials.user else (head.content_length, headers, credentials.token)

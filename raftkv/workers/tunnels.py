@@ -1,0 +1,190 @@
+"""The node's transport for a connection whose socket is in an HTTP worker.
+
+The HTTP server uses it like a socket, so all routes, gRPC, time-outs and limits work as they do without workers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final
+
+from twisted.internet.abstract import FileDescriptor
+from twisted.internet.interfaces import IAddress, IPushProducer, IReactorTime
+from twisted.internet.protocol import connectionDone
+from twisted.python.failure import Failure
+
+from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.web.http.http_connection import HttpConnection
+from raftkv.web.http.http_server import ApiSite
+from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, LinkEnd
+
+_DRAINS_PER_BUFFER: Final = 4  # asks early, so that a client that keeps up is not paused
+
+
+class Tunnel:
+    """The transport of one connection. Its counterpart is :class:`~raftkv.workers.client_relay.ClientRelay`.
+
+    :ivar bufferSize: how much output the worker may hold before the producer is paused.
+    :ivar backlog: messages that wait for room in the link. They are kept here, so that an abort frees them.
+    :ivar connection_facts: known before the first input.
+    """
+
+    connection_facts: ConnectionFacts
+
+    def __init__(
+        self, link: TunnelLink, number: int, site: ApiSite, connection: HttpConnection, peer: IAddress, host: IAddress
+    ) -> None:
+        self.number = number
+        self.site = site
+        self.connection = connection
+        self.bufferSize = FileDescriptor.bufferSize
+        self.backlog: deque[tuple[object, ...]] | None = None
+        self.disconnecting = False
+        self._link = link
+        self._peer = peer
+        self._host = host
+        self._is_reading = True
+        self._unconfirmed_bytes = 0
+        self._producer: IPushProducer | None = None
+        self._is_choked = False
+        self._unsent_bytes = 0
+        self._draining_bytes = 0  # of these, those that the worker has been asked about
+
+    def getPeer(self) -> IAddress:
+        return self._peer
+
+    def getHost(self) -> IAddress:
+        return self._host
+
+    def send(self, name: str, *arguments: object) -> None:
+        """Send a message to the relay, after all earlier ones."""
+        if self.backlog is None:
+            if not self._link.is_full:
+                self._link.send(name, self.number, *arguments)
+                return
+            self.backlog = deque()
+            self._link.backlogged.append(self)
+        self.backlog.append((name, self.number, *arguments))
+
+    # -- input --------------------------------------------------------------------------------------------------------
+
+    def on_facts(self, facts: dict[str, Any]) -> None:
+        self.connection_facts = ConnectionFacts(**facts)
+
+    def on_input(self, data: bytes) -> None:
+        """Pass input on, even during a pause: the connection counts it against the limit, and the window ends it."""
+        if not self.disconnecting:
+            self._unconfirmed_bytes += len(data)
+            self.connection.dataReceived(data)
+            self._confirm()
+
+    def pauseProducing(self) -> None:
+        self._is_reading = False
+
+    def resumeProducing(self) -> None:
+        self._is_reading = True
+        self._confirm()
+
+    def _confirm(self) -> None:
+        if self._is_reading and self._unconfirmed_bytes >= INPUT_WINDOW_BYTES // 2:
+            self.send("confirm", self._unconfirmed_bytes)
+            self._unconfirmed_bytes = 0
+
+    # -- output -------------------------------------------------------------------------------------------------------
+
+    def registerProducer(self, producer: IPushProducer, streaming: bool) -> None:
+        self._producer = producer
+
+    def unregisterProducer(self) -> None:
+        self._producer = None
+
+    def write(self, data: bytes) -> None:
+        if data and not self.disconnecting:
+            self.send("output", data)
+            self._count_unsent(len(data))
+
+    def on_unread(self, size_bytes: int) -> None:
+        """Count a response that the worker writes, like one of the node."""
+        self._count_unsent(size_bytes)
+        if self._is_choked:
+            self.site.unread.add(self.connection, size_bytes)
+
+    def _count_unsent(self, size_bytes: int) -> None:
+        self._unsent_bytes += size_bytes
+        if not self._draining_bytes and self._unsent_bytes * _DRAINS_PER_BUFFER > self.bufferSize:
+            self._draining_bytes = self._unsent_bytes
+            self.send("drain")
+        if size_bytes and self._unsent_bytes > self.bufferSize and self._producer is not None:
+            self._is_choked = True
+            self._producer.pauseProducing()
+
+    def on_drained(self) -> None:
+        self._unsent_bytes -= self._draining_bytes
+        self._draining_bytes = 0
+        self._count_unsent(0)
+        if self._is_choked and not self._draining_bytes and self._producer is not None and not self.disconnecting:
+            self._is_choked = False
+            self._producer.resumeProducing()
+
+    # -- closing ------------------------------------------------------------------------------------------------------
+
+    def loseConnection(self) -> None:
+        if not self.disconnecting:
+            self.disconnecting = True
+            self.send("close")
+
+    def abortConnection(self) -> None:
+        self.disconnecting, self.backlog = True, None
+        self._link.send("abort", self.number)
+
+    def on_end(self) -> None:
+        """The client has closed its side, which ends a connection as it does in Twisted."""
+        if not self.disconnecting:
+            self.disconnecting = True
+            self.send("abort")
+
+    def on_lost(self) -> None:
+        self.disconnecting, self.backlog, self._producer = True, None, None
+        del self._link.connections[self.number]
+        self.connection.connectionLost(connectionDone)
+        del self.connection  # ends a reference cycle
+
+
+class TunnelLink(LinkEnd[Tunnel]):
+    """The end of a link that carries tunnels.
+
+    :ivar backlogged: the tunnels that wait for room in the link.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        super().__init__(clock)
+        self.backlogged: deque[Tunnel] = deque()
+        self._last_number = 0
+
+    def open_tunnel(self, site: ApiSite, peer: IAddress, host: IAddress) -> None:
+        """Serve a connection whose socket the worker has been sent."""
+        number = self._last_number = self._last_number + 1
+        self.send("adopt", 0, number)
+        tunnel = self.connections[number] = Tunnel(self, number, site, HttpConnection(site), peer, host)
+        tunnel.connection.makeConnection(tunnel)
+
+    def abort(self, connection: Tunnel) -> None:
+        connection.abortConnection()
+
+    def resumeProducing(self) -> None:
+        """Send the backlogs, one message of each tunnel in turn."""
+        super().resumeProducing()
+        while self.backlogged and not self.is_full:
+            tunnel = self.backlogged.popleft()
+            if tunnel.backlog:
+                self.send(*tunnel.backlog.popleft())
+            if tunnel.backlog:
+                self.backlogged.append(tunnel)
+            else:
+                tunnel.backlog = None
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """End all connections without a response, since their writes may still be applied."""
+        for tunnel in [*self.connections.values()]:
+            with self._log.failuresHandled("error in connectionLost"):
+                tunnel.on_lost()

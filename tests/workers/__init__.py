@@ -1,0 +1,1 @@
+"""Tests of HTTP workers, without processes."""
