@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import json
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 
 from raftkv import errors
-from raftkv.client import Counter, Increment
+from raftkv.client import Counter, Increment, NativeClient
 from tests.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
 from tests.client.test_native_model import AgreementTestCase
 
@@ -162,6 +165,13 @@ class BothPortsTests(AgreementTestCase):
         self.node.release()
         self.turns()
         self.assertEqual((taken < 3000, self.node.held_commands), (True, 0))
+
+    def test_abandoned_import(self) -> None:
+        """Nothing is logged if the garbage collector ends an import, as at the end of a process."""
+        silent: Any = SimpleNamespace(connect=lambda factory: Deferred())
+        self.assertNoResult(NativeClient("a:1", reactor=Clock(), connect=lambda address: silent).import_lines(LINES))
+        gc.collect()
+        self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_counters(self) -> None:
         """An increment can give a new key a time to live, and can be part of a transaction."""

@@ -110,13 +110,13 @@ class TwistedRuntime:
         if stop.is_set:
             raise Stopped
         work = self._transport.exchange(send.method, send.url, send.headers, send.body)
-        return await _Bounded(work, self._reactor, send.timeout_seconds, stop).result
+        return await _Bounded(work, self._reactor, send.timeout_seconds, stop).wait()
 
     async def open(self, send: HTTPRequest, stop: Flag) -> TwistedStream:
         if stop.is_set:
             raise Stopped
         work = self._transport.open(send.method, send.url, send.headers)
-        body = await _Bounded(work, self._reactor, send.timeout_seconds, stop).result
+        body = await _Bounded(work, self._reactor, send.timeout_seconds, stop).wait()
         return TwistedStream(body, self._reactor)
 
     def spawn(self, program: Coroutine[Any, Any, None]) -> None:
@@ -135,7 +135,7 @@ class TwistedRuntime:
 
     async def interruptible(self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
         running = Deferred.fromCoroutine(_awaited(work))
-        return await _Bounded(running, self._reactor, math.inf, stop).result
+        return await _Bounded(running, self._reactor, math.inf, stop).wait()
 
     async def call_back(self, function: Callable[[], object]) -> None:
         function()
@@ -174,7 +174,7 @@ class TwistedStream:
             raise Stopped
         if self._process is not this_process():
             raise ExchangeFailed("the connection is the parent process's", maybe_received=True)
-        return await _Bounded(self._body.read(), self._reactor, timeout_seconds, stop).result
+        return await _Bounded(self._body.read(), self._reactor, timeout_seconds, stop).wait()
 
     def close(self) -> None:
         if self._process is not this_process():
@@ -203,6 +203,16 @@ class _Bounded(Generic[T]):
             self._timer = reactor.callLater(max(0.0, timeout_seconds), self._out_of_time)
         self._forget = stop.on_set(self._stop)
         work.addCallbacks(self._succeeded, self._failed)
+
+    async def wait(self) -> T:
+        """Wait for ``result``."""
+        try:
+            return await self.result
+        except GeneratorExit:
+            # The garbage collector closes coroutines in any order. A later one may set ``stop`` as it ends, which must
+            # not resume this one.
+            self._end()
+            raise
 
     def _succeeded(self, value: T) -> None:
         if not self._is_over:

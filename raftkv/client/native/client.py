@@ -296,8 +296,8 @@ class NativeClient:
     ) -> Deferred[list[Written]]:
         try:
             pairs = items.items() if isinstance(items, Mapping) else items
-            number = None if lease is None else lease_number(lease)
-            encoded = [encoding.put(key, value, lease=number) for key, value in pairs]
+            put = encoding.plain_put if lease is None else partial(encoding.put, lease=lease_number(lease))
+            encoded = [put(key, value) for key, value in pairs]
         except Exception:
             return fail(Failure())
         return self._dispatcher.submit_many(slices_of_commands(encoded), None, written, None, timeout, progress)
