@@ -77,7 +77,12 @@ class NodeReactor(EPollReactor):
 
     def timeout(self) -> float | None:
         """Return the maximum time to wait for events; called by Twisted in each iteration."""
-        return 0.0 if self._soon else super().timeout()
+        if self._soon:
+            return 0.0
+        timers = self._pendingTimedCalls
+        if timers and not self._newTimedCalls and 0 < (seconds := timers[0].time - self.seconds()) < 1:
+            return seconds
+        return super().timeout()
 
     def doPoll(self, timeout: float | None) -> None:
         """Wait for events and handle them; called by Twisted in each iteration."""

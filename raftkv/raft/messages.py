@@ -9,8 +9,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import TypeVar, dataclass_transform
 
 from raftkv.raft.configuration import Configuration
+
+_T = TypeVar("_T")
+
+
+@dataclass_transform(kw_only_default=True, frozen_default=True)
+def quick_value(cls: type[_T]) -> type[_T]:
+    """Make a dataclass that only mypy keeps frozen. Each write creates a dozen; frozen ones take twice as long."""
+    return dataclass(slots=True, kw_only=True, unsafe_hash=True)(cls)
 
 
 class EntryKind(IntEnum):
@@ -21,7 +30,7 @@ class EntryKind(IntEnum):
     CONFIGURATION = 2  #: an encoded :class:`Configuration`, in force as soon as it is appended (section 6)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class Entry:
     """One entry of the log (section 5.3).
 
@@ -65,7 +74,7 @@ class SnapshotMeta:
     configuration_index: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class Message:
     """Base class of all messages.
 
@@ -79,7 +88,7 @@ class Message:
     to: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class RequestVote(Message):
     """A candidate requests a vote (section 5.2), or asks whether it would get one (``pre_vote``, thesis 9.6).
 
@@ -96,7 +105,7 @@ class RequestVote(Message):
     to_incarnation: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class RequestVoteResponse(Message):
     """The response to a :class:`RequestVote` with the same ``pre_vote``."""
 
@@ -104,7 +113,7 @@ class RequestVoteResponse(Message):
     pre_vote: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class AppendEntries(Message):
     """The leader replicates the entries after ``prev_log_index`` (section 5.3). ``entries`` may be empty.
 
@@ -118,7 +127,7 @@ class AppendEntries(Message):
     read_round: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class AppendEntriesResponse(Message):
     """A follower's response to AppendEntries or InstallSnapshot, sent after the acknowledged entries are on disk.
 
@@ -138,7 +147,7 @@ class AppendEntriesResponse(Message):
     read_round: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class Heartbeat(Message):
     """A sign of life of the leader.
 
@@ -154,7 +163,7 @@ class Heartbeat(Message):
     sent_at: float = 0.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class HeartbeatResponse(Message):
     """The response to a :class:`Heartbeat`.
 
@@ -170,7 +179,7 @@ class HeartbeatResponse(Message):
     room: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class InstallSnapshot(Message):
     """A snapshot file of the leader has arrived and was verified (section 7).
 
@@ -180,7 +189,7 @@ class InstallSnapshot(Message):
     snapshot: SnapshotMeta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class ReadIndexRequest(Message):
     """A follower requests a read index from the leader (thesis 6.4). ``context`` is a number of the follower's.
 
@@ -191,7 +200,7 @@ class ReadIndexRequest(Message):
     lease: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class ReadIndexResponse(Message):
     """The read index, after the leader has confirmed that it still led when the request arrived."""
 
@@ -199,6 +208,6 @@ class ReadIndexResponse(Message):
     index: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class TimeoutNow(Message):
     """The leader asks its successor to campaign at once (thesis 3.10)."""

@@ -495,19 +495,21 @@ class RaftNode:
         elif self._forwarded_reads.wanted and self.leader is not None:
             self._request_read_index(self.leader)
         now = (state.role, state.current_term, state.leader)
-        ready = Ready(
-            soft_state=SoftState(role=now[0], term=now[1], leader=now[2]) if now != self._reported else None,
-            messages=_drain(state.messages),
-            send_snapshots=_drain(state.snapshot_peers),
-            write=state.durability.take_write(),
-            committed=state.take_committed(),
-            # After take_committed(), which may request entries.
-            entries_wanted=_drain(state.entries_wanted),
-            reads=_drain(state.reads),
-            configuration_changed=state.configurations.changed,
-            events=_drain(state.events),
-        )
-        self._reported = now
+        ready = Ready()  # most fields stay empty in most turns
+        if now != self._reported:
+            ready.soft_state = SoftState(role=now[0], term=now[1], leader=now[2])
+            self._reported = now
+        if state.messages:
+            ready.messages = _drain(state.messages)
+        ready.write = state.durability.take_write()
+        ready.committed = state.take_committed()
+        # After take_committed(), which may request entries.
+        if state.entries_wanted or state.snapshot_peers or state.reads or state.events:
+            ready.entries_wanted = _drain(state.entries_wanted)
+            ready.send_snapshots = _drain(state.snapshot_peers)
+            ready.reads = _drain(state.reads)
+            ready.events = _drain(state.events)
+        ready.configuration_changed = state.configurations.changed
         state.configurations.changed = False
         if state.log.exceeds_spare_cache:
             state.log.trim(state.commit_index, self._unneeded_index())

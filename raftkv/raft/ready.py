@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from raftkv.raft.configuration import Configuration
-from raftkv.raft.messages import Entry, HardState, Message, SnapshotMeta
+from raftkv.raft.messages import Entry, HardState, Message, SnapshotMeta, quick_value
 
 
 class Role(Enum):
@@ -18,7 +18,7 @@ class Role(Enum):
     LEADER = "leader"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class Write:
     """What one ``Ready`` has to persist, in the order of the fields. After a crash, only the first part may be on disk.
 

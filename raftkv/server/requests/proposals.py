@@ -8,7 +8,7 @@ whose ``outcome`` is correct.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
@@ -106,7 +106,7 @@ class ClusterClock:
         return int(self._wall() * 1000)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Proposed:
     term: int
     writes: list[PendingWrite]
@@ -347,7 +347,9 @@ class Proposals:
                 self._finish([write], refusal)
         return supported
 
-    def _batches(self, writes: list[PendingWrite], max_commands: int) -> Iterator[list[PendingWrite]]:
+    def _batches(self, writes: list[PendingWrite], max_commands: int) -> Iterable[list[PendingWrite]]:
+        if len(writes) == 1:
+            return (writes,)
         return batches(writes, max_bytes=self._limits.max_batch_bytes, max_commands=max_commands)
 
     def _propose_batch(self, batch: list[PendingWrite], *, lacks_room: bool) -> None:
