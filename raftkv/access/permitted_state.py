@@ -14,6 +14,7 @@ from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
 from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
+from raftkv.kvstore.work_steps import Steps
 
 #: Members of the store that reveal nothing about keys. Any other member needs a method below.
 _UNCHECKED: Final = frozenset(
@@ -72,11 +73,11 @@ class PermittedState:
     def _stored_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         return self._rights.require_range(READ, start, end).range(start, end)
 
-    def read_transaction(self, command: Command) -> Result:
+    def read_transaction(self, command: Command) -> Steps[Result]:
         rights = self._rights
         rights.enforce(rights.command_refusal(command), READ, command_fields(command))
         namespace = rights.existing_namespace()
-        result = self._store.read_transaction(stored_command(namespace, rights.caller.user, command))
+        result = yield from self._store.read_transaction(stored_command(namespace, rights.caller.user, command))
         return client_result(namespace, command, result)
 
     # -- leases ------------------------------------------------------------------------------------------------------

@@ -91,7 +91,11 @@ def write_commit(
     changes: dict[bytes, bytes | None] = {}
     leased, pack = mappings[LEASED], msgpack.Packer().pack
     for chunk in chain(takewhile(lambda chunk: chunk_kind(chunk) != SUMS, earlier), chunks):
-        if chunk_kind(chunk) in mappings:
+        if chunk_kind(chunk) == SIGNS:
+            for key, sign in zip(*msgpack.unpackb(chunk)[1:], strict=True):
+                if mappings[SIGNS].setdefault(key, sign) != sign:
+                    del mappings[SIGNS][key]  # a later layer has undone the change
+        elif chunk_kind(chunk) in mappings:
             mappings[chunk_kind(chunk)].update(zip(*msgpack.unpackb(chunk)[1:], strict=True))
         elif chunk_kind(chunk) == CHANGES:
             for key, record in zip(*msgpack.unpackb(chunk)[1:], strict=True):

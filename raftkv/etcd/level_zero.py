@@ -22,6 +22,7 @@ from raftkv.kvstore.feature_levels import level_of
 if TYPE_CHECKING:
     from raftkv.kvstore.store import Store
 
+_LOOKS: Final = 4 * MAX_RANGE_RECORDS  # including deleted keys
 _ATTEMPTS: Final = 5  # while other clients write to the ranges
 
 
@@ -112,7 +113,7 @@ def _fits(state: Store, found: SortedRange, command: Command) -> bool:
     """Return whether a range of level 0 returns all records, even if all puts of the command add to them."""
     puts = sum(not is_delete for _, _, is_delete in writes_of(command, deletes_may_overlap=True))
     revision = found.revision if state.compact_revision <= found.revision <= state.revision else 0
-    page = state.page(found.request.start, found.request.end, MAX_RANGE_RECORDS, revision=revision)
+    page = state.page(found.request.start, found.request.end, MAX_RANGE_RECORDS, revision=revision, max_looks=_LOOKS)
     return (
         page.next is None
         and found.revision <= state.revision
@@ -136,8 +137,7 @@ def _original_results(command: Command, succeeded: bool, results: Sequence[Resul
         elif operation[0] == RANGE:
             found = SortedRange(operation)
             found.add(result[1])
-            items, has_more = found.selected()
-            result = (RANGE, found.shown(items), result[2], has_more)
+            result = (RANGE, [item for portion in found.portions() for item in portion], result[2], found.has_more)
         elif _returns_deleted(operation):
             result = (*next(remaining), result[1])
         original.append(result)

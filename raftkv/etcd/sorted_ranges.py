@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Final
+import sys
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Final, TypeVar
 
 from raftkv.config import LIMIT_KEYS
 from raftkv.errors import Overloaded
 from raftkv.etcd.etcd_calls import EtcdCall, Response, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
-from raftkv.interfaces import Command, Record, Result
+from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TXN, Operation
-from raftkv.kvstore.ranges import Selection
+from raftkv.kvstore.ranges import Item, RecordSorter, Selection
 from raftkv.reading.range_reads import STEP_RECORDS, RangeRequest, RangeSteps
 
-Item = tuple[bytes, Record]
+_T = TypeVar("_T")
 
 _CONVERTED_IN_STEP: Final = 1000
 _COLLECTED_BYTES: Final = 256  # memory of a collected record, which shares key and value with the store
@@ -32,7 +34,10 @@ class SortedRange:
     def __init__(self, operation: Operation) -> None:
         _, _, start, end, self._limit, self._flags, *rest = operation
         self._selection = Selection(*rest[1:])
-        self._items: list[Item] = []
+        self._items: list[Item] = []  # if they are sorted by key
+        wanted = min(self._limit or sys.maxsize, sys.maxsize)
+        self._sorter = RecordSorter(self._selection.sort_by, wanted, reverse=bool(self._flags & REVERSE))
+        self._matches = 0
         is_reversed = bool(self._flags & REVERSE) and self._selection.sort_by == BY_KEY
         self.request = RangeRequest(start=start, end=end, reverse=is_reversed)
         self.revision: int = rest[0] if rest else 0
@@ -41,7 +46,7 @@ class SortedRange:
     @property
     def collected(self) -> int:
         """How many records it holds."""
-        return len(self._items)
+        return len(self._items) + self._sorter.count
 
     @property
     def wanted(self) -> int:
@@ -50,27 +55,34 @@ class SortedRange:
 
     def add(self, items: Iterable[Item]) -> bool:
         """Add the next records, and return whether further ones can change the result."""
-        self._items += [item for item in items if self._selection.has(item[1])]
-        if self._selection.sort_by == BY_KEY:
-            return not 0 < self._limit < len(self._items)
-        if 0 < 2 * self._limit < len(self._items):
-            self._sort()
-            del self._items[self._limit + 1 :]
-        return True
+        matches = [item for item in items if self._selection.has(item[1])]
+        self._matches += len(matches)
+        if self._selection.sort_by != BY_KEY:
+            self._sorter.add(matches)
+            return True
+        self._items += matches
+        del self._items[self.length :]
+        return not self.has_more
 
-    def selected(self) -> tuple[list[Item], bool]:
-        """Return the sorted records up to the limit, and whether there are more."""
-        self._sort()
-        return self._items[: self._limit or None], 0 < self._limit < len(self._items)
+    @property
+    def length(self) -> int:
+        """How many records the result has so far."""
+        return int(min(self._matches, self._limit or self._matches))
 
-    def shown(self, items: list[Item]) -> list[Item]:
-        """Return records as the client has requested them, with or without values."""
-        return [(key, (b"", *record[1:])) for key, record in items] if self._flags & KEYS_ONLY else items
+    @property
+    def has_more(self) -> bool:
+        """Whether there are more records than the limit."""
+        return self._matches > self.length
 
-    def _sort(self) -> None:
-        field = self._selection.sort_by
-        if field != BY_KEY:
-            self._items.sort(key=lambda item: item[1][field], reverse=bool(self._flags & REVERSE))
+    def trim(self) -> Iterator[int]:
+        """Discard records after the limit, if they are many; yields how many it has moved in each portion."""
+        return self._sorter.trim(_CONVERTED_IN_STEP)
+
+    def portions(self) -> Iterator[list[Item]]:
+        """Yield the sorted records up to the limit, with or without values, as many at a time as a step converts."""
+        items, size = self._items, _CONVERTED_IN_STEP
+        for portion in chain((items[at : at + size] for at in range(0, len(items), size)), self._sorter.portions(size)):
+            yield [(key, (b"", *record[1:])) for key, record in portion] if self._flags & KEYS_ONLY else portion
 
 
 class RevisionReader:
@@ -94,7 +106,7 @@ class RevisionReader:
         found = SortedRange(operation)
         revision = found.revision or self.revision
         steps = RangeSteps(found.request, self._call.store.state, revision=revision, position=None)
-        count = await self._count(steps)
+        count = await self._in_steps(steps.counted())
         place = None
         while count and not found.is_count_only:
             page = steps.page(place, found.wanted)
@@ -103,24 +115,26 @@ class RevisionReader:
                 break
             place = page.next
             await self._pause(found.collected)
-        items, has_more = found.selected()
-        self._earlier_records += len(items)
+            for moved in found.trim():
+                if moved == _CONVERTED_IN_STEP:
+                    await self._pause(found.collected)
+        self._earlier_records += found.length
         kvs: list[Response] = []
-        for first in range(0, len(items), _CONVERTED_IN_STEP):
-            if first:
+        for step in found.portions():
+            if kvs:
                 await self._pause()
-            step = found.shown(items[first : first + _CONVERTED_IN_STEP])
             self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in step])
             if self._bytes_left < 0:
                 setting = LIMIT_KEYS["max_unread_bytes"]
                 raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
             kvs += [key_value(*item) for item in step]
-        return (CONVERTED_RANGE, kvs, count, has_more)
+        return (CONVERTED_RANGE, kvs, count, found.has_more)
 
     async def transaction(self, command: Command) -> Result:
         """Return the result of a transaction that only reads."""
         outline = _counting(command)
-        _, _, succeeded, results = successful(outline, self._call.store.state().read_transaction(outline))
+        outcome = await self._in_steps(self._call.store.state().read_transaction(outline))
+        _, _, succeeded, results = successful(outline, outcome)
         return (OK, self.revision, succeeded, await self._with_records(command, succeeded, results))
 
     async def _with_records(self, command: Command, succeeded: bool, results: Sequence[Result]) -> list[Result]:
@@ -135,13 +149,13 @@ class RevisionReader:
             complete.append(result)
         return complete
 
-    async def _count(self, steps: RangeSteps) -> int:
-        counting = steps.counted()
+    async def _in_steps(self, steps: Generator[object, None, _T]) -> _T:
         while True:
             try:
-                next(counting)
+                next(steps)
             except StopIteration as finished:
-                return int(finished.value)
+                result: _T = finished.value
+                return result
             await self._pause()
 
     async def _pause(self, collected: int = 0) -> None:

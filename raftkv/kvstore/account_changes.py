@@ -19,6 +19,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.namespaces import DEFAULT, Namespace
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.rights import ALL_ROLE, AccessRole
+from raftkv.kvstore.work_steps import Steps
 
 # Part of the format.
 KEPT_CHANGES: Final = 10_000  #: in the audit trail
@@ -49,8 +50,8 @@ class AccountExecution:
         self._author = author
         self._wall_ms = wall_ms
 
-    def carry_out(self, command: Command, now_ms: int) -> Result:
-        """Execute the command at a cluster time, and return its result.
+    def carry_out(self, command: Command) -> Result:
+        """Execute a command other than ``FREE_NAMESPACE``, and return its result.
 
         :raises ValueError: it is malformed; likewise :exc:`TypeError`.
         """
@@ -62,7 +63,6 @@ class AccountExecution:
             commands.REVOKE_TOKEN: self._revoke_token,
             commands.EXPIRE_TOKENS: self._expire_tokens,
             commands.SET_NAMESPACE: self._set_namespace,
-            commands.FREE_NAMESPACE: lambda limit: self._free_namespace(limit, now_ms),
         }
         try:
             return methods[command[0]](*command[1:])
@@ -210,18 +210,19 @@ class AccountExecution:
         accounts.namespace_table.set(name, None if new == DEFAULT else new)
         return self._changed("namespace", name, old, new)
 
-    def _free_namespace(self, limit: int, now_ms: int) -> Result:
+    def free_namespace(self, limit: int, *, now_ms: int) -> Steps[Result]:
         """Free a part of a removed namespace. Its tickets end first, since a waiting one may still set a key."""
         records, removed = self._records, self._accounts.removed_namespaces
         if not removed.rows:
             return (OK, False)
         number, name = min(removed.rows.values())
-        if self._leases_and_locks.end_tickets_in(number, limit, now_ms):
+        if (yield from self._leases_and_locks.end_tickets_in(number, limit, now_ms)):
             return (OK, True)
         keys = list(islice(records.keys(*Namespace(name, number).range(b"", b""), reverse=False), limit))
         if keys:
-            records.commit([slot for key in keys if (slot := records.remove(key)) is not None])
-        elif not self._leases_and_locks.end_leases_in(number, limit, now_ms):
+            yield from records.remove_runs([keys], self._leases_and_locks.budget)
+            yield from records.commit_open(self._leases_and_locks.budget)
+        elif not (yield from self._leases_and_locks.end_leases_in(number, limit, now_ms)):
             removed.set(number, None)
             # A compaction keeps the changes of its own revision, so this one has none.
             self._accounts.counters.set(FREED_REVISION, (FREED_REVISION, records.commit([])))

@@ -142,8 +142,10 @@ def lease_refusal(store: Store, caller: Caller, lease: int) -> Result | None:
         return (LEASE_NOT_FOUND, lease)
     if owner[0] != ANONYMOUS_USER:
         is_allowed = owner[0] == caller.user or permissions.is_admin
+    elif permissions.has_every_key or store.is_lease_changing(lease):
+        is_allowed = permissions.has_every_key  # the holdings may lack keys that a failing transaction puts back
     else:
-        is_allowed = permissions.has_every_key or all(
+        is_allowed = all(
             permissions.allows_key(right, name, namespace.strip(key))
             for right, keys in zip((WRITE, LOCK), store.lease_holdings(lease), strict=True)
             for key in keys

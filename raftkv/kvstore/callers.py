@@ -75,6 +75,10 @@ class RevisionAuthors:
     def _place(self, revision: int) -> int:
         return bisect_right(self._runs, revision, key=lambda run: run[0]) - 1
 
+    def withdraw(self) -> None:
+        """Undo the last :attr:`note`."""
+        self._runs.pop()
+
     def clear(self) -> None:
         """Remove all authors."""
         self._runs.clear()

@@ -2,7 +2,7 @@
 
 They are those of a snapshot without records and history, and these kinds, which never leave the node:
 
-- ``(CHANGES, keys, records)`` and ``(SIGNS, keys, signs)``: the frozen layer, for the engine;
+- ``(CHANGES, keys, records)`` and ``(SIGNS, keys, signs)``: each frozen layer, the oldest first, for the engine;
 - ``(SUMS, sum of the records in the digest, usage of the namespaces, first revision of the history)``;
 - ``(PAST, flat slots)``, the oldest first. With the new and the previous record in each slot, a start reads nothing
   from the engine. Unless a revision has one change, ``(number of changes, None, None)`` precedes its slots;
@@ -26,6 +26,7 @@ from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.overlay import EmptyBase, Overlay
 from raftkv.kvstore.records import Records
+from raftkv.kvstore.revision_slots import blocks_of, slots_in, stored_revision
 from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, CHUNK_RECORDS, SnapshotError
 from raftkv.kvstore.store import Store
 from raftkv.kvstore.store_restorer import Restorer
@@ -82,7 +83,7 @@ class OverlayRecords(Records):
     def discard(self, limit: int) -> bool:
         self.overlay.base = EmptyBase()  # closes its files
         left = [layer.discard(limit) for layer in self.overlay.layers]
-        return any([*left, self.tombstones.discard(limit), self.history.discard(limit)])
+        return any([*left, self._discard_past(limit)])
 
 
 def overlay_of(store: Store) -> Overlay:
@@ -109,14 +110,14 @@ class CommitView:
         yield next(others)
         while self.overlay.merge_frozen(CHUNK_RECORDS):
             yield b""
-        frozen = self.overlay.layers[-1]
-        keys = iter(frozen)
-        for records in _portions(frozen.values(), CHUNK_RECORDS):
-            yield pack((CHANGES, list(islice(keys, len(records))), records))
-        yield from mapping_chunks(SIGNS, frozen.signs)
+        for frozen in self.overlay.frozen_layers():
+            keys = iter(frozen)
+            for records in _portions(frozen.values(), CHUNK_RECORDS):
+                yield pack((CHANGES, list(islice(keys, len(records))), records))
+            yield from mapping_chunks(SIGNS, frozen.signs)
         yield pack(self._sums)
         for _, segment in self._segments:
-            is_flat = list not in set(map(type, segment[::3]))
+            is_flat = set(map(type, segment[::3])) == {bytes}
             for parts in _portions(segment if is_flat else _flattened(segment), 3 * SEGMENT_REVISIONS):
                 yield pack((PAST, parts))
         yield from others
@@ -145,9 +146,11 @@ def _portions(parts: Iterable[Any], length: int) -> Iterator[list[Any]]:
 
 
 def _flattened(segment: list[Any]) -> Iterator[Any]:
-    parts = iter(segment)
-    for slot in zip(parts, parts, parts, strict=True):
-        yield from chain((len(slot[0]), None, None), chain.from_iterable(slot[0])) if type(slot[0]) is list else slot
+    for stored in slots_in(segment):
+        blocks = blocks_of(stored)
+        if type(stored[0]) is not bytes:
+            yield from (sum(map(len, blocks)) // 3, None, None)
+        yield from chain.from_iterable(blocks)
 
 
 class CommitRestorer(Restorer):
@@ -180,21 +183,21 @@ class CommitRestorer(Restorer):
         if self._first_revision is None:
             super()._finish_history()
             return
-        parts = chain.from_iterable(self._past)
-        slots = zip(parts, parts, parts, strict=True)
+        slots: Iterator[Any] = slots_in(chain.from_iterable(self._past))
         segments: deque[tuple[list[Any], int]] = deque()
         segment: list[Any] = []
-        tombstones: dict[bytes, int] = {}
+        tombstones = self._records.tombstones
         revision, size_bytes = self._first_revision, 0
         for slot in slots:
             changes = list(islice(slots, slot[0])) if type(slot[0]) is int else [slot]
             for key, record, _ in changes:
                 if record is None:
-                    tombstones[key] = revision
+                    tombstones.add(key, revision)
                 else:
                     size_bytes += len(record[0])
-                    tombstones.pop(key, None)
-            segment += changes[0] if len(changes) == 1 else (changes, None, None)
+                    if tombstones.size:
+                        tombstones.remove(key)
+            segment += stored_revision(changes)
             revision += 1
             if len(segment) == 3 * SEGMENT_REVISIONS:
                 segments.append((segment, size_bytes))
@@ -202,4 +205,4 @@ class CommitRestorer(Restorer):
         if self.header is None or revision != self.header.revision + 1:
             raise ValueError(f"it ends at revision {revision - 1}")
         segments.append((segment, size_bytes))
-        self._records.take_past(History.restored(segments, revision), tombstones)
+        self._records.history = History.restored(segments, revision)

@@ -18,7 +18,9 @@ here are their definition, used when a state is restored and in tests.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from itertools import repeat
+from operator import mul
 from typing import Any, Final, Generic, TypeVar
 
 import msgpack
@@ -65,6 +67,16 @@ def weight(record: Record) -> int:
     value, create_revision, mod_revision, version, lease = record
     crc: int = extend(0, value)
     return crc + CREATED * create_revision + MODIFIED * mod_revision + VERSION * version + LEASE * lease
+
+
+def records_sum(keys: Sequence[bytes], records: Sequence[Record]) -> int:
+    """Return the sum of ``token * weight`` of many records. By field, it needs fewer products of large numbers."""
+    tokens = [extend(0, key) + TOKEN_OFFSET for key in keys]
+    values, *fields = zip(*records, strict=True)
+    total: int = sum(map(mul, tokens, map(extend, repeat(0), values)))
+    for factor, numbers in zip((CREATED, MODIFIED, VERSION, LEASE), fields, strict=True):
+        total += factor * sum(map(mul, tokens, numbers))
+    return total
 
 
 def answer_weight(sequence: int, kept: bytes) -> int:

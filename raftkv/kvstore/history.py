@@ -14,18 +14,13 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 
-from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.read_results import Change
-
-#: The previous state of a key: a record, the revision that deleted it, or ``None`` if it is unknown.
-Previous = Record | int | None
-
-#: A change of one key: the key, its new record (``None`` if it was deleted), and its previous state.
-Slot = tuple[bytes, Record | None, Previous]
+from raftkv.kvstore.revision_slots import LargeRevision, Previous, Slot, blocks_of, slots_in, stored_revision
+from raftkv.kvstore.work_steps import ShardedDict
 
 SEGMENT_REVISIONS: Final = 1024  #: size of a segment, so that freeing one is not a pause
 SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes of log entries, for the size of the history
@@ -36,12 +31,14 @@ _STRIDE: Final = 3  # a segment is flat: three elements for each revision
 class History:
     """The slots from :attr:`first_revision` to the current revision.
 
-    A revision with no change or with several changes has a list of slots in place of its key.
+    A revision with no change or with several changes has a block or a large revision in place of its key, see
+    :mod:`raftkv.kvstore.revision_slots`.
 
     :ivar note: adds the slot of the next revision: ``note((key, record, previous))``. It changes with every segment.
+    :ivar removed: the compacted segments that :meth:`tidy` has yet to free; only for reading.
     """
 
-    __slots__ = ("_firsts", "_removed", "_segments", "_shared", "_sizes", "_tail", "_tail_bytes", "_tail_first", "note")
+    __slots__ = ("_firsts", "_segments", "_shared", "_sizes", "_tail", "_tail_bytes", "_tail_first", "note", "removed")
 
     def __init__(self) -> None:
         self._segments: deque[list[Any]] = deque()
@@ -50,7 +47,7 @@ class History:
         self._tail: list[Any] = []
         self._tail_first = 1
         self._tail_bytes = 0
-        self._removed: deque[tuple[int, list[Any]]] = deque()  # with the first revision of each
+        self.removed: deque[tuple[int, list[Any]]] = deque()  # with the first revision of each
         self._shared: set[int] = set()  # ids of segments that a snapshot is reading, which keeps them alive
         self.note: Callable[[Any], None] = self._tail.extend
 
@@ -79,10 +76,6 @@ class History:
             first = start
         return first
 
-    def note_all(self, slots: list[Slot]) -> None:
-        """Add the next revision with any number of changes. The list must not be used afterwards."""
-        self.note(slots[0] if len(slots) == 1 else (slots, None, None))
-
     def grow(self, size_bytes: int) -> None:
         """Add the size of an applied entry; must be called after each entry."""
         self._tail_bytes += size_bytes
@@ -105,7 +98,7 @@ class History:
         """Return a history that starts with a revision without changes."""
         history = cls()
         history._begin_tail(revision, [])
-        history.note_all([])
+        history.note(stored_revision(()))
         return history
 
     # -- reading -------------------------------------------------------------------------------------------------
@@ -117,13 +110,16 @@ class History:
         """
         segment, place = self._place(revision)
         stored = segment[place]
-        if type(stored) is not list:
-            previous: Previous = segment[place + 2]
-            return previous
-        for changed, _, before in stored:
-            if changed == key:
-                return before  # type: ignore[no-any-return]  # the flat list has no types
-        raise LookupError(f"revision {revision} did not change {key!r}")
+        previous: Previous
+        if type(stored) is bytes:
+            previous = segment[place + 2]
+        elif type(stored) is tuple and key in (keys := stored[::_STRIDE]):
+            previous = stored[keys.index(key) * _STRIDE + 2]
+        elif type(stored) is LargeRevision and (slot := stored.find(key)):
+            previous = slot[2]
+        else:
+            raise LookupError(f"revision {revision} did not change {key!r}")
+        return previous
 
     def changes(self, revision: int, start: int = 0, limit: int | None = None) -> list[Change]:
         """Return the changes of a revision, in order.
@@ -133,20 +129,22 @@ class History:
         """
         segment, place = self._place(revision)
         stored = segment[place]
-        slots = stored if type(stored) is list else [segment[place : place + _STRIDE]]
-        if start or (limit is not None and limit < len(slots)):
-            slots = slots[start : None if limit is None else start + limit]
+        slots: Iterable[Any]
+        if type(stored) is bytes:
+            slots = () if start or limit == 0 else (segment[place : place + _STRIDE],)
+        else:
+            slots = islice(slots_in(stored[start * _STRIDE :]) if type(stored) is tuple else stored.slots(start), limit)
         return [Change(key, record, before if type(before) is tuple else None) for key, record, before in slots]
 
     def changed_keys(self, revision: int) -> Iterator[bytes]:
         """Yield the keys that were changed after a revision. A key that was changed twice is returned twice."""
         for number in range(revision + 1, self.next_revision):
             segment, place = self._place(number)
-            stored = segment[place]
-            if type(stored) is list:
-                yield from (slot[0] for slot in stored)
+            if type(segment[place]) is bytes:
+                yield segment[place]
             else:
-                yield stored
+                for block in blocks_of(segment[place : place + _STRIDE]):
+                    yield from block[::_STRIDE]
 
     def _place(self, revision: int) -> tuple[list[Any], int]:
         first, segment = self._tail_first, self._tail
@@ -162,23 +160,21 @@ class History:
     def compact(self, revision: int) -> None:
         """Remove the slots before a revision, which must not be after the next one."""
         while self._segments and (self._firsts[1] if len(self._firsts) > 1 else self._tail_first) <= revision:
-            self._removed.append((self._firsts.pop(0), self._segments.popleft()))
+            self.removed.append((self._firsts.pop(0), self._segments.popleft()))
             self._sizes.popleft()
         if self._segments:
             first, segment = self._firsts[0], self._segments[0]
             cut = (revision - first) * _STRIDE
             if cut > 0:
-                # If a snapshot reads the segment, copy it deeply, since the parts will be changed.
-                copied = _copied if id(segment) in self._shared else list
-                self._removed.append((first, copied(segment[:cut])))
+                self.removed.append((first, segment[:cut]))
                 self._sizes[0] = self._sizes[0] * (len(segment) - cut) // len(segment)
-                self._segments[0] = copied(segment[cut:])
+                self._segments[0] = segment[cut:]
                 self._firsts[0] = revision
         elif revision > self._tail_first:
             first, tail = self._tail_first, self._tail
             cut = (revision - first) * _STRIDE
             left_bytes = self._tail_bytes * (len(tail) - cut) // len(tail)
-            self._removed.append((first, tail[:cut]))
+            self.removed.append((first, tail[:cut]))
             self._begin_tail(revision, tail[cut:])
             self._tail_bytes = left_bytes
 
@@ -187,32 +183,22 @@ class History:
 
         :param ended: called with key and revision for each freed slot that has deleted a key.
         """
-        while self._removed and limit > 0:
-            first, segment = self._removed[0]
+        while self.removed and limit > 0:
+            first, segment = self.removed[0]
             if id(segment) in self._shared:
-                segment = _copied(segment)
-                self._removed[0] = (first, segment)
+                segment = segment.copy()
+                self.removed[0] = (first, segment)
             if not segment:
-                self._removed.popleft()
+                self.removed.popleft()
                 continue
-            last = first + len(segment) // _STRIDE - 1
-            stored = segment[-_STRIDE]
-            if type(stored) is not list:
-                _, record, _ = segment[-_STRIDE:]
-                del segment[-_STRIDE:]
-                limit -= 1
-                if record is None:
-                    ended(stored, last)
+            start = max(len(segment) - limit * _STRIDE, 0)
+            if all(segment[start + 1 :: _STRIDE]):  # each revision has put one key
+                limit -= (len(segment) - start) // _STRIDE
+                del segment[start:]
                 continue
-            for key, record, _ in stored[-limit:]:
-                if record is None:
-                    ended(key, last)
-            count = len(stored)
-            del stored[-limit:]
-            limit -= count - len(stored) + 1
-            if not stored:
-                del segment[-_STRIDE:]
-        return bool(self._removed)
+            while segment and limit > 0:
+                limit -= _free_last(segment, first + len(segment) // _STRIDE - 1, ended)
+        return bool(self.removed)
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` slots of a history that is no longer used; return whether more are left."""
@@ -222,9 +208,9 @@ class History:
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 
-    def capture(self) -> Iterator[tuple[int, list[Slot]]]:
-        """Yield all revisions with their slots, the newest first, as they are now, even if writes follow before they
-        are read.
+    def capture(self) -> Iterator[tuple[int, Slot | None]]:
+        """Yield all slots with their revisions, the newest first, as they are now, even if writes follow before they
+        are read. A revision without changes has ``None``.
 
         :meth:`end_capture` must follow, even if not all revisions were read.
         """
@@ -232,7 +218,7 @@ class History:
 
     def capture_segments(self) -> list[tuple[int, list[Any]]]:
         """Return the same as flat segments with their first revisions, the oldest first; only for reading."""
-        segments = [*zip(self._firsts, self._segments, strict=True), (self._tail_first, _copied(self._tail))]
+        segments = [*zip(self._firsts, self._segments, strict=True), (self._tail_first, self._tail.copy())]
         self._shared = {id(segment) for segment in self._segments}
         return segments
 
@@ -261,18 +247,39 @@ class History:
         return history
 
 
-def _copied(segment: list[Any]) -> list[Any]:
-    """Return an independent copy of a segment."""
-    return [stored.copy() if type(stored) is list else stored for stored in segment]
+def _free_last(segment: list[Any], revision: int, ended: Callable[[bytes, int], None]) -> int:
+    """Remove the last revision of a segment, or one block of it; return about how many slots that were."""
+    stored, record, _ = segment[-_STRIDE:]
+    if type(stored) is bytes:
+        del segment[-_STRIDE:]
+        if record is None:
+            ended(stored, revision)
+        return 1
+    if type(stored) is LargeRevision:
+        stored = segment[-_STRIDE] = stored.blocks.copy()  # a snapshot may be reading the original
+    block = stored.pop() if type(stored) is list else stored
+    if block is stored or not stored:
+        del segment[-_STRIDE:]
+    if not all(block[1::_STRIDE]):
+        for key, record, _ in slots_in(block):
+            if record is None:
+                ended(key, revision)
+    return len(block) // _STRIDE or 1
 
 
-def _draw(segments: list[tuple[int, list[Any]]]) -> Iterator[tuple[int, list[Slot]]]:
+def _draw(segments: list[tuple[int, list[Any]]]) -> Iterator[tuple[int, Any]]:
     while segments:
         first, segment = segments.pop()
         for place in range(len(segment) - _STRIDE, -1, -_STRIDE):
-            stored = segment[place]
-            slots = stored if type(stored) is list else [tuple(segment[place : place + _STRIDE])]
-            yield first + place // _STRIDE, slots
+            revision, stored = first + place // _STRIDE, segment[place : place + _STRIDE]
+            if type(stored[0]) is bytes:
+                yield revision, stored
+            elif not stored[0]:
+                yield revision, None
+            else:
+                for block in reversed(blocks_of(stored)):
+                    for at in range(len(block) - _STRIDE, -1, -_STRIDE):
+                        yield revision, block[at : at + _STRIDE]
 
 
 class Tombstones:
@@ -282,16 +289,15 @@ class Tombstones:
     does not see them.
 
     :ivar revisions: the revision that deleted each key.
+    :ivar size: their number.
     """
 
-    __slots__ = ("_keys", "revisions")
+    __slots__ = ("_keys", "revisions", "size")
 
     def __init__(self) -> None:
-        self.revisions: dict[bytes, int] = {}
+        self.revisions: ShardedDict[int] = ShardedDict()
+        self.size = 0
         self._keys = OrderedKeys()
-
-    def __len__(self) -> int:
-        return len(self.revisions)
 
     def keys(self, start: bytes, end: bytes | None, *, reverse: bool) -> Iterator[bytes]:
         """Yield the keys of a range in order. The range must not change meanwhile."""
@@ -305,12 +311,20 @@ class Tombstones:
     def add(self, key: bytes, revision: int) -> None:
         """Add a key that was deleted at a revision."""
         self.revisions[key] = revision
+        self.size += 1
         self._keys.add(key)
+
+    def add_sorted(self, keys: list[bytes], revision: int) -> None:
+        """Do the same for several keys, which are in order."""
+        self.revisions.set_all(keys, revision)
+        self.size += len(keys)
+        self._keys.add_sorted(keys)
 
     def remove(self, key: bytes) -> int | None:
         """Remove a key, and return the revision that deleted it; ``None`` if it is unknown."""
-        revision = self.revisions.pop(key, None)
+        revision = self.revisions.pop(key)
         if revision is not None:
+            self.size -= 1
             self._keys.remove(key)
         return revision
 
@@ -319,16 +333,9 @@ class Tombstones:
         if self.revisions.get(key) == revision:
             self.remove(key)
 
-    def restore(self, revisions: dict[bytes, int]) -> None:
-        """Use the deleted keys of a snapshot. There must be none yet."""
-        self.revisions = revisions
-        self._keys.extend(sorted(revisions))
-
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` keys that are no longer used; return whether more are left."""
-        for _ in range(min(limit, len(self.revisions))):
-            self.revisions.popitem()
-        return self._keys.discard(limit) or bool(self.revisions)
+        return any([self.revisions.discard(limit), self._keys.discard(limit)])
 
 
 INTERVAL_MS: Final = 1000  # between two marks; part of the format

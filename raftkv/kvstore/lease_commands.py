@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.leases import GRANTED, OF_KEY, OF_LOCK, Leases
 from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.records import Records
+from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 
 class LeasesAndLocks:
@@ -33,9 +34,10 @@ class LeasesAndLocks:
     :ivar last_number: the last number of a lease or ticket; both use the same sequence. It skips the leases that
         clients have numbered themselves.
     :ivar author: of the current command, who owns the leases that it creates; ``None`` below feature level 2.
+    :ivar budget: for the commands that run in steps, because they may end a lease with many keys.
     """
 
-    __slots__ = ("_records", "author", "last_number", "leases", "locks")
+    __slots__ = ("_records", "author", "budget", "last_number", "leases", "locks")
 
     def __init__(self, *, records: Records, leases: Leases, locks: Locks, last_number: int) -> None:
         self._records = records
@@ -43,6 +45,7 @@ class LeasesAndLocks:
         self.locks = locks
         self.last_number = last_number
         self.author: Author | None = None
+        self.budget = WorkBudget()
         leases.named_by_tickets = locks.leases
 
     def next_deadline_ms(self) -> int | None:
@@ -73,7 +76,7 @@ class LeasesAndLocks:
         revision = self._records.commit([self._records.change(key, value, lease)])
         return (OK, revision, lease) if ttl_ms else (OK, revision)
 
-    def grant(self, command: Command, now_ms: int) -> Result:
+    def grant(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute a ``GRANT``."""
         _, namespace, ttl_ms, *chosen = command
         _check_namespace(namespace)
@@ -85,7 +88,7 @@ class LeasesAndLocks:
         if self.leases.is_alive(lease, now_ms) or self.locks.get(lease) is not None:
             return (LEASE_EXISTS, lease)
         if self.leases.get(lease) is not None:
-            self._end(lease, now_ms)
+            yield from self._end(lease, now_ms)
         self.leases.add(lease, (ttl_ms, now_ms + ttl_ms, GRANTED))
         self._own(lease)
         return (OK, lease)
@@ -98,25 +101,25 @@ class LeasesAndLocks:
             return (LEASE_NOT_FOUND, lease)
         return (OK, self.leases.renew(lease, now_ms))
 
-    def revoke(self, command: Command, now_ms: int) -> Result:
+    def revoke(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute a ``REVOKE``."""
         _, namespace, lease = command
         _check_namespace(namespace)
         if not self.leases.is_alive(lease, now_ms):
             return (LEASE_NOT_FOUND, lease)
-        deleted = self._end(lease, now_ms)
+        deleted = yield from self._end(lease, now_ms)
         return (OK, self._records.revision, deleted)
 
-    def expire(self, command: Command, now_ms: int) -> Result:
+    def expire(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute an ``EXPIRE``: end expired waits, then expired leases in the order of their deadlines."""
         _, limit = command
         ended = 0
         _positive(limit)
         while ended < limit and (ticket := self.locks.next_due(now_ms)) is not None:
-            self._leave(ticket, now_ms)
+            yield from self._leave(ticket, now_ms)
             ended += 1
         while ended < limit and (lease := self.leases.next_due(now_ms)) is not None:
-            self._end(lease, now_ms)
+            yield from self._end(lease, now_ms)
             ended += 1
         due = (self.locks.next_due(now_ms), self.leases.next_due(now_ms))
         return (OK, ended, due != (None, None))
@@ -134,16 +137,15 @@ class LeasesAndLocks:
         self._own(self.last_number)
         return self.last_number
 
-    def _end(self, lease: int, now_ms: int) -> int:
+    def _end(self, lease: int, now_ms: int) -> Steps[int]:
         """End a lease with its keys and tickets; return how many keys were deleted, in one revision."""
-        slots = [slot for key in self.leases.keys(lease) if (slot := self._records.remove(key)) is not None]
-        if slots:
-            self._records.commit(slots)
+        runs = yield from self.leases.sorted_keys(lease, self.budget)
+        deleted = yield from self._records.remove_runs(runs, self.budget)
+        yield from self._records.commit_open(self.budget)
         if self.leases.get(lease) is not None:  # a lease of kind OF_KEY has ended with its key
             self.leases.drop(lease)
-        deleted = len(slots)
         for ticket in self.locks.of_lease(lease):
-            self._leave(ticket, now_ms)
+            yield from self._leave(ticket, now_ms)
         return deleted
 
     # -- owners --------------------------------------------------------------------------------------------------
@@ -169,23 +171,23 @@ class LeasesAndLocks:
         """Return the leases and tickets of a namespace other than ``default``, the highest number first."""
         return sorted([row[0] for row in self.leases.owners.rows.values() if row[2] == namespace], reverse=True)
 
-    def end_tickets_in(self, namespace: int, limit: int, now_ms: int) -> int:
+    def end_tickets_in(self, namespace: int, limit: int, now_ms: int) -> Steps[int]:
         """End up to ``limit`` tickets of a namespace, holders after their queues; return their number."""
         tickets = [number for number in self.numbers_in(namespace) if self.locks.get(number) is not None][:limit]
         for each in tickets:
-            self._leave(each, now_ms)
+            yield from self._leave(each, now_ms)
         return len(tickets)
 
-    def end_leases_in(self, namespace: int, limit: int, now_ms: int) -> int:
+    def end_leases_in(self, namespace: int, limit: int, now_ms: int) -> Steps[int]:
         """End up to ``limit`` leases of a namespace without tickets; return their number."""
         leases = self.numbers_in(namespace)[:limit]
         for each in leases:
-            self._end(each, now_ms)
+            yield from self._end(each, now_ms)
         return len(leases)
 
     # -- locks ---------------------------------------------------------------------------------------------------
 
-    def lock(self, command: Command, now_ms: int) -> Result:
+    def lock(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute a ``LOCK``."""
         _, namespace, name, lease, ttl_ms, wait_ms, *shown = command
         key, value = shown if shown else (b"", b"")
@@ -196,7 +198,7 @@ class LeasesAndLocks:
             raise ValueError(f"invalid times of a lock: {ttl_ms!r}, {wait_ms!r}")
         if lease and not self.leases.is_alive(lease, now_ms):
             return (LEASE_NOT_FOUND, lease)
-        self._release_if_expired(name, now_ms)
+        yield from self._release_if_expired(name, now_ms)
         for number in self.locks.of_lease(lease) if lease else ():
             ticket = self.locks.get(number)
             if ticket is not None and ticket.name == name:
@@ -211,13 +213,13 @@ class LeasesAndLocks:
         self._take(number, now_ms)
         return (OK, self._records.revision, lease or number, number)
 
-    def unlock(self, command: Command, now_ms: int) -> Result:
+    def unlock(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute an ``UNLOCK``."""
         _, namespace, name, token, number = command
         _check_namespace(namespace)
         if type(token) is not int or type(number) is not int or token < 0 or number < 0:
             raise ValueError(f"invalid token or ticket: {token!r}, {number!r}")
-        self._release_if_expired(name, now_ms)
+        yield from self._release_if_expired(name, now_ms)
         holder = self.locks.first(name)
         if token and (holder is None or holder[1].token != token):
             return (LOCK_NOT_HELD, 0 if holder is None else holder[1].token)
@@ -229,7 +231,7 @@ class LeasesAndLocks:
             return (OK, self._records.revision, False)
         else:
             number = holder[0]
-        self._leave(number, now_ms)
+        yield from self._leave(number, now_ms)
         return (OK, self._records.revision, True)
 
     def error_of_fence(self, name: bytes, token: int, now_ms: int) -> Result | None:
@@ -241,10 +243,10 @@ class LeasesAndLocks:
             return (LOCK_NOT_HELD, 0)
         return None if holder[1].token == token else (LOCK_NOT_HELD, holder[1].token)
 
-    def _release_if_expired(self, name: bytes, now_ms: int) -> None:
+    def _release_if_expired(self, name: bytes, now_ms: int) -> Steps[None]:
         """Release a lock whose lease has expired, even if no ``EXPIRE`` was proposed yet."""
         while (holder := self.locks.first(name)) is not None and not self.leases.is_alive(holder[1].lease, now_ms):
-            self._end(holder[1].lease, now_ms)
+            yield from self._end(holder[1].lease, now_ms)
 
     def _take(self, number: int, now_ms: int) -> None:
         """Give the lock to the first ticket of a queue, in its own revision."""
@@ -257,7 +259,7 @@ class LeasesAndLocks:
         slots = [self._records.change(ticket.key, ticket.value, lease)] if ticket.key else []
         self.locks.take(number, token=self._records.commit(slots), lease=lease)
 
-    def _leave(self, number: int, now_ms: int) -> None:
+    def _leave(self, number: int, now_ms: int) -> Steps[None]:
         """Remove a ticket from its queue. If it held the lock, give the lock to the next ticket whose wait has not
         ended.
         """
@@ -270,7 +272,7 @@ class LeasesAndLocks:
         self._delete_holder_key(ticket)
         lease = self.leases.get(ticket.lease)
         if lease is not None and lease[2] == OF_LOCK and ticket.lease == number:
-            self._end(number, now_ms)
+            yield from self._end(number, now_ms)
         while (head := self.locks.first(ticket.name)) is not None:
             if head[1].token:
                 return

@@ -11,9 +11,12 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 from raftkv.kvstore import digest
+from raftkv.kvstore.ordered_keys import OrderedKeys
+from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 Lease = tuple[int, int, int]  #: time to live in milliseconds, deadline in cluster time, kind
 
@@ -68,10 +71,11 @@ class Leases:
 
     :ivar weight: sum over the leases of :func:`raftkv.kvstore.digest.numbered_weight`.
     :ivar named_by_tickets: the leases of holders of locks and of waiting clients.
+    :ivar changing: the leases that have gained or lost a key in the incomplete revision.
     :ivar owners: number, user and namespace of each lease and ticket, except those of ``anonymous`` in ``default``.
     """
 
-    __slots__ = ("_by_number", "_deadlines", "_keys", "_without_key", "named_by_tickets", "owners", "weight")
+    __slots__ = ("_by_number", "_deadlines", "_keys", "changing", "named_by_tickets", "owners", "weight")
 
     def __init__(self) -> None:
         self.weight = 0
@@ -79,7 +83,7 @@ class Leases:
         self.owners: digest.DigestedTable[int, tuple[int, int, int]] = digest.DigestedTable()
         self._by_number: dict[int, Lease] = {}
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
-        self._without_key: set[int] = set()  # leases of kind OF_KEY that have lost their key in the current command
+        self.changing: set[int] = set()
         self._deadlines = Deadlines(self._deadline_of)
 
     def __len__(self) -> int:
@@ -98,9 +102,17 @@ class Leases:
         lease = self._by_number.get(number)
         return lease is not None and lease[1] > now_ms
 
-    def keys(self, number: int) -> list[bytes]:
-        """Return the keys of a lease, in order."""
-        return sorted(self._keys.get(number, ()))
+    def sorted_keys(self, number: int, budget: WorkBudget) -> Steps[Iterable[list[bytes]]]:
+        """Return the keys of a lease in order, as lists."""
+        keys = self.unordered_keys(number)
+        if len(keys) <= budget.portion_keys:
+            return [sorted(keys)]
+        ordered, rest = OrderedKeys(), iter(keys)
+        while portion := list(islice(rest, budget.portion_keys)):
+            for key in portion:
+                ordered.add(key)
+            yield from budget.spend(len(portion))
+        return ordered.drain()
 
     def unordered_keys(self, number: int) -> Collection[bytes]:
         """Return the keys of a lease in any order: sorting a million to return the first few would be a pause."""
@@ -161,17 +173,30 @@ class Leases:
         """Remove a key from a lease; :meth:`remove_without_key` must follow."""
         keys = self._keys[number]
         keys.remove(key)
+        self.changing.add(number)
         if not keys:
             del self._keys[number]
-            lease = self._by_number.get(number)
-            if lease is not None and lease[2] == OF_KEY:
-                self._without_key.add(number)
 
     def remove_without_key(self) -> None:
         """End a command: remove the leases that were created for a key and have lost it."""
-        for number in self._without_key:
+        for number in self.changing:
             self.remove_if_unused(number)
-        self._without_key.clear()
+        self.changing.clear()
+
+    def remove_many_without_key(self, budget: WorkBudget) -> Steps[None]:
+        """Do the same in steps."""
+        count = len(self)
+        for number in self.changing:
+            self.remove_if_unused(number)
+            yield from budget.spend(1)
+        if count - len(self) > budget.step_keys:
+            # Otherwise the next search for a deadline would pass all these leases at once.
+            deadlines = Deadlines(self._deadline_of)
+            for number, lease in self._by_number.items():
+                deadlines.add(lease[1], number, count)
+                yield from budget.spend(1)
+            self._deadlines = deadlines
+        self.changing.clear()
 
     def remove_if_unused(self, number: int) -> None:
         """Remove a lease that was created for a key, if it has neither a key nor a ticket any more.

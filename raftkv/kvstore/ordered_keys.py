@@ -12,7 +12,7 @@ before its first change.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -72,6 +72,36 @@ class OrderedKeys:
         self._removals.add(key)
         if len(changes) >= CHANGES_LIMIT:
             self._merge(i)
+
+    def add_sorted(self, keys: list[bytes]) -> None:
+        """Add absent keys, which are in order. Neighbours take a fraction of the time of :meth:`add`."""
+        for i, part in self._by_block(keys, self.add):
+            self._changes[i] = part
+            self._merge(i)
+
+    def remove_sorted(self, keys: list[bytes]) -> None:
+        """Remove present keys, which are in order."""
+        for i, part in self._by_block(keys, self.remove):
+            block = self._own(i)
+            start, stop = bisect_left(block, part[0]), bisect_right(block, part[-1])
+            block[start:stop] = () if stop - start == len(part) else sorted({*block[start:stop]}.difference(part))
+            self._merge(i)
+
+    def _by_block(self, keys: list[bytes], single: Callable[[bytes], None]) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield the index of each merged block with its part of sorted keys; pass small parts to ``single``."""
+        start, separators = 0, self._separators
+        while start < len(keys):
+            i = bisect_right(separators, keys[start]) - 1
+            stop = bisect_left(keys, separators[i + 1], start) if i + 1 < len(separators) else len(keys)
+            if stop - start <= _FEW:
+                for key in keys[start:stop]:
+                    single(key)
+            elif self._changes[i]:
+                self._merge(i)  # may split or join the block
+                continue
+            else:
+                yield i, keys[start:stop]
+            start = stop
 
     def extend(self, keys: Sequence[bytes]) -> None:
         """Append sorted keys that are greater than all existing ones, to restore a snapshot.
@@ -153,6 +183,13 @@ class OrderedKeys:
     def unshare(self) -> None:
         """End the use of the lists from :meth:`share`."""
         self._shared = set()
+
+    def drain(self) -> Iterator[list[bytes]]:
+        """Yield all keys in order, as lists, and free them meanwhile. The set must not be used afterwards."""
+        while self._blocks:
+            self._merged_block_at(b"")
+            del self._changes[0], self._separators[1:2]
+            yield self._blocks.pop(0)
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` keys of a set that is no longer used; return whether more are left."""

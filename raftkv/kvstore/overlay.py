@@ -6,6 +6,7 @@ base. The records are the same before and after, so the state does not depend on
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import chain, filterfalse, islice
 from typing import Final, Protocol
@@ -19,6 +20,8 @@ _CHANGE_BYTES: Final = 300  # memory of a change, without the bytes of its key a
 _FIRST_RUN_KEYS: Final = 12  # many ranges end early, so the runs begin short
 _LONGEST_RUN_KEYS: Final = 512
 _MAX_GAPS: Final = 16
+_LAYER_KEYS: Final = 340_000  # deletes of ranges do not make a layer larger: its dictionaries would grow at 349,526
+_SWEEP_KEYS: Final = 2048  # deleted keys between two checks whether their range has become sparse
 _SIMPLE_CODES: Final = (PUT, DELETE, INCREMENT)
 
 
@@ -85,6 +88,16 @@ class OverlayLayer(dict[bytes, Record | None]):
             self.signs[key] = sign
             self.ordered[sign].add(key)
 
+    def count_deleted(self, keys: list[bytes]) -> None:
+        """Do the same for several deleted keys, which are in order."""
+        signs = self.signs
+        lower = list(filterfalse(signs.__contains__, keys))
+        if len(lower) < len(keys):
+            self.ordered[1].remove_sorted([key for key in keys if signs.pop(key, 0)])
+        signs.update(dict.fromkeys(lower, -1))
+        self.ordered[-1].add_sorted(lower)
+        self.growth -= len(keys)
+
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` changes of a layer that is not used any more; return whether more are left."""
         for mapping in (self, self.signs):
@@ -94,13 +107,41 @@ class OverlayLayer(dict[bytes, Record | None]):
         return bool(self) or any(left)
 
 
+class SparseRanges:
+    """Ranges whose keys were mostly deleted, with their present keys. Reading the base there would take long.
+
+    :ivar edges: start and end of each range, in order.
+    """
+
+    def __init__(self) -> None:
+        self.edges: list[bytes] = []
+        self.keys = OrderedKeys()
+
+    def __contains__(self, key: bytes) -> bool:
+        return bisect_right(self.edges, key) % 2 == 1
+
+    def add_range(self, start: bytes, end: bytes, keys: list[bytes]) -> None:
+        """Add a range with all its keys; it may overlap others."""
+        self.keys.add_sorted([key for key in keys if key not in self])
+        low, high = bisect_left(self.edges, start), bisect_right(self.edges, end)
+        self.edges[low:high] = [edge for edge, place in ((start, low), (end, high)) if place % 2 == 0]
+
+    def first_part(self, start: bytes, end: bytes | None, *, reverse: bool) -> tuple[bytes, bytes | None]:
+        """Return the first part of a range that is completely inside or outside."""
+        edges = self.edges
+        low, high = bisect_right(edges, start), len(edges) if end is None else bisect_left(edges, end)
+        if low >= high:
+            return start, end
+        return (edges[high - 1], end) if reverse else (start, edges[low])
+
+
 class Overlay:
     """The records by key and in order: it replaces both the dictionary and the ``OrderedKeys`` of the records.
 
-    :ivar layers: the newest first; all others are frozen.
+    :ivar layers: the newest first; only that one changes.
     """
 
-    __slots__ = ("_gaps", "_top", "base", "layers")
+    __slots__ = ("_frozen", "_gaps", "_sparse", "_sweep", "_top", "base", "layers")
 
     def __init__(self) -> None:
         self.base: RecordBase = EmptyBase()
@@ -109,6 +150,9 @@ class Overlay:
         # Start and end of some ranges without keys. A queue, or the removal of a namespace, reads and deletes the first
         # keys of a range repeatedly, and would pass all deleted keys of the base each time.
         self._gaps: dict[bytes, bytes] = {}
+        self._sparse = SparseRanges()
+        self._sweep = (b"", b"", 0)  # the range of the last keys that were deleted in order, and their number
+        self._frozen = 0  # how many of the lowest layers belong to the current commit
 
     @property
     def size_bytes(self) -> int:
@@ -162,6 +206,8 @@ class Overlay:
     def add(self, key: bytes) -> None:
         """Add an absent key to the order."""
         self._top.count_key(key, 1)
+        if self._sparse.edges and key in self._sparse:
+            self._sparse.keys.add(key)
         for start, end in self._gaps.items():
             if start <= key < end:
                 self._gaps[start] = key
@@ -169,6 +215,23 @@ class Overlay:
     def remove(self, key: bytes) -> None:
         """Remove a present key from the order."""
         self._top.count_key(key, -1)
+        if self._sparse.edges and key in self._sparse:
+            self._sparse.keys.remove(key)
+
+    def remove_sorted(self, keys: list[bytes]) -> None:
+        """Remove deleted keys from the order; they are sorted."""
+        self._top.count_deleted(keys)
+        sparse, end = self._sparse, keys[-1] + b"\x00"
+        if sparse.keys.count(keys[0], end):
+            sparse.keys.remove_sorted([key for key in keys if key in sparse])
+        if len(self._top) >= _LAYER_KEYS:
+            self._begin_layer()
+        start, _, deleted = self._sweep if self._sweep[1] <= keys[0] else (keys[0], end, 0)
+        self._sweep = (start, end, deleted + len(keys))
+        if deleted + len(keys) >= _SWEEP_KEYS:
+            self._sweep = (end, end, 0)
+            if (left := self.count(start, end)) <= _SWEEP_KEYS // 2:
+                sparse.add_range(start, end, list(islice(chain.from_iterable(self.runs(start, end)), left)))
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return the number of keys in a range."""
@@ -180,7 +243,8 @@ class Overlay:
         limit, first, is_leading = _FIRST_RUN_KEYS, start, not reverse
         start = self._gaps.get(start, start)
         while end is None or start < end:
-            keys, edge = self._run(start, end, limit, reverse=reverse)
+            low, high = self._sparse.first_part(start, end, reverse=reverse) if self._sparse.edges else (start, end)
+            keys, edge = self._run(low, high, limit, reverse=reverse)
             if is_leading and start > first:
                 self._gaps[first] = keys[0] if keys else start
                 if len(self._gaps) > _MAX_GAPS:
@@ -188,13 +252,21 @@ class Overlay:
             if keys:
                 is_leading = False
                 yield keys
-            if edge is None:
+            if edge is not None:
+                start, end = (start, edge) if reverse else (edge + b"\x00", end)
+            elif low != start:
+                end = low
+            elif high is not None and high != end:
+                start = high
+            else:
                 return
-            start, end = (start, edge) if reverse else (edge + b"\x00", end)
             limit = min(8 * limit, _LONGEST_RUN_KEYS)
 
     def _run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bytes | None]:
         """Return the first keys of a range, and the key up to which they are complete; ``None`` if they are all."""
+        if self._sparse.edges and start in self._sparse:
+            keys = next((self._sparse.keys.runs_back if reverse else self._sparse.keys.runs)(start, end), [])[:limit]
+            return keys, keys[-1] if keys else None
         keys, has_more = self.base.run(start, end, limit, reverse=reverse)
         edges = keys[-1:] if has_more else []
         for layer in reversed(self.layers):
@@ -216,29 +288,45 @@ class Overlay:
     # -- commits -------------------------------------------------------------------------------------------------
 
     def freeze(self) -> None:
-        """Begin a new top layer."""
+        """Assign all layers to the next commit, and begin a new top layer."""
+        self._frozen = len(self.layers)
+        self._begin_layer()
+
+    def frozen_layers(self) -> list[OverlayLayer]:
+        """Return the layers of the current commit, the oldest first."""
+        return self.layers[::-1][: self._frozen]
+
+    def _begin_layer(self) -> None:
         self._top = OverlayLayer()
         self.layers.insert(0, self._top)
 
     def merge_frozen(self, limit: int) -> bool:
-        """Move up to ``limit`` frozen changes to the lowest layer; return whether other frozen layers are left.
+        """Move up to ``limit`` changes from the newest frozen layer to the next one; return whether any could be.
 
         Each failed commit leaves a layer, which would slow down all reads.
         """
-        if len(self.layers) > 2:
-            upper, lowest = self.layers[-2:]
-            for _ in range(min(limit, len(upper))):
-                key, record = upper.popitem()
-                lowest[key] = record
-                if sign := upper.signs.get(key):
-                    upper.count_key(key, -sign)
-                    lowest.count_key(key, sign)
-            if not upper:
-                lowest.size_bytes += self.layers.pop(-2).size_bytes
-        return len(self.layers) > 2
+        if self._frozen < 2:
+            return False
+        lower, upper = self.frozen_layers()[-2:]
+        if upper and len(lower) + len(upper) > _LAYER_KEYS:
+            return False
+        for _ in range(min(limit, len(upper))):
+            key, record = upper.popitem()
+            lower[key] = record
+            if sign := upper.signs.get(key):
+                upper.count_key(key, -sign)
+                lower.count_key(key, sign)
+        if not upper:
+            lower.size_bytes += self.layers.pop(-self._frozen).size_bytes
+            self._frozen -= 1
+        return True
 
-    def renew(self, base: RecordBase) -> OverlayLayer:
-        """Replace the base and the only frozen layer by a base with both; return that layer, to be discarded."""
-        top, frozen = self.layers
-        self.base, self.layers = base, [top]
-        return frozen
+    def renew(self, base: RecordBase) -> list[OverlayLayer | OrderedKeys]:
+        """Replace the base and the frozen layers by a base with both; return what has to be discarded."""
+        unused: list[OverlayLayer | OrderedKeys] = [*self.frozen_layers()]
+        del self.layers[-self._frozen :]
+        self.base, self._frozen = base, 0
+        if self._sparse.edges and not any(layer.ordered[-1].count(b"", None) >= _SWEEP_KEYS for layer in self.layers):
+            unused.append(self._sparse.keys)
+            self._sparse = SparseRanges()
+        return unused

@@ -6,10 +6,7 @@ advance which branch a transaction takes, or whether a pending write creates its
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from raftkv.kvstore.commands import INCREMENT, LOCK, PUT, QUOTA_EXCEEDED, Command, Result
-from raftkv.kvstore.history import Slot
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.records import Records
@@ -45,15 +42,10 @@ class Quota:
         growth = (1, len(self._namespace.strip(key)) + len(new)) if old is None else (0, len(new) - len(old))
         return self._refusal(growth, growth) if growth > (0, 0) else None
 
-    def after(self, slots: Iterable[Slot]) -> Result | None:
+    def after(self) -> Result | None:
         """Return the refusal of a transaction whose changes are made, but not committed."""
-        keys = size_bytes = 0
-        for key, new, old in slots:
-            for sign, record in ((1, new), (-1, old)):
-                if isinstance(record, tuple):
-                    keys += sign
-                    size_bytes += sign * (len(self._namespace.strip(key)) + len(record[0]))
-        return self._refusal((keys, size_bytes), (0, 0))
+        keys, size_bytes = self._records.open_growth()
+        return self._refusal((keys, size_bytes - keys * len(self._namespace.prefix)), (0, 0))
 
     def _refusal(self, growth: tuple[int, int], uncounted: tuple[int, int]) -> Result | None:
         namespace = self._namespace

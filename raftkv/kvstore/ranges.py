@@ -7,8 +7,10 @@ So the time for a page depends on the keys in it, not on the size of the range o
 from __future__ import annotations
 
 import heapq
+from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import islice
+from itertools import accumulate, chain, islice
+from operator import add, itemgetter
 from typing import NamedTuple
 
 from raftkv.kvstore.commands import BY_KEY
@@ -16,6 +18,8 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import prefix_end
 from raftkv.kvstore.read_results import RangePage
 from raftkv.kvstore.records import Records
+
+Item = tuple[bytes, Record]
 
 _AFTER = b"\x00"  # appended to a key, it gives the next possible key
 
@@ -43,15 +47,10 @@ def _looks(
         for key in keys:
             yield key, records.get(key)
         return
-    if records.tombstones.count(start, end):
+    if records.tombstones.size:
         keys = heapq.merge(keys, records.tombstones.keys(start, end, reverse=reverse), reverse=reverse)
     for key in keys:
         yield key, records.get_at(key, revision)
-
-
-def scan(records: Records, start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, Record]]:
-    """Yield up to ``limit`` current records of a range in order; the range may change meanwhile."""
-    return islice(items(records, start, end, 0, reverse=False), max(limit, 0))
 
 
 def page(
@@ -70,6 +69,8 @@ def page(
     :param max_looks: the largest number of keys to check, whether they existed at the revision or not; ``None`` for no
         limit.
     """
+    if not revision:
+        return _current_page(records, start, end, min(limit, max_looks or limit), reverse, max_bytes)
     found: list[tuple[bytes, Record]] = []
     size_bytes = 0
     last = b""
@@ -83,6 +84,25 @@ def page(
             found.append((key, record))
             size_bytes += len(key) + len(record[0])
         last = key
+    return RangePage(found, [], None)
+
+
+def _current_page(
+    records: Records, start: bytes, end: bytes | None, limit: int, reverse: bool, bytes_left: int | None
+) -> RangePage:
+    """Return a page of the current state, without a line of Python for each record."""
+    found: list[Item] = []
+    for run in records.runs(start, end, reverse=reverse):
+        keys = run[: limit - len(found)]
+        values = records.get_all(keys)
+        if bytes_left is not None:
+            sizes = list(map(add, map(len, keys), map(len, map(itemgetter(0), values))))
+            if (size_bytes := sum(sizes)) >= bytes_left:
+                del keys[bisect_left(list(accumulate(sizes, initial=0)), bytes_left) :]
+            bytes_left -= size_bytes
+        found += zip(keys, values, strict=False)
+        if len(keys) < len(run):
+            return RangePage(found, [], found[-1][0] if reverse else run[len(keys)])
     return RangePage(found, [], None)
 
 
@@ -109,18 +129,41 @@ class Selection(NamedTuple):
         )
 
 
-def select(
-    records: Records, start: bytes, end: bytes | None, selection: Selection, *, revision: int, reverse: bool
-) -> Iterator[tuple[bytes, Record]]:
-    """Yield the records of a range within the bounds, sorted by any field. Equal fields are in the order of the keys.
+class RecordSorter:
+    """Sorts records by a field in portions, so that no call takes long. Equal fields keep their order.
 
-    :param reverse: whether the order is descending.
+    :param sort_by: the position of the field.
+    :param wanted: how many of the first records are needed.
+    :ivar count: of the records that it holds.
     """
-    sort_by = selection.sort_by
-    found = items(records, start, end, revision, reverse=reverse and sort_by == BY_KEY)
-    if selection != Selection(sort_by):
-        found = (item for item in found if selection.has(item[1]))
-    return found if sort_by == BY_KEY else iter(sorted(found, key=lambda item: item[1][sort_by], reverse=reverse))
+
+    def __init__(self, sort_by: int, wanted: int, *, reverse: bool) -> None:
+        self.count = 0
+        self._key = lambda item: item[1][sort_by]
+        self._wanted = wanted
+        self._reverse = reverse
+        self._runs: list[list[Item]] = []
+
+    def add(self, portion: list[Item]) -> None:
+        """Add the next records."""
+        if portion:
+            self._runs.append(sorted(portion, key=self._key, reverse=self._reverse))
+            self.count += len(portion)
+
+    def trim(self, size: int) -> Iterator[int]:
+        """Discard records if most are not needed. Yields the length of each portion of work, at most ``size``."""
+        if self.count > 2 * self._wanted:
+            kept: list[Item] = []
+            for portion in self.portions(size):
+                kept += portion
+                yield len(portion)
+            self._runs, self.count = [kept], len(kept)
+
+    def portions(self, size: int) -> Iterator[list[Item]]:
+        """Yield the needed records in order, ``size`` at a time."""
+        merged = islice(heapq.merge(*self._runs, key=self._key, reverse=self._reverse), self._wanted)
+        while portion := list(islice(merged, size)):
+            yield portion
 
 
 def folder_page(
@@ -195,18 +238,18 @@ def quick_count(
 ) -> int | None:
     """Return the same, or ``None`` if more than about ``max_looks`` keys must be checked."""
     present = records.count(start, end)
-    if not revision or revision >= records.revision + bool(records.open_slots):
+    if not revision or revision >= records.revision + records.is_open:
         return present
     looks = present + records.tombstones.count(start, end)
     if looks < records.revision - revision:
         if max_looks is not None and looks > max_looks:
             return None
         return sum(1 for _ in items(records, start, end, revision, reverse=False))
-    behind = records.history.changed_keys(revision)
+    behind = chain(records.open_keys(), records.history.changed_keys(revision))
     changed = list(behind if max_looks is None else islice(behind, max_looks + 1))
     if max_looks is not None and len(changed) > max_looks:
         return None
-    for key in set(records.open_slots).union(changed):
+    for key in set(changed):
         if key >= start and (end is None or key < end):
             present += (records.get_at(key, revision) is not None) - (records.get(key) is not None)
     return present

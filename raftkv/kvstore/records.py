@@ -4,15 +4,19 @@ Each command that changes records uses one revision, which is added to the histo
 immutable values, which the garbage collector stops tracking after its first pass, so that millions of them do not cause
 pauses.
 
+A transaction, a range delete or the end of a lease changes the records in steps, in an *open* revision. Until that is
+committed or reverted, :meth:`Records.get_at` returns the records of the last complete revision.
+
 While a snapshot is taken, the old record is kept whenever a write replaces one that the snapshot has not read yet.
 There is at most one for each key. Without a snapshot this costs one comparison.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, repeat
 from operator import itemgetter
+from typing import cast
 
 from raftkv.checksums import extend
 from raftkv.kvstore import digest
@@ -28,15 +32,26 @@ from raftkv.kvstore.commands import (
     Result,
 )
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.history import History, Previous, Slot, Tombstones
+from raftkv.kvstore.history import History, Tombstones
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.ordered_keys import OrderedKeys
+from raftkv.kvstore.revision_slots import (
+    LargeRevision,
+    Previous,
+    Slot,
+    growth_of,
+    slots_in,
+    sorted_blocks,
+    stored_revision,
+)
+from raftkv.kvstore.work_steps import ShardedDict, Steps, WorkBudget
 
 _TOKEN_OFFSET = digest.TOKEN_OFFSET
 _MODIFIED = digest.MODIFIED
 _VERSION = digest.VERSION
 _CREATED_NOW = digest.CREATED + digest.MODIFIED  # of a new record, whose two revisions are equal
+_BYTES_AS_KEY = 8192  # the checksum of so many bytes takes about as long as deleting a key
 
 
 class _ByKey(dict[bytes, Record]):
@@ -57,12 +72,13 @@ class Records:
     :ivar weight: the sum of the records in the digest.
     :ivar history: the changes of each revision.
     :ivar tombstones: the deleted keys.
-    :ivar open_slots: the changes of the current transaction, by key.
+    :ivar open_slots: the latest changes of the open revision; callers append those of :meth:`change` and
+        :meth:`remove`.
     """
 
     __slots__ = (
         *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "_usage"),
-        *("tombstones", "history", "open_slots", "revision", "weight"),
+        *("_open_blocks", "_open_growth", "tombstones", "history", "open_slots", "revision", "weight"),
     )
 
     def __init__(self, leases: Leases) -> None:
@@ -73,7 +89,9 @@ class Records:
         self.revision = 0
         self.weight = 0
         self.history = History()
-        self.open_slots: dict[bytes, Slot] = {}
+        self.open_slots: list[Slot] = []
+        self._open_blocks = LargeRevision()  # the earlier ones, if there are many
+        self._open_growth = (0, 0)  # of these
         self._leases = leases
         self._usage: NamespaceUsage | None = None
         self._by_key = _ByKey()
@@ -83,7 +101,7 @@ class Records:
         # key on that were replaced since then.
         self._captured_revision = -1
         self._frontier = b""
-        self._preserved: dict[bytes, Record] = {}
+        self._preserved: ShardedDict[Record] = ShardedDict()
 
     # -- reading -------------------------------------------------------------------------------------------------
 
@@ -104,13 +122,20 @@ class Records:
                 record, changed = found, found[2]
             if changed <= revision:
                 return record
-            found = self.open_slots[key][2] if changed > self.revision else self.history.previous(changed, key)
+            found = self._open_slot(key)[2] if changed > self.revision else self.history.previous(changed, key)
         return None
 
     def keys(self, start: bytes, end: bytes | None, *, reverse: bool) -> Iterator[bytes]:
         """Yield the keys of a range in order. The range must not change meanwhile."""
-        runs = self._keys.runs_back if reverse else self._keys.runs
-        return chain.from_iterable(runs(start, end))
+        return chain.from_iterable(self.runs(start, end, reverse=reverse))
+
+    def runs(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[list[bytes]]:
+        """Yield the same keys as lists. The range may change between two lists."""
+        return self._keys.runs_back(start, end) if reverse else self._keys.runs(start, end)
+
+    def get_all(self, keys: Iterable[bytes]) -> list[Record]:
+        """Return the records of existing keys."""
+        return cast("list[Record]", list(map(self._by_key.get, keys)))
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return the number of keys in a range."""
@@ -145,7 +170,7 @@ class Records:
             self.weight += (extend(0, key) + _TOKEN_OFFSET) * weight
             record = self._by_key[key] = (value, revision, revision, 1, 0)
             self._keys.add(key)
-            self.history.note((key, record, self.tombstones.remove(key) if self.tombstones.revisions else None))
+            self.history.note((key, record, self.tombstones.remove(key) if self.tombstones.size else None))
         else:
             old_value, create_revision, mod_revision, version, lease = old
             grown = extend(0, value) - extend(0, old_value) + _MODIFIED * (revision - mod_revision) + _VERSION
@@ -225,7 +250,7 @@ class Records:
     # -- changes of any kind -------------------------------------------------------------------------------------
 
     def change(self, key: bytes, value: bytes, lease: int = NO_LEASE) -> Slot:
-        """Set a key at the next revision. :meth:`commit` or :meth:`revert` must follow.
+        """Set a key at the next revision. The slot must be committed, or added to the open revision.
 
         :param lease: an existing one, or ``KEEP_LEASE``.
         :raises TypeError: key or value is not bytes. Nothing has changed then.
@@ -250,12 +275,13 @@ class Records:
         self._by_key[key] = record
         if record[4]:
             self._leases.attach(record[4], key)
+            self._leases.changing.add(record[4])
         if self._usage is not None:
             self._usage.change(key, old, record)
         return (key, record, before)
 
     def remove(self, key: bytes) -> Slot | None:
-        """Delete a key at the next revision. :meth:`commit` or :meth:`revert` must follow.
+        """Delete a key at the next revision. The slot must be committed, or added to the open revision.
 
         :return: ``None`` if there is no such key. Nothing has changed then.
         :raises TypeError: the key is not bytes. Nothing has changed then.
@@ -278,15 +304,105 @@ class Records:
         """Complete the next revision with the changes that :meth:`change` and :meth:`remove` have returned, and return
         it.
 
-        :param slots: at most one for each key. The list must not be used afterwards.
+        :param slots: at most one for each key.
         """
-        self.history.note_all(slots)
+        self.history.note(stored_revision(slots))
         self.revision += 1
-        self._leases.remove_without_key()
+        if self._leases.changing:
+            self._leases.remove_without_key()
         return self.revision
 
-    def revert(self, slots: Sequence[Slot]) -> None:
-        """Undo uncommitted changes of :meth:`change` and :meth:`remove`."""
+    # -- the open revision ---------------------------------------------------------------------------------------
+
+    @property
+    def is_open(self) -> bool:
+        """Whether there are changes after :attr:`revision`."""
+        return bool(self.open_slots or self._open_blocks.blocks)
+
+    def open_keys(self) -> Iterator[bytes]:
+        """Yield the keys of these changes."""
+        return map(itemgetter(0), chain(self._open_blocks.slots(), self.open_slots))
+
+    def open_growth(self) -> tuple[int, int]:
+        """Return how many keys they add, and how many bytes of stored keys and values."""
+        keys, size_bytes = growth_of(self.open_slots)
+        return keys + self._open_growth[0], size_bytes + self._open_growth[1]
+
+    def _open_slot(self, key: bytes) -> Slot:
+        return self._open_blocks.find(key) or self.open_slots[[*map(itemgetter(0), self.open_slots)].index(key)]
+
+    def remove_runs(
+        self,
+        runs: Iterable[list[bytes]],
+        budget: WorkBudget,
+        check: Callable[[list[bytes], list[Record]], None] | None = None,
+    ) -> Steps[int]:
+        """Delete existing keys in the open revision; return their number.
+
+        :param runs: the keys in order.
+        :param check: called with each portion of keys and records before they are deleted.
+        """
+        count, size = 0, budget.portion_keys
+        for run in runs:
+            for start in range(0, len(run), size):
+                keys = run[start : start + size]
+                olds = self.get_all(keys)
+                if check is not None:
+                    check(keys, olds)
+                self._remove_portion(keys, olds)
+                if len(self.open_slots) >= max(size, 2):
+                    self._seal_open_slots()
+                count += len(keys)
+                yield from budget.spend(len(keys) + sum(map(len, map(itemgetter(0), olds))) // _BYTES_AS_KEY)
+        return count
+
+    def _remove_portion(self, keys: list[bytes], olds: list[Record]) -> None:
+        """Do the same as :meth:`remove` for each key, in a third of the time."""
+        by_key, usage, is_captured = self._by_key, self._usage, self._captured_revision >= 0
+        for key, old in zip(keys, olds, strict=True):
+            del by_key[key]
+            if usage is not None:
+                usage.change(key, old, None)
+            if is_captured:
+                self._preserve(key, old)
+            if lease := old[4]:
+                self._leases.detach(lease, key)
+        self._keys.remove_sorted(keys)
+        self.tombstones.add_sorted(keys, self.revision + 1)
+        self.weight -= digest.records_sum(keys, olds)
+        self.open_slots += zip(keys, repeat(None), olds)
+
+    def _seal_open_slots(self) -> None:
+        self._open_growth = self.open_growth()
+        self._open_blocks.extend(sorted_blocks(self.open_slots))
+        self.open_slots.clear()
+
+    def commit_open(self, budget: WorkBudget) -> Steps[None]:
+        """Complete the open revision, if it has changes."""
+        if self._leases.changing:
+            yield from self._leases.remove_many_without_key(budget)
+        if self._open_blocks.blocks:
+            self._seal_open_slots()
+            self.history.note((self._open_blocks, None, None))
+            self._open_blocks, self._open_growth = LargeRevision(), (0, 0)
+            self.revision += 1
+        elif self.open_slots:
+            self.commit(self.open_slots)
+            self.open_slots.clear()
+
+    def revert_open(self, budget: WorkBudget) -> Steps[None]:
+        """Undo the changes of the open revision."""
+        self._revert(self.open_slots)
+        self.open_slots.clear()
+        while self._open_blocks.blocks:
+            slots = list(slots_in(self._open_blocks.pop()))
+            self._revert(slots)
+            keys, size_bytes = growth_of(slots)
+            self._open_growth = (self._open_growth[0] - keys, self._open_growth[1] - size_bytes)
+            yield from budget.spend(len(slots) + abs(size_bytes) // _BYTES_AS_KEY)
+        yield from self._leases.remove_many_without_key(budget)
+
+    def _revert(self, slots: Sequence[Slot]) -> None:
         for key, record, before in reversed(slots):
             token = digest.token(key)
             old = before if type(before) is tuple else None
@@ -311,7 +427,6 @@ class Records:
                 self.tombstones.remove(key)
             elif type(before) is int:
                 self.tombstones.add(key, before)
-        self._leases.remove_without_key()
 
     def _preserve(self, key: bytes, old: Record) -> None:
         if old[2] <= self._captured_revision and key >= self._frontier:
@@ -336,17 +451,19 @@ class Records:
         return self._draw(self._keys.share())
 
     def _draw(self, blocks: Iterator[list[bytes]]) -> Iterator[tuple[bytes, Record]]:
-        live = self._by_key
+        live, revision = self._by_key, self._captured_revision
         for key in chain.from_iterable(blocks):
             self._frontier = key
             # The record is either unchanged, or was kept when it was replaced or deleted.
-            record = self._preserved.pop(key, None)
-            yield key, live[key] if record is None else record
+            record = live.get(key)
+            if record is None or record[2] > revision:
+                record = self._preserved.pop(key) or live[key]
+            yield key, record
 
     def end_capture(self) -> None:
         """Stop keeping old records for a snapshot."""
         self._captured_revision = -1
-        self._preserved = {}
+        self._preserved = ShardedDict()
         self._keys.unshare()
         self.history.end_capture()
 
@@ -370,14 +487,6 @@ class Records:
         self._keys.extend(keys)
         self._by_key.update(zip(keys, records, strict=True))
 
-    def take_past(self, history: History, tombstones: dict[bytes, int]) -> None:
-        """Use the history of a snapshot.
-
-        :param tombstones: the deleted keys, with the revisions that deleted them.
-        """
-        self.history = history
-        self.tombstones.restore(tombstones)
-
     def begin_anew(self, revision: int) -> None:
         """Continue at a later revision without changes, and discard the history."""
         self.revision = revision
@@ -389,5 +498,10 @@ class Records:
         by_key = self._by_key
         for _ in range(min(limit, len(by_key))):
             by_key.popitem()
-        left = [self._keys.discard(limit), self.tombstones.discard(limit), self.history.discard(limit)]
-        return bool(by_key) or any(left)
+        return any([bool(by_key), self._keys.discard(limit), self._discard_past(limit)])
+
+    def _discard_past(self, limit: int) -> bool:
+        if self._open_blocks.blocks:
+            self.history.note((self._open_blocks, None, None))
+            self._open_blocks = LargeRevision()
+        return any([self.tombstones.discard(limit), self.history.discard(limit)])

@@ -158,11 +158,12 @@ class Sessions:
         self,
         commands: Sequence[Command],
         now_ms: int,
+        results: list[Result],
         *,
         put: Callable[[Command], Result],
         other: Callable[[Command], Result],
-    ) -> list[Result]:
-        """Execute the commands of an entry, and return their results.
+    ) -> None:
+        """Execute the commands of an entry, and append their results.
 
         Most commands of an entry with sessions are plain puts with consecutive numbers of one client. For these,
         :meth:`touch` and :meth:`remember` are written out here, with one update of the digest for several commands.
@@ -170,7 +171,6 @@ class Sessions:
         :param put: executes a plain ``PUT``.
         :param other: executes any other command, with its session if it has one.
         """
-        results: list[Result] = []
         pack, present, session, grown = self._pack, None, None, 0
         for command in commands:
             if command[0] == SESSION:
@@ -201,7 +201,6 @@ class Sessions:
             session, grown = None, 0
             results.append(other(command))
         self._add(session, grown)
-        return results
 
     def _add(self, session: Session | None, grown: int) -> None:
         """Add to the sum of a session in the digest."""

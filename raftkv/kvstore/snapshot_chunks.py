@@ -34,9 +34,10 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import Authorship
 from raftkv.kvstore.digest import DigestedTable, Record
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
-from raftkv.kvstore.history import Mark, Slot
+from raftkv.kvstore.history import Mark
 from raftkv.kvstore.leases import Leases, PackedLease
 from raftkv.kvstore.locks import PackedTicket
+from raftkv.kvstore.revision_slots import Slot
 from raftkv.kvstore.sessions import PackedSession
 
 SNAPSHOT_VERSION: Final = 2  #: at feature level 0
@@ -167,7 +168,7 @@ class SnapshotView:
         *,
         header: SnapshotHeader,
         records: Iterator[tuple[bytes, Record]],
-        history: Iterator[tuple[int, list[Slot]]],
+        history: Iterator[tuple[int, Slot | None]],
         leases: Iterator[PackedLease],
         tickets: Iterator[PackedTicket],
         marks: Sequence[Mark],
@@ -256,10 +257,11 @@ class SnapshotView:
 
     def _changes(self) -> Iterator[tuple[Any, ...]]:
         oldest = self.header.compact_revision
-        for revision, slots in self._history:
-            if not slots:
+        for revision, slot in self._history:
+            if slot is None:
                 yield (revision,)
-            for key, record, previous in reversed(slots):
+            else:
+                key, record, previous = slot
                 # Nodes remember deletions before the compact revision for different times; leave them out.
                 known = previous if type(previous) is not int or previous >= oldest else None
                 yield (revision, key, known, record is None)

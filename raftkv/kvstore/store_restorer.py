@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 import msgpack
@@ -13,10 +14,11 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
-from raftkv.kvstore.history import SEGMENT_REVISIONS, History, Previous, RevisionTimes, Slot
+from raftkv.kvstore.history import SEGMENT_REVISIONS, History, RevisionTimes
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.records import Records
+from raftkv.kvstore.revision_slots import Block, LargeRevision, Previous, Slot, sorted_blocks, stored_revision
 from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import (
     ACCOUNTS,
@@ -34,6 +36,7 @@ from raftkv.kvstore.snapshot_chunks import (
     account_tables,
 )
 from raftkv.kvstore.store import Store
+from raftkv.kvstore.work_steps import PORTION_KEYS, ShardedDict
 
 
 class Restorer:
@@ -197,79 +200,88 @@ class HistoryRestorer:
         self._records = records
         self._revision = revision
         self._oldest = max(compact_revision, 1)
-        self._next = revision  # the revision whose changes are expected
+        self._current = revision + 1  # the revision of the last change so far
         self._slots: list[Slot] = []  # of this revision, the last one first
-        self._in_revision = False
-        self._segment: list[tuple[Any, Any, Any]] = []  # the newest first
+        self._blocks: list[Block] = []  # with its later slots, if there are many; likewise
+        self._segment: list[Block] = []  # the newest first
         self._segments: deque[tuple[list[Any], int]] = deque()
-        self._before: dict[bytes, Previous] = {}  # what keys were before the changes so far
-        self._tombstones: dict[bytes, int] = {}
-        self._unexplained: set[bytes] = set()  # keys with a record of a revision that has not come yet
+        self._expected: ShardedDict[Previous] = ShardedDict()  # the states of keys whose changes have yet to come
 
     def feed(self, changes: Iterable[tuple[Any, ...]]) -> None:
         """Process further changes.
 
         :raises ValueError: they do not follow the previous ones; likewise :exc:`TypeError`.
         """
+        slots, segment, expected, oldest = self._slots, self._segment, self._expected, self._oldest
         for change in changes:
             revision = change[0]
-            if self._in_revision and revision != self._next:
-                self._end_revision()
-            if revision != self._next or revision < self._oldest or (self._in_revision and not self._slots):
-                raise ValueError(f"revision {revision!r} follows {self._next + 1}")
-            self._in_revision = True
-            if len(change) > 1:
-                self._slots.append(self._slot(*change))
+            if revision != self._current or not slots or len(change) == 1:
+                if revision != self._current - 1 or revision < oldest:
+                    raise ValueError(f"revision {revision!r} follows {self._current}")
+                self._current = revision
+                if len(slots) == 1 and not self._blocks:
+                    segment.append(slots.pop())
+                else:
+                    self._end_revision()
+                if len(segment) >= SEGMENT_REVISIONS:
+                    self._end_segment()
+                if len(change) == 1:
+                    segment.append(stored_revision(()))
+                    continue
+            elif len(slots) == PORTION_KEYS:
+                self._end_block()
+            _, key, previous, deleted = change
+            since = expected.pop(key) or self._records.get(key)
+            record = since if deleted is False and type(since) is tuple and since[2] == revision else None
+            if record is None:
+                self._check_deletion(revision, key, since, deleted)
+            if previous is not None or record is None or record[3] != 1:
+                if not _can_precede(previous, record, revision):
+                    raise ValueError(f"before revision {revision}, {key!r} cannot have been {previous!r}")
+                if (previous if type(previous) is int else previous[2]) >= oldest:
+                    expected[key] = previous
+            slots.append((key, record, previous))
 
     def finish(self) -> None:
         """Add the history to the records.
 
         :raises ValueError: it is incomplete.
         """
-        if self._in_revision:
-            self._end_revision()
-        if self._next >= self._oldest:
-            raise ValueError(f"it ends at revision {self._next + 1}, not at {self._oldest}")
-        if self._unexplained:
-            raise ValueError(f"it has no change with the previous record of {min(self._unexplained)!r}")
+        if self._current > self._oldest:
+            raise ValueError(f"it ends at revision {self._current}, not at {self._oldest}")
+        if (key := min(self._expected, default=None)) is not None:
+            raise ValueError(f"it has no change with the previous record of {key!r}")
+        self._end_revision()
         self._end_segment()
-        history = History.restored(self._segments, self._revision + 1)
-        self._records.take_past(history, self._tombstones)
+        self._records.history = History.restored(self._segments, self._revision + 1)
 
-    def _slot(self, revision: int, key: bytes, previous: Previous, deleted: bool) -> Slot:
-        since = self._before[key] if key in self._before else self._records.get(key)
-        if deleted is True and (since == revision or (since is None and key not in self._before)):
-            if since is None:
-                self._tombstones[key] = revision
-            record = None
-        elif deleted is False and type(since) is tuple and since[2] == revision:
-            record = since
-        else:
+    def _check_deletion(self, revision: int, key: bytes, since: Previous, deleted: bool) -> None:
+        """Accept a change that is no put of the record ``since`` only as a deletion, and add its tombstone."""
+        tombstones = self._records.tombstones
+        if deleted is True and since is None and type(key) is bytes and tombstones.revisions.get(key) is None:
+            tombstones.add(key, self._current)
+        elif deleted is not True or since != revision:
             raise ValueError(
                 f"revision {revision} cannot have been a change of {key!r}, which was {since!r} afterwards"
             )
-        if not _can_precede(previous, record, revision):
-            raise ValueError(f"before revision {revision}, {key!r} cannot have been {previous!r}")
-        self._before[key] = previous
-        if since is not None:
-            self._unexplained.discard(key)
-        if previous is not None and (previous[2] if isinstance(previous, tuple) else previous) >= self._oldest:
-            self._unexplained.add(key)
-        return (key, record, previous)
+
+    def _end_block(self) -> None:
+        self._blocks += reversed(sorted_blocks(self._slots[::-1]))
+        self._slots.clear()
 
     def _end_revision(self) -> None:
-        self._in_revision = False
-        slots, self._slots = self._slots, []
-        slots.reverse()
-        self._segment.append(slots[0] if len(slots) == 1 else (slots, None, None))
-        self._next -= 1
-        if len(self._segment) == SEGMENT_REVISIONS:
-            self._end_segment()
+        if self._blocks:
+            self._end_block()
+            self._segment.append((LargeRevision(reversed(self._blocks)), None, None))
+            self._blocks = []
+        elif self._slots:
+            self._segment.append(stored_revision(self._slots[::-1]))
+            self._slots.clear()
 
     def _end_segment(self) -> None:
-        segment = [part for slot in reversed(self._segment) for part in slot]
-        self._segments.appendleft((segment, sum(len(slot[1][0]) for slot in self._segment if slot[1] is not None)))
-        self._segment = []
+        segment = list(chain.from_iterable(reversed(self._segment)))
+        self._segments.appendleft((segment, sum([len(record[0]) for record in segment[1::3] if record])))
+        self._segment.clear()
 
 
 def _can_precede(previous: Previous, record: Record | None, revision: int) -> bool:

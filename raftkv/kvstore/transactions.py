@@ -6,18 +6,21 @@ revision was compacted (B33), all changes are undone, and the result says why. E
 the compact revision, not on how much memory of old revisions a node has freed.
 
 With ``ETCD_RULES``, all conditions are checked first, also those of nested transactions, by the rules of etcd.
+
+Operations and conditions on ranges run in steps, see :mod:`raftkv.kvstore.work_steps`.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from raftkv.errors import Compacted
 from raftkv.kvstore import ranges
 from raftkv.kvstore.commands import (
     ANSWER_TOO_LARGE,
     ANY,
+    BY_KEY,
     COMPACTED,
     COMPLETE,
     COUNT_ONLY,
@@ -57,11 +60,16 @@ from raftkv.kvstore.commands import (
     Result,
 )
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.history import Slot
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import OF_KEY
-from raftkv.kvstore.read_results import RangePage
+from raftkv.kvstore.ranges import Item
 from raftkv.kvstore.records import Records
+from raftkv.kvstore.work_steps import Steps, WorkBudget
+
+_PUT_RESULT: Final = (PUT,)
+_FIRST_PORTION_KEYS: Final = 8  # many reads end early
+_COUNT_KEYS: Final = 32  # counting a range takes as long as reading so many keys,
+_COUNTED_AS_KEY: Final = 1024  # and one more for so many keys in it
 
 
 class _Refused(Exception):
@@ -73,99 +81,131 @@ class TransactionExecution:
 
     :param compact_revision: the oldest revision that can be read.
     :param now_ms: cluster time.
-    :param max_read_bytes: of keys and values; ``None`` for no limit, if the transaction is not in the log.
+    :param read_revision: for a transaction that is not in the log, the revision that it reads. It may not write, and
+        has no limit of size.
     :param check_quota: returns the result that refuses the changes of the transaction, or ``None``.
     """
 
     def __init__(
         self,
-        *,
         records: Records,
         leases_and_locks: LeasesAndLocks,
+        budget: WorkBudget,
         compact_revision: int,
         now_ms: int,
-        max_read_bytes: int | None = MAX_READ_BYTES,
-        check_quota: Callable[[Iterable[Slot]], Result | None] | None = None,
+        check_quota: Callable[[], Result | None] | None = None,
+        *,
+        read_revision: int | None = None,
     ) -> None:
         self._check_quota = check_quota
         self._records = records
         self._leases_and_locks = leases_and_locks
+        self._budget = budget
         self._compact_revision = compact_revision
         self._now_ms = now_ms
-        self._max_read_bytes = max_read_bytes
+        self._is_logged = read_revision is None
+        self._revision = self._oldest_read = read_revision or 0
         self._read_bytes = 0
+        self._written: set[bytes] = set()  # without the keys of deleted ranges
+        self._has_deleted_range = False
         self._has_etcd_rules = False
-        self._decisions: deque[bool] = deque()  # with etcd's rules: whether each transaction succeeds, in their order
+        self._decisions: list[bool] = []  # with etcd's rules: whether each transaction succeeds, in their order
 
-    def carry_out(self, command: Command) -> Result:
+    def carry_out(self, command: Command) -> Steps[Result]:
         """Execute a ``TXN`` and return its result.
 
         :raises ValueError: it is malformed; likewise :exc:`TypeError`. All changes are undone then.
         """
         records, last_number = self._records, self._leases_and_locks.last_number
-        slots = records.open_slots
         if len(command) == 6:
             if command[5] != ETCD_RULES:
                 raise ValueError(f"unknown flags of a transaction: {command[5]!r}")
             command = command[:5]
             self._has_etcd_rules = True
-            self._decide(command, 1)
+            yield from self._decide(command, 1)
         try:
-            succeeded, results = self._run(command, 1)
-            if slots and self._max_read_bytes is None:
-                raise ValueError("only a transaction of the log may write")
-            if self._check_quota is not None and (refusal := self._check_quota(slots.values())):
+            succeeded, results = yield from self._run(command, 1)
+            if self._check_quota is not None and (refusal := self._check_quota()):
                 raise _Refused(refusal)
-        except BaseException as error:
-            records.revert(list(slots.values()))
-            self._leases_and_locks.last_number = last_number
+        except Exception as error:
+            if self._is_logged:
+                yield from records.revert_open(self._budget)
+                self._leases_and_locks.last_number = last_number
             if not isinstance(error, _Refused):
                 raise
             answer: Result = error.args[0]
             return answer
-        else:
-            revision = records.commit(list(slots.values())) if slots else records.revision
-            return (OK, revision, succeeded, results)
-        finally:
-            slots.clear()
+        if self._is_logged:
+            yield from records.commit_open(self._budget)
+        return (OK, self._revision or records.revision, succeeded, results)
 
-    def _run(self, command: Command, depth: int) -> tuple[bool, Result]:
+    def note_compaction(self, compact_revision: int) -> None:
+        """Update the compact revision between two steps of a transaction that is not in the log.
+
+        :raises Compacted: the transaction cannot continue.
+        """
+        self._compact_revision = compact_revision
+        if self._oldest_read < compact_revision:
+            raise Compacted(compact_revision)
+
+    def _run(self, command: Command, depth: int) -> Steps[tuple[bool, Result]]:
         _, _, _, success, failure = command
-        succeeded = self._decisions.popleft() if self._has_etcd_rules else self._succeeds(command, depth)
-        return succeeded, tuple([self._carry_out(each, depth) for each in (success if succeeded else failure)])
+        succeeded = self._decisions.pop(0) if self._has_etcd_rules else (yield from self._succeeds(command, depth))
+        operations = success if succeeded else failure
+        results: list[Result] = []
+        for operation in operations:
+            code = operation[0]
+            if operation[1] != 0:
+                raise ValueError(f"unknown namespace {operation[1]!r}")
+            if not self._is_logged and code not in (GET, RANGE, TXN):
+                raise ValueError("only a transaction of the log may write")
+            if code == PUT and len(operation) == 4:
+                self._change(operation[2], operation[3], NO_LEASE)
+                results.append(_PUT_RESULT)
+            elif code == RANGE:
+                results.append((yield from self._range(*operation[2:])))
+            elif code == DELETE_RANGE:
+                results.append((yield from self._delete_range(*operation[2:])))
+            elif code == TXN:
+                results.append((TXN, *(yield from self._run(operation, depth + 1))))
+            else:
+                results.append(self._carry_out(operation))
+        return succeeded, tuple(results)
 
     # -- conditions ----------------------------------------------------------------------------------------------
 
-    def _succeeds(self, command: Command, depth: int) -> bool:
+    def _succeeds(self, command: Command, depth: int) -> Steps[bool]:
         _, namespace, compares, _, _ = command
         if namespace != 0 or depth > MAX_DEPTH:
             raise ValueError(f"not a transaction of this namespace and depth: {namespace!r}, {depth}")
-        # A list, so that all are evaluated: a malformed one is always an error.
-        return all(tuple([self._holds(*compare) for compare in compares]))
+        succeeds = True
+        for target, operator, key, end, operand in compares:  # all of them: a malformed one is always an error
+            if type(target) is not int or not TARGET_VALUE <= target <= TARGET_LEASE:
+                raise ValueError(f"unknown target {target!r}")
+            if end is not None:
+                succeeds &= yield from self._holds_in_range(target, operator, key, end, operand)
+            elif record := self._record(key, self._revision):
+                succeeds &= _compare(record[target], operator, operand)
+            else:
+                succeeds &= self._holds_missing(target, operator, operand)
+        return succeeds
 
-    def _decide(self, command: Command, depth: int) -> None:
+    def _decide(self, command: Command, depth: int) -> Steps[None]:
         """Check the conditions of a transaction, and of the nested ones that will be executed."""
-        succeeded = self._succeeds(command, depth)
+        succeeded = yield from self._succeeds(command, depth)
         self._decisions.append(succeeded)
         for operation in command[3] if succeeded else command[4]:
             if operation[0] == TXN:
-                self._decide(operation, depth + 1)
+                yield from self._decide(operation, depth + 1)
 
-    def _holds(self, target: int, operator: int, key: bytes, end: bytes | None, operand: Any) -> bool:
-        if type(target) is not int or not TARGET_VALUE <= target <= TARGET_LEASE:
-            raise ValueError(f"unknown target {target!r}")
-        if end is None:
-            record = self._records.get(key)
-            return (
-                self._holds_missing(target, operator, operand)
-                if record is None
-                else _compare(record[target], operator, operand)
-            )
+    def _holds_in_range(self, target: int, operator: int, start: bytes, end: bytes, operand: Any) -> Steps[bool]:
         is_empty = True
-        for _, record in ranges.items(self._records, key, end or None, 0, reverse=False):
-            is_empty = False
-            if not _compare(record[target], operator, operand):
-                return False
+        for portion in self._portions(start, end, self._revision):
+            yield from self._budget.spend(1)
+            for _, record in portion:
+                is_empty = False
+                if not _compare(record[target], operator, operand):
+                    return False
         return self._holds_missing(target, operator, operand) if is_empty and self._has_etcd_rules else True
 
     def _holds_missing(self, target: int, operator: int, operand: Any) -> bool:
@@ -176,10 +216,9 @@ class TransactionExecution:
 
     # -- operations ----------------------------------------------------------------------------------------------
 
-    def _carry_out(self, operation: Operation, depth: int) -> Result:
-        code, namespace = operation[:2]
-        if namespace != 0:
-            raise ValueError(f"unknown namespace {namespace!r}")
+    def _carry_out(self, operation: Operation) -> Result:
+        """Execute an operation on one key."""
+        code = operation[0]
         if code == PUT:
             return self._put(*operation[2:])
         if code == GET:
@@ -187,14 +226,8 @@ class TransactionExecution:
         if code == DELETE:
             _, _, key = operation
             return (DELETE, self._remove(key))
-        if code == RANGE:
-            return self._range(*operation[2:])
-        if code == DELETE_RANGE:
-            return self._delete_range(*operation[2:])
         if code == INCREMENT:
             return self._increment(*operation[2:])
-        if code == TXN:
-            return (TXN, *self._run(operation, depth + 1))
         raise ValueError(f"unknown operation {code!r}")
 
     def _put(self, key: bytes, value: bytes | None, expect: int = ANY, lease: int = NO_LEASE) -> Result:
@@ -206,10 +239,13 @@ class TransactionExecution:
         if expect == EXISTS and self._records.get(key) is None:
             raise _Refused((PRECONDITION_FAILED, 0))
         self._change(key, self._records.value_for(key, value, expect), lease)
-        return (PUT,)
+        return _PUT_RESULT
 
     def _change(self, key: bytes, value: bytes, lease: int) -> None:
-        self._records.open_slots[key] = self._records.change(key, value, lease)
+        if self._has_deleted_range or key in self._written:
+            self._refuse_twice(key)
+        self._records.open_slots.append(self._records.change(key, value, lease))
+        self._written.add(key)
 
     def _increment(self, key: bytes, by: int, ttl_ms: int = 0) -> Result:
         record = self._records.get(key)
@@ -224,49 +260,17 @@ class TransactionExecution:
     def _get(self, key: bytes, revision: int = 0) -> Result:
         if revision:
             self._check_revision(revision)
-        record = self._records.get_at(key, revision) if revision else self._records.get(key)
+        record = self._record(key, revision or self._revision)
         if record is not None:
             self._count_read(len(key) + len(record[0]))
         return (GET, record)
 
-    def _range(self, start: bytes, end: bytes, limit: int, flags: int, revision: int = 0, *selection: int) -> Result:
-        if revision:
-            self._check_revision(revision)
-        count = ranges.count(self._records, start, end or None, revision)
-        if flags & COUNT_ONLY:
-            return (RANGE, (), count, None)
-        if flags & COMPLETE:
-            return self._complete_range(start, end, limit, flags, revision, ranges.Selection(*selection), count)
-        found: RangePage = ranges.page(
-            self._records,
-            start,
-            end or None,
-            limit,
-            revision=revision,
-            reverse=bool(flags & REVERSE),
-            max_bytes=MAX_RANGE_BYTES,
-        )
-        items = [(key, (b"", *record[1:])) for key, record in found.items] if flags & KEYS_ONLY else found.items
-        self._count_read(sum([len(key) + len(record[0]) for key, record in items]))
-        return (RANGE, tuple(items), count, found.next)
-
-    def _complete_range(
-        self, start: bytes, end: bytes, limit: int, flags: int, revision: int, selection: ranges.Selection, count: int
-    ) -> Result:
-        found: list[tuple[bytes, Record]] = []
-        for key, record in ranges.select(
-            self._records, start, end or None, selection, revision=revision, reverse=bool(flags & REVERSE)
-        ):
-            if limit and len(found) == limit:
-                return (RANGE, tuple(found), count, True)
-            shown = (b"", *record[1:]) if flags & KEYS_ONLY else record
-            self._count_read(len(key) + len(shown[0]) + RECORD_BYTES)
-            found.append((key, shown))
-        return (RANGE, tuple(found), count, False)
+    def _record(self, key: bytes, revision: int) -> Record | None:
+        return self._records.get_at(key, revision) if revision else self._records.get(key)
 
     def _count_read(self, size_bytes: int) -> None:
         self._read_bytes += size_bytes
-        if self._max_read_bytes is not None and self._read_bytes > self._max_read_bytes:
+        if self._is_logged and self._read_bytes > MAX_READ_BYTES:
             raise _Refused((ANSWER_TOO_LARGE,))
 
     def _remove(self, key: bytes) -> bool:
@@ -276,19 +280,13 @@ class TransactionExecution:
         slot = self._records.remove(key)
         if slot is None:
             return False
-        self._records.open_slots[key] = slot
+        self._records.open_slots.append(slot)
+        self._written.add(key)
         return True
 
-    def _delete_range(self, start: bytes, end: bytes, flags: int = 0) -> Result:
-        found = list(ranges.items(self._records, start, end or None, 0, reverse=False))
-        for key, record in found:
-            if flags & PREVIOUS:
-                self._count_read(len(key) + len(record[0]) + RECORD_BYTES)
-            self._remove(key)
-        return (DELETE_RANGE, len(found), tuple(found)) if flags & PREVIOUS else (DELETE_RANGE, len(found))
-
     def _refuse_twice(self, key: bytes) -> None:
-        if key in self._records.open_slots:
+        records = self._records
+        if key in self._written or records.tombstones.revisions.get(key) == records.revision + 1:
             raise _Refused((TRANSACTION_REFUSED,))
 
     def _check_revision(self, revision: int) -> None:
@@ -298,6 +296,122 @@ class TransactionExecution:
             raise _Refused((FUTURE_REVISION, self._records.revision))
         if revision < self._compact_revision:
             raise _Refused((COMPACTED, self._compact_revision))
+        self._oldest_read = min(self._oldest_read, revision)
+
+    # -- operations on ranges ------------------------------------------------------------------------------------
+
+    def _portions(self, start: bytes, end: bytes, revision: int, *, reverse: bool = False) -> Iterator[list[Item]]:
+        """Yield the records of a range as short or empty lists, and count that work; the caller ends the step."""
+        budget, high = self._budget, end or None
+        size = min(_FIRST_PORTION_KEYS, budget.portion_keys)
+        while True:
+            items, _, place = ranges.page(
+                self._records,
+                start,
+                high,
+                size,
+                revision=revision,
+                reverse=reverse,
+                max_bytes=MAX_RANGE_BYTES,
+                max_looks=size,
+            )
+            budget.left -= size
+            yield items
+            if place is None:
+                return
+            start, high = (start, place) if reverse else (place, high)
+            size = min(8 * size, budget.portion_keys)
+
+    def _range(self, start: bytes, end: bytes, limit: int, flags: int, revision: int = 0, *order: int) -> Steps[Result]:
+        if revision:
+            self._check_revision(revision)
+        revision = revision or self._revision
+        count = yield from self._count(start, end, revision)
+        if flags & COUNT_ONLY:
+            return (RANGE, (), count, None)
+        if flags & COMPLETE:
+            # Each record counts as RECORD_BYTES or more, so more than these are too large in any case.
+            most = MAX_READ_BYTES // RECORD_BYTES if self._is_logged else count
+            selection, wanted = ranges.Selection(*order), min(limit or most, most) + 1
+            portions = yield from self._select(start, end, revision, selection, wanted, reverse=bool(flags & REVERSE))
+            found, has_more = yield from self._complete_range(portions, limit, flags)
+            return (RANGE, tuple(found), count, has_more)
+        found, place = yield from self._page(start, end, revision, limit, reverse=bool(flags & REVERSE))
+        items = [(key, (b"", *record[1:])) for key, record in found] if flags & KEYS_ONLY else found
+        self._count_read(sum([len(key) + len(record[0]) for key, record in items]))
+        return (RANGE, tuple(items), count, place)
+
+    def _count(self, start: bytes, end: bytes, revision: int) -> Steps[int]:
+        records, budget = self._records, self._budget
+        looks = budget.portion_keys if 0 < revision < records.revision + records.is_open else 0
+        count = ranges.quick_count(records, start, end or None, revision, max_looks=looks)
+        yield from budget.spend(_COUNT_KEYS + looks + (count or 0) // _COUNTED_AS_KEY)
+        if count is None:
+            count = 0
+            for portion in self._portions(start, end, revision):
+                count += len(portion)
+                yield from budget.spend(1)
+        return count
+
+    def _page(
+        self, start: bytes, end: bytes, revision: int, limit: int, *, reverse: bool
+    ) -> Steps[tuple[list[Item], bytes | None]]:
+        """Return the first records of a range, and the position of the next page."""
+        found: list[Item] = []
+        size_bytes = 0
+        for portion in self._portions(start, end, revision, reverse=reverse):
+            yield from self._budget.spend(1)
+            for item in portion:
+                if len(found) >= limit or size_bytes >= MAX_RANGE_BYTES:
+                    return found, (found[-1] if reverse else item)[0]
+                found.append(item)
+                size_bytes += len(item[0]) + len(item[1][0])
+        return found, None
+
+    def _select(
+        self, start: bytes, end: bytes, revision: int, selection: ranges.Selection, wanted: int, *, reverse: bool
+    ) -> Steps[Iterator[list[Item]]]:
+        """Return portions with at least the first ``wanted`` records within the bounds, in the selected order."""
+        budget, sort_by = self._budget, selection.sort_by
+        portions = self._portions(start, end, revision, reverse=reverse and sort_by == BY_KEY)
+        if selection != ranges.Selection(sort_by):
+            portions = ([item for item in portion if selection.has(item[1])] for portion in portions)
+        if sort_by == BY_KEY:
+            return portions
+        sorter = ranges.RecordSorter(sort_by, wanted, reverse=reverse)
+        for portion in portions:
+            sorter.add(portion)
+            yield from budget.spend(1)
+            for moved in sorter.trim(budget.portion_keys):
+                yield from budget.spend(moved)
+        return sorter.portions(budget.portion_keys)
+
+    def _complete_range(self, portions: Iterator[list[Item]], limit: int, flags: int) -> Steps[tuple[list[Item], bool]]:
+        found: list[Item] = []
+        for portion in portions:
+            yield from self._budget.spend(len(portion))
+            for key, record in portion:
+                if limit and len(found) == limit:
+                    return found, True
+                shown = (b"", *record[1:]) if flags & KEYS_ONLY else record
+                self._count_read(len(key) + len(shown[0]) + RECORD_BYTES)
+                found.append((key, shown))
+        return found, False
+
+    def _delete_range(self, start: bytes, end: bytes, flags: int = 0) -> Steps[Result]:
+        found: list[Item] = []
+
+        def check(keys: list[bytes], olds: list[Record]) -> None:
+            if flags & PREVIOUS or not self._written.isdisjoint(keys):
+                for key, record in zip(keys, olds, strict=True):  # the first key that fails decides the error
+                    if flags & PREVIOUS:
+                        self._count_read(len(key) + len(record[0]) + RECORD_BYTES)
+                        found.append((key, record))
+                    self._refuse_twice(key)
+
+        self._has_deleted_range = True
+        count = yield from self._records.remove_runs(self._records.runs(start, end or None), self._budget, check)
+        return (DELETE_RANGE, count, tuple(found)) if flags & PREVIOUS else (DELETE_RANGE, count)
 
 
 def _compare(found: Any, operator: int, operand: Any) -> bool:

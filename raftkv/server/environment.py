@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import IBatchWorker, Identity, IDisk, IForwarder, IPeerTransport, IStorage
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
+from raftkv.kvstore.work_steps import STEP_KEYS
 from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
@@ -52,6 +53,8 @@ class Environment:
     :ivar log_settings: settings of the log on disk; tests use small segments.
     :ivar trailing_entries: entries before a snapshot's index that stay in the log; few in tests.
     :ivar digest_interval: number of indexes between two digests of the state; equal on all nodes, smaller in tests.
+    :ivar step_keys: keys that a long command reads or deletes in one turn; few in tests.
+    :ivar step_seconds: time between two such turns; only simulations wait.
     :ivar raft_bounds: overrides of :class:`~raftkv.raft.RaftSettings`; tests use small bounds.
     :ivar unreadable: called for each snapshot file that fails its check.
     :ivar feature_level: the highest one that this node announces; tests use others.
@@ -79,6 +82,8 @@ class Environment:
     unreadable: Callable[[CorruptData], None]
     trailing_entries: int = 1024
     digest_interval: int = DIGEST_INTERVAL
+    step_keys: int = STEP_KEYS
+    step_seconds: float = 0.0
     raft_bounds: Mapping[str, int] = field(default_factory=dict)
     feature_level: int = ANNOUNCED_LEVEL
     watch: Callable[[IStorage], IStorage] = lambda storage: storage

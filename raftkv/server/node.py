@@ -231,6 +231,8 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         discard=snapshotter.discard,
         fatal=fail,
         digest_interval=environment.digest_interval,
+        step_keys=environment.step_keys,
+        step_seconds=environment.step_seconds,
     )
 
     # The current state, which a restored snapshot replaces. Without a Python frame, since each write reads it often.
@@ -512,6 +514,8 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     driver.deliver_reads_to(reads.resolved)
     state_machine.on_applied(proposals.applied)
     state_machine.on_applied(watches.applied)
+    state_machine.on_paused(watches.applied)
+    state_machine.after_long_entry(snapshotter.take_postponed)
     state_machine.on_changed_tickets(lock_waiters.tickets_changed)
     state_machine.on_restored(proposals.restored)
     state_machine.on_restored(lock_waiters.restored)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from math import inf
 
 from raftkv.errors import CorruptData, DamagedLog
 from raftkv.interfaces import Recovered, Result
@@ -36,6 +37,7 @@ class CheckedCluster(SimulatedCluster):
     :ivar replay: applies the log to a reference store.
     :ivar allowed_failures: which nodes may fail because of faults.
     :ivar log_reads: how often nodes read entries back from their logs, by result.
+    :ivar long_entries: how often entries paused, and what interrupted them.
     """
 
     def __init__(
@@ -59,6 +61,7 @@ class CheckedCluster(SimulatedCluster):
         self.coverage = Coverage()
         self.allowed_failures = AllowedFailures(bits_may_flip=not settings.spares)
         self.log_reads: Counter[str] = Counter()
+        self.long_entries: Counter[str] = Counter()
         self.observers.append(_Checks(self))
 
     def may_start(self, name: str) -> bool:
@@ -96,11 +99,13 @@ class _Checks(ClusterObserver):
 
     def __init__(self, cluster: CheckedCluster) -> None:
         self._cluster = cluster
+        self._paused: dict[str, int] = {}  # nodes in the middle of an entry, with the number of leaders before it
 
     def node_started(self, name: str, node: RaftNode, recovered: Recovered) -> None:
         self._cluster.safety_checker.started(name, node, recovered)
 
     def node_stopped(self, name: str) -> None:
+        self._count_interruption(name, "a crash")
         self._cluster.safety_checker.stopped(name)
         self._cluster.coverage.stopped(name)
 
@@ -113,8 +118,18 @@ class _Checks(ClusterObserver):
     def message_sent(self, message: Message) -> None:
         self._cluster.safety_checker.sent(message)
 
+    def entry_paused(self, name: str, entry: Entry) -> None:
+        self._cluster.long_entries["steps of long entries"] += 1
+        self._paused.setdefault(name, len(self._cluster.safety_checker.leaders))
+
+    def _count_interruption(self, name: str, cause: str) -> None:
+        if self._paused.pop(name, None) is not None:
+            self._cluster.long_entries[f"long entries ended by {cause}"] += 1
+
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
         cluster = self._cluster
+        if self._paused.pop(name, inf) < len(cluster.safety_checker.leaders):
+            cluster.long_entries["long entries during an election"] += 1
         cluster.safety_checker.applied(name, entry)
         cluster.check_level(name, entry)
         if cluster.starts_empty:
@@ -125,6 +140,7 @@ class _Checks(ClusterObserver):
             cluster.key_timelines.note(entry, expected, now=now)
 
     def snapshot_restored(self, name: str, index: int) -> None:
+        self._count_interruption(name, "a snapshot")
         self._cluster.safety_checker.states.restored(name, index)
 
     def write_started(self, name: str, write: Write) -> None:

@@ -61,6 +61,7 @@ class Served:
     revision: int
     index: int
     is_excused: bool
+    is_within_entry: bool = False
 
 
 class SimulatedRequest:
@@ -147,6 +148,7 @@ class SimulatedRead(SimulatedRequest):
                     revision=store.revision,
                     index=store.applied_index,
                     is_excused=is_excused,
+                    is_within_entry=store.is_applying,
                 )
             )
 
@@ -161,7 +163,7 @@ class SimulatedRead(SimulatedRequest):
             return
         served: Served = answer
         operation.staleness_seconds, operation.served_at = served.staleness_seconds, served.at
-        operation.is_excused = served.is_excused
+        operation.is_excused, operation.is_within_entry = served.is_excused, served.is_within_entry
         if operation.query is None:
             self._workload.seen[operation.key] = served.found[2] if served.found is not None else ABSENT
         self._end(

@@ -37,14 +37,15 @@ def check_reads(operations: Iterable[ClientOperation], replay: LogReplay) -> int
 
 
 def _check_read(operation: ClientOperation, index: int, replay: LogReplay) -> None:
-    moment = replay.moment(index)
-    if operation.revision != moment.revision:
-        raise Violation("wrong read", f"entry {index} has revision {moment.revision}: {operation}")
+    possible = replay.moments_within(index + 1) if operation.is_within_entry else [replay.moment(index)]
+    moments = [moment for moment in possible if moment.revision == operation.revision]
+    if not moments:
+        raise Violation("wrong read", f"entry {index} has revision {replay.moment(index).revision}: {operation}")
     if operation.query is None:
-        found, expected = operation.record, moment.rows(0).get(operation.key)
+        found, expected = operation.record, [moment.rows(0).get(operation.key) for moment in moments]
     else:
-        found, expected = operation.answer, answer_of(operation.query, moment)
-    if found != expected:
+        found, expected = operation.answer, [answer_of(operation.query, moment) for moment in moments]
+    if found not in expected:
         raise Violation("wrong read", f"expected {expected}: {operation}")
 
 

@@ -76,6 +76,8 @@ class Corruption(FaultSchedule):
         if life is None or life.is_over or life.replica is None or life.replica.state_machine.is_restoring:
             return False
         store = life.replica.state_machine.store
+        if store.is_applying:
+            return False
         self._poisoned += 1
         value = POISON + b" of %s %d" % (name.encode(), self._poisoned)
         is_done = put_stray_key(store, value) if kind == "stray_key" else put_stray_value(store, value, rng)

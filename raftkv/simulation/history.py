@@ -54,6 +54,7 @@ class ClientOperation:
     :ivar answer: of a successful read that is not plain.
     :ivar revision: of a successful read: the revision of the state.
     :ivar index: of a successful read: the applied index of the state; ``None`` if unknown.
+    :ivar is_within_entry: whether a read was served between two steps of the entry after ``index``.
     :ivar is_excused: whether the state was corrupted on purpose.
     """
 
@@ -81,6 +82,7 @@ class ClientOperation:
     revision: int = 0
     index: int | None = None
     is_excused: bool = False
+    is_within_entry: bool = False
 
     @property
     def is_plain(self) -> bool:

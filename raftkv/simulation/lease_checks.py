@@ -83,7 +83,7 @@ class LeaseChecker:
         for each in self._replay.applied:
             self._look_at(each, *_inner(each.command, each.result))
         for operation in self._answered:
-            if operation.kind == "read" and operation.index is not None:
+            if operation.kind == "read" and operation.index is not None and not operation.is_within_entry:
                 self._look_at_read(operation, operation.index)
         for name in sorted(self._tokens):
             self._one_holder_at_a_time(name)

@@ -34,6 +34,7 @@ from raftkv.kvstore.commands import (
     TXN,
     UNLOCK,
     delete,
+    innermost,
     put,
 )
 from raftkv.kvstore.feature_levels import level_of
@@ -84,6 +85,7 @@ class LogReplay:
         self._results: list[Sequence[Result]] = [()]  # by index
         self._names: list[Sequence[Name]] = [()]
         self._moments = [Moment.of(self.reference)]
+        self._within: dict[int, list[Moment]] = {}
         self._times = [0.0]
         self._seen: set[Name] = set()
 
@@ -99,6 +101,10 @@ class LogReplay:
     def moment(self, index: int) -> Moment:
         """Return the state after an entry."""
         return self._moments[index]
+
+    def moments_within(self, index: int) -> list[Moment]:
+        """Return the states that may be read in the middle of an entry: those before its commands on ranges."""
+        return self._within.get(index, [])
 
     def time(self, index: int) -> float:
         """Return the virtual time at which the first node applied an entry."""
@@ -136,7 +142,11 @@ class LogReplay:
             return
         _, cluster_time_ms, _, commands, *_authors = msgpack.unpackb(entry.payload, use_list=False)
         _check_levels(commands, self.reference.feature_level, entry.index)
-        results = self.reference.apply(cluster_time_ms, commands)
+        results = self.reference.apply(cluster_time_ms, ())
+        for command in commands:
+            if innermost(command)[0] in (TXN, DELETE_RANGE):
+                self._within.setdefault(entry.index, []).append(Moment.of(self.reference))
+            results += self.reference.apply(cluster_time_ms, (command,))
         self._results.append(results)
         self._names.append([name_of(command) for command in commands])
         self._moments.append(Moment.of(self.reference))

@@ -43,6 +43,7 @@ class RandomSources:
         self.reads = random.Random(f"reads {seed}")
         self.rotation = random.Random(f"raftkv succession {seed}")
         self.shrinkage = random.Random(f"raftkv shrinkage {seed}")
+        self.steps = random.Random(f"raftkv steps {seed}")
         self.storage = random.Random(f"raftkv scarcity {seed}")
         self.watchers = random.Random(f"raftkv watchers {seed}")
 
@@ -79,6 +80,13 @@ def draw_history(rng: random.Random) -> dict[str, Any]:
         "max_leases": rng.choice((100_000, 100_000, 100_000, 3)),
         "max_lock_waiters": rng.choice((100_000, 100_000, 100_000, 2)),
     }
+
+
+def draw_steps(rng: random.Random) -> dict[str, Any]:
+    """Draw the steps of long commands. In half of the runs they are so small and slow that faults interrupt them."""
+    if rng.random() < 0.5:
+        return {}
+    return {"step_keys": rng.choice((1, 2, 3)), "step_seconds": rng.choice((0.001, 0.01, 0.02))}
 
 
 def draw_leases(rng: random.Random, settings: ClusterSettings) -> ClusterSettings:

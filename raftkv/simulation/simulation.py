@@ -45,6 +45,7 @@ from raftkv.simulation.random_settings import (
     draw_leases,
     draw_operations,
     draw_reads,
+    draw_steps,
     draw_workload,
 )
 from raftkv.simulation.shrinking import COMPLETE, Reduction
@@ -276,7 +277,7 @@ class Simulation:
             events=cluster.clock.events,
             terms=len(cluster.safety_checker.leaders),
             entries=len(cluster.safety_checker.committed),
-            operations={**count_operations(self.history), **self.checked},
+            operations={**count_operations(self.history), **self.checked, **cluster.long_entries},
             faults=dict(item for each in schedules for item in each.counts.items()) | dict(self.watchers.counts),
             network=dict(cluster.network.counts),
             disks=count_disks(cluster),
@@ -297,4 +298,5 @@ def _draw_settings(
         asks_first=losses.asks_first,
         log_cache_bytes=draw_cache(sources.cache),
         **draw_history(sources.operations),
+        **draw_steps(sources.steps),
     )

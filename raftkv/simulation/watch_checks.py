@@ -7,12 +7,12 @@ begins after everything that any client has already seen.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from raftkv.errors import Compacted, FutureRevision, Overflow, RaftKVError
 from raftkv.interfaces import Record
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import Command, Result
+from raftkv.kvstore.commands import Result
 from raftkv.kvstore.read_results import Change
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checkers import Violation
@@ -22,21 +22,6 @@ from raftkv.watches import WatchRequest
 
 _ALL = 2**40
 _STRAY = b"stray "  # prefix of keys that were added to corrupt a state
-
-
-class _ObservedStore(Store):
-    """A store that reports compactions in advance, since an entry may write revisions and compact them at once.
-
-    :param before_compaction: called before each compaction.
-    """
-
-    def __init__(self, before_compaction: Callable[[], None]) -> None:
-        super().__init__()
-        self._before_compaction = before_compaction
-
-    def _compact(self, command: Command) -> Result:
-        self._before_compaction()
-        return super()._compact(command)
 
 
 class WatchHistory(ClusterObserver):
@@ -49,12 +34,16 @@ class WatchHistory(ClusterObserver):
     def __init__(self) -> None:
         self.revision = 0
         self.compact_revision = 0
-        self._store = _ObservedStore(self._add_changes)
+        self._store = Store()
         self._changes: list[list[Change]] = [[]]
         self._live: dict[bytes, Record] = {}
 
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
         """See :class:`ClusterObserver`."""
+        self.applied(entry)
+
+    def entry_paused(self, name: str, entry: Entry) -> None:
+        """The first revisions of the entry may be sent already."""
         self.applied(entry)
 
     def applied(self, entry: Entry) -> None:
@@ -67,8 +56,8 @@ class WatchHistory(ClusterObserver):
         if entry.kind is not EntryKind.COMMANDS:
             store.skip(entry.index)
             return
-        store.apply(entry.index, entry.payload)
-        self._add_changes()
+        for _ in store.apply_in_steps(entry.index, entry.payload):
+            self._add_changes()  # after each command, since the next one may compact them
         self.compact_revision = store.compact_revision
 
     def _add_changes(self) -> None:

@@ -21,18 +21,18 @@ from raftkv.kvstore import store
 from raftkv.simulation.corruption import put_stray_key
 
 name = sys.orig_argv[-1].removesuffix(".yaml")
-apply = store.Store.apply
+apply = store.Store.begin
 
 
-def apply_wrongly(self, index, payload):
-    results = apply(self, index, payload)
+def apply_wrongly(self, index, payload, step_keys):
+    results = apply(self, index, payload, step_keys)
     if os.path.exists(name + ".corrupt"):
         os.remove(name + ".corrupt")
         put_stray_key(self, b"wrong")
     return results
 
 
-store.Store.apply = apply_wrongly
+store.Store.begin = apply_wrongly
 """
 
 

@@ -55,6 +55,7 @@ from raftkv.kvstore.commands import (
     transaction,
 )
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL, level_of
+from raftkv.kvstore.work_steps import complete
 from tests.kvstore.helpers import apply, restore, snapshot
 
 
@@ -216,12 +217,12 @@ class RangeTests(LevelTestCase):
         digest = self.store.digest()
         for refused in (command, delete_range(b"", b"", PREVIOUS)):
             self.assertEqual((self.apply(refused), self.store.digest()), ((ANSWER_TOO_LARGE,), digest))
-        self.assertEqual(self.store.read_transaction(command)[3][0][2:], (3, False), "it is not in the log")
+        self.assertEqual(complete(self.store.read_transaction(command))[3][0][2:], (3, False), "it is not in the log")
 
     def test_outside_of_the_log(self) -> None:
         """A transaction that is not in the log cannot write."""
         snapshot_before = snapshot(self.store)
-        self.assertRaises(ValueError, self.store.read_transaction, transaction([], [get(b"a"), delete(b"a")]))
+        self.assertRaises(ValueError, complete, self.store.read_transaction(transaction([], [get(b"a"), delete(b"a")])))
         self.assertEqual(snapshot(self.store), snapshot_before)
 
     def test_deleted_records(self) -> None:

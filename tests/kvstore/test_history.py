@@ -8,8 +8,7 @@ import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Compacted, FutureRevision
-from raftkv.kvstore import Store
-from raftkv.kvstore import store as store_module
+from raftkv.kvstore import Store, entry_execution
 from raftkv.kvstore.commands import (
     COMPACTED,
     FUTURE_REVISION,
@@ -25,6 +24,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.history import SEGMENT_REVISIONS
 from raftkv.kvstore.snapshot_chunks import HISTORY
+from raftkv.kvstore.work_steps import PORTION_KEYS
 from tests.kvstore.helpers import apply, restore, snapshot
 
 
@@ -156,7 +156,7 @@ class CompactionTests(SynchronousTestCase):
         """B33: the next page of a range in a transaction depends only on the log, not on deleted keys in the memory of
         a node.
         """
-        self.patch(store_module, "_FREED_AT_ONCE", 0)
+        self.patch(entry_execution, "_FREED_AT_ONCE", 0)
         nodes = [Store(), Store()]
         answers = []
         for number, store in enumerate(nodes):
@@ -175,7 +175,7 @@ class CompactionTests(SynchronousTestCase):
             apply(each, compact(each.revision - 10))
         while store.tidy(100):
             pass
-        self.assertGreater(len(twin._records.tombstones.revisions), 0)
+        self.assertGreater(twin._records.tombstones.size, 0)
         self.assertEqual((store.digest(), snapshot(store)), (twin.digest(), snapshot(twin)))
 
     def test_when_a_key_was_deleted_is_forgotten(self) -> None:
@@ -196,11 +196,11 @@ class CompactionTests(SynchronousTestCase):
         while store.tidy(100):
             slices += 1
         self.assertGreater(slices, 4 * SEGMENT_REVISIONS // 100)
-        self.assertEqual((len(store._records.history._removed), store.history_revisions), (0, 0))
+        self.assertEqual((len(store._records.history.removed), store.history_revisions), (0, 0))
         apply(store, put(b"a", b""), compact(store.revision + 1))
         while store.tidy(100):
             pass
-        self.assertEqual(store._records.tombstones.revisions, {})
+        self.assertEqual(list(store._records.tombstones.revisions), [])
 
     def test_one_large_revision_is_freed_in_slices(self) -> None:
         """A revision that deleted thousands of keys is freed in small portions, too."""
@@ -208,11 +208,11 @@ class CompactionTests(SynchronousTestCase):
         apply(store, *(put(b"%04d" % n, b"") for n in range(3000)))
         apply(store, delete_range(b"", b""), put(b"a", b""))
         apply(store, compact(store.revision))
-        tombstones = [len(store._records.tombstones.revisions)]
+        tombstones = [store._records.tombstones.size]
         while store.tidy(500):
-            tombstones.append(len(store._records.tombstones.revisions))
-        self.assertEqual(store._records.tombstones.revisions, {})
-        self.assertLessEqual(max(a - b for a, b in itertools.pairwise(tombstones)), 500)
+            tombstones.append(store._records.tombstones.size)
+        self.assertEqual(list(store._records.tombstones.revisions), [])
+        self.assertLessEqual(max(a - b for a, b in itertools.pairwise(tombstones)), 500 + PORTION_KEYS)
 
     def test_freed_while_a_snapshot_is_taken(self) -> None:
         """B48: a snapshot has the history of its moment, even if it is compacted and freed meanwhile."""
@@ -232,7 +232,7 @@ class CompactionTests(SynchronousTestCase):
         store = self.filled()
         for _ in range(100):
             apply(store, *(put(b"a", b"") for _ in range(50)), compact(store.revision))
-        kept = sum(len(segment) for _, segment in store._records.history._removed) // 3
+        kept = sum(len(segment) for _, segment in store._records.history.removed) // 3
         self.assertLess(kept, 100)
 
     def test_size(self) -> None:

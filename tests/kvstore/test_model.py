@@ -26,7 +26,7 @@ class ModelTests(SynchronousTestCase):
     def setUp(self) -> None:
         # So small that a few commands fill a window, split blocks and make several chunks.
         self.patch(commands, "SESSION_WINDOW", 4)
-        for module in ("sessions", "store"):
+        for module in ("sessions", "entry_execution"):
             self.patch(__import__(f"raftkv.kvstore.{module}", fromlist=["_"]), "SESSION_WINDOW", 4)
         self.patch(keys_module, "BLOCK_KEYS", 4)
         self.patch(keys_module, "CHANGES_LIMIT", 3)

@@ -79,7 +79,7 @@ class PointInTimeTests(SynchronousTestCase):
         for _ in store.capture():
             pass
         apply(store, put(b"key01", b""), in_session(b"client1", 9, put(b"key02", b"")))
-        self.assertEqual((store._records._preserved, store._sessions._preserved), ({}, None))
+        self.assertEqual((list(store._records._preserved), store._sessions._preserved), ([], None))
 
     def test_passed_keys_are_not_kept(self) -> None:
         """Old records are kept only for keys that the snapshot has not read yet."""
@@ -90,7 +90,7 @@ class PointInTimeTests(SynchronousTestCase):
         apply(store, *(put(b"key%02d" % n, b"") for n in range(50)))
         self.assertNotIn(b"key00", store._records._preserved)
         list(chunks)
-        self.assertEqual(store._records._preserved, {})
+        self.assertEqual(list(store._records._preserved), [])
 
     def test_one_at_a_time(self) -> None:
         """A second snapshot is refused until the first one is closed."""

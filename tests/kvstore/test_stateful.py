@@ -361,7 +361,7 @@ class StoreMachine(RuleBasedStateMachine):
         while self.store.tidy(2):
             pass
         if self.model.compact_revision == self.model.revision > 0:
-            assert not self.store._records.tombstones.revisions.keys() - set(self.model.order[self.model.revision])
+            assert not set(self.store._records.tombstones.revisions) - set(self.model.order[self.model.revision])
 
 
 class LaterStoreMachine(StoreMachine):
@@ -389,7 +389,7 @@ class StatefulTests(SynchronousTestCase):
     def setUp(self) -> None:
         # So small that a few commands fill a window, split blocks, end segments and make several chunks.
         self.patch(commands, "SESSION_WINDOW", 4)
-        for module in ("sessions", "store"):
+        for module in ("sessions", "entry_execution"):
             self.patch(__import__(f"raftkv.kvstore.{module}", fromlist=["_"]), "SESSION_WINDOW", 4)
         for module in ("commands", "transactions"):
             self.patch(__import__(f"raftkv.kvstore.{module}", fromlist=["_"]), "MAX_RANGE_BYTES", 6)
@@ -401,7 +401,7 @@ class StatefulTests(SynchronousTestCase):
         self.patch(__import__("raftkv.kvstore.store_restorer", fromlist=["_"]), "SEGMENT_REVISIONS", 3)
         self.patch(history, "INTERVAL_MS", 10)
         self.patch(history, "MAX_MARKS", 4)
-        self.patch(__import__("raftkv.kvstore.store", fromlist=["_"]), "_FREED_AT_ONCE", 0)
+        self.patch(__import__("raftkv.kvstore.entry_execution", fromlist=["_"]), "_FREED_AT_ONCE", 0)
         for name in ("CHUNK_RECORDS", "CHUNK_CHANGES", "CHUNK_NUMBERS", "CHUNK_ANSWERS"):
             self.patch(snapshot_chunks, name, 2)
 

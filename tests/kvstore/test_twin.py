@@ -99,7 +99,7 @@ class TwinTests(SynchronousTestCase):
         self.patch(keys_module, "BLOCK_KEYS", 4)
         self.patch(keys_module, "CHANGES_LIMIT", 3)
         self.patch(history, "INTERVAL_MS", 100)
-        self.patch(__import__("raftkv.kvstore.store", fromlist=["_"]), "_FREED_AT_ONCE", 0)
+        self.patch(__import__("raftkv.kvstore.entry_execution", fromlist=["_"]), "_FREED_AT_ONCE", 0)
         for name in ("CHUNK_RECORDS", "CHUNK_CHANGES", "CHUNK_NUMBERS", "CHUNK_ANSWERS"):
             self.patch(snapshot_chunks, name, 3)
 

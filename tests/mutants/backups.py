@@ -89,8 +89,8 @@ MUTANTS = (
         edits=(
             Edit(
                 STORE,
-                "        self._compact_revision = records.revision\n        self._revision_times",
-                "        self._revision_times",
+                "        self._state.compact_revision = records.revision\n        self._state.revision_times",
+                "        self._state.revision_times",
             ),
         ),
         hints=ANEW_TESTS,
@@ -214,7 +214,7 @@ MUTANTS = (
         name="revision-overshot",
         rule="A replay up to a revision stops after the command that creates it.",
         reference="our design",
-        edits=(Edit(STORE, "if self.revision >= last_revision:", "if False:"),),
+        edits=(Edit(STORE, "if self._records.revision >= last_revision:", "if False:"),),
         hints=(*ANEW_TESTS, *RESTORING_TESTS),
     ),
     Mutant(

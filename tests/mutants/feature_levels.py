@@ -40,7 +40,7 @@ MUTANTS = (
         edits=(
             Edit(
                 LEASES,
-                "            self._end(lease, now_ms)\n        self.leases.add(lease",
+                "            yield from self._end(lease, now_ms)\n        self.leases.add(lease",
                 "            self.leases.drop(lease)\n        self.leases.add(lease",
             ),
         ),
@@ -60,8 +60,8 @@ MUTANTS = (
         edits=(
             Edit(
                 STORE,
-                "            alarms=self._alarms,\n        )\n\n    # -- sessions",
-                "            alarms=(),\n        )\n\n    # -- sessions",
+                "alarms=self.alarms,\n        )\n\n    # -- commands",
+                "alarms=(),\n        )\n\n    # -- commands",
             ),
         ),
         hints=STORE_TESTS,
@@ -84,7 +84,7 @@ MUTANTS = (
         name="nested-compare-sees-changes",
         rule="By etcd's rules, compares of nested transactions see the state before the whole transaction.",
         reference="B104",
-        edits=(Edit(TRANSACTIONS, "self._decisions.popleft() if self._has_etcd_rules else ", ""),),
+        edits=(Edit(TRANSACTIONS, "self._decisions.pop(0) if self._has_etcd_rules else ", ""),),
         hints=STORE_TESTS,
     ),
     Mutant(
@@ -104,7 +104,7 @@ MUTANTS = (
         name="refused-transaction-uses-a-number",
         rule="A refused transaction changes nothing, not even the next number of a lease.",
         reference="our design",
-        edits=(Edit(TRANSACTIONS, "            self._leases_and_locks.last_number = last_number\n", ""),),
+        edits=(Edit(TRANSACTIONS, "                self._leases_and_locks.last_number = last_number\n", ""),),
         hints=STORE_TESTS,
     ),
     Mutant(
@@ -131,7 +131,7 @@ MUTANTS = (
         name="bounds-ignored",
         rule="A sorted range has only the records within its bounds.",
         reference="B104",
-        edits=(Edit(RANGES, "    if selection != Selection(sort_by):\n", "    if False:\n"),),
+        edits=(Edit(RANGES, "    if selection != ranges.Selection(sort_by):\n", "    if False:\n"),),
         hints=STORE_TESTS,
     ),
     Mutant(

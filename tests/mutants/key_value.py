@@ -25,20 +25,14 @@ MUTANTS = (
         name="compact-revision-unreadable",
         rule="The compact revision itself can be read.",
         reference="B59",
-        edits=(
-            Edit(
-                READING,
-                "n < self._compact_revision:\n            raise Compacted(self._compact_revision)\n\n",
-                "n <= self._compact_revision:\n            raise Compacted(self._compact_revision)\n\n",
-            ),
-        ),
+        edits=(Edit(READING, "if revision and revision < self._state", "if revision and revision <= self._state"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(
         name="compacted-events-skipped",
         rule="Events that are compacted are refused, never skipped.",
         reference="B57",
-        edits=(Edit(READING, "        if from_revision < self._compact_revision:\n", "        if False:\n"),),
+        edits=(Edit(READING, "        if from_revision < self._state.compact_revision:\n", "        if False:\n"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(
@@ -79,13 +73,7 @@ MUTANTS = (
         name="transaction-half-done",
         rule="A transaction that cannot be carried out changes nothing.",
         reference="our design",
-        edits=(
-            Edit(
-                TRANSACTIONS,
-                "            records.revert(list(slots.values()))\n",
-                "",
-            ),
-        ),
+        edits=(Edit(TRANSACTIONS, "yield from records.revert_open(self._budget)", "records.open_slots.clear()"),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
@@ -145,11 +133,7 @@ MUTANTS = (
         name="key-of-a-lease-stays",
         rule="The end of a lease deletes its keys.",
         reference="our design",
-        edits=(
-            Edit(
-                LEASE_COMMANDS, "        if slots:\n            self._records.commit(slots)\n", "        slots = []\n"
-            ),
-        ),
+        edits=(Edit(LEASE_COMMANDS, "remove_runs(runs, self.budget)", "remove_runs([], self.budget)"),),
         hints=LEASE_TESTS,
     ),
     Mutant(

@@ -77,7 +77,7 @@ MUTANTS = (
         name="lease-remains-after-its-key",
         rule="A lease that was created for a key ends with it.",
         reference="our design",
-        edits=(Edit(LEASES, "                self._without_key.add(number)\n", "                pass\n"),),
+        edits=(Edit(LEASES, "        self.changing.add(number)\n", ""),),
         hints=LEASE_TESTS,
     ),
     Mutant(
@@ -132,8 +132,8 @@ MUTANTS = (
         edits=(
             Edit(
                 LEASE_COMMANDS,
-                "        if slots:\n            self._records.commit(slots)\n        if self.leases",
-                "        for slot in slots:\n            self._records.commit([slot])\n        if self.leases",
+                "yield from self._records.commit_open(self.budget)",
+                "while self._records.open_slots: self._records.commit([self._records.open_slots.pop(0)])",
             ),
         ),
         hints=LEASE_TESTS,
@@ -202,11 +202,7 @@ MUTANTS = (
         name="digest-ignores-leases-and-locks",
         rule="States that differ in a lease or a lock have different digests.",
         reference="B38",
-        edits=(
-            Edit(
-                READING, "numbered_sum=leases_and_locks.leases.weight + leases_and_locks.locks.weight", "numbered_sum=0"
-            ),
-        ),
+        edits=(Edit(READING, "numbered_sum=numbered_sum", "numbered_sum=0"),),
         hints=LEASE_TESTS,
     ),
     Mutant(
@@ -216,8 +212,8 @@ MUTANTS = (
         edits=(
             Edit(
                 READING,
-                "            compact_revision=self._compact_revision,\n            feature_level",
-                "            compact_revision=0,\n            feature_level",
+                "compact_revision=compact_revision,\n            feature_level",
+                "compact_revision=0,\n            feature_level",
             ),
         ),
         hints=HISTORY_TESTS,
@@ -256,7 +252,7 @@ MUTANTS = (
         edits=(
             Edit(
                 LEASE_COMMANDS,
-                "        self._release_if_expired(name, now_ms)\n        for number in",
+                "        yield from self._release_if_expired(name, now_ms)\n        for number in",
                 "        for number in",
             ),
         ),
@@ -358,17 +354,7 @@ MUTANTS = (
         name="lock-remains-after-its-lease",
         rule="A lock is released when its lease has ended.",
         reference="B62",
-        edits=(
-            Edit(
-                LEASE_COMMANDS,
-                (
-                    "        for ticket in self.locks.of_lease(lease):\n"
-                    "            self._leave(ticket, now_ms)\n"
-                    "        return deleted"
-                ),
-                "        return deleted",
-            ),
-        ),
+        edits=(Edit(LEASE_COMMANDS, "for ticket in self.locks.of_lease(lease):", "for ticket in ():"),),
         hints=LOCK_TESTS,
     ),
     Mutant(

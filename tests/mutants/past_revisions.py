@@ -52,7 +52,7 @@ MUTANTS = (
         edits=(
             Edit(
                 RECORDS,
-                "self.tombstones.remove(key) if self.tombstones.revisions else None",
+                "self.tombstones.remove(key) if self.tombstones.size else None",
                 "self.tombstones.remove(key) and None",
             ),
         ),
@@ -62,7 +62,7 @@ MUTANTS = (
         name="past-range-of-present-keys",
         rule="A range at a past revision includes keys that were deleted later.",
         reference="our design",
-        edits=(Edit(RANGES, "    if records.tombstones.count(start, end):\n", "    if False:\n"),),
+        edits=(Edit(RANGES, "    if records.tombstones.size:\n", "    if False:\n"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(
@@ -98,7 +98,7 @@ MUTANTS = (
         edits=(
             Edit(
                 READING,
-                "        if revision > self._records.revision:\n            raise FutureRevision",
+                "        if revision > records.revision:\n            raise FutureRevision",
                 "        if False:\n            raise FutureRevision",
             ),
         ),
@@ -111,12 +111,8 @@ MUTANTS = (
         edits=(
             Edit(
                 STORE,
-                (
-                    "        if revision < self._compact_revision:\n"
-                    "            return (COMPACTED, self._compact_revision)\n"
-                    "        self"
-                ),
-                "        self",
+                "self._records.revision)\n        if revision < self.compact_revision:",
+                "self._records.revision)\n        if False:",
             ),
         ),
         hints=HISTORY_TESTS,
@@ -170,28 +166,28 @@ MUTANTS = (
         name="restored-past-without-the-deleted",
         rule="A restored state includes the history of deleted keys.",
         reference="B48",
-        edits=(Edit(REWINDING, "                self._tombstones[key] = revision\n", "                pass\n"),),
+        edits=(Edit(REWINDING, "tombstones.add(key, self._current)", "pass"),),
         hints=SNAPSHOT_TESTS,
     ),
     Mutant(
         name="restored-changes-in-reverse",
         rule="The changes of a restored revision are in their order.",
         reference="B60",
-        edits=(Edit(REWINDING, "        slots.reverse()\n", ""),),
+        edits=(Edit(REWINDING, "stored_revision(self._slots[::-1])", "stored_revision(self._slots)"),),
         hints=SNAPSHOT_TESTS,
     ),
     Mutant(
         name="snapshot-without-the-compact-revision",
         rule="The compact revision is part of a snapshot.",
         reference="B48",
-        edits=(Edit(STORE, "        store._compact_revision = header.compact_revision\n", ""),),
+        edits=(Edit(STORE, "        store._state.compact_revision = header.compact_revision\n", ""),),
         hints=SNAPSHOT_TESTS,
     ),
     Mutant(
         name="snapshot-without-the-times",
         rule="When each revision was is part of a snapshot.",
         reference="our design",
-        edits=(Edit(STORE, "            marks=self._revision_times.marks(),\n", "            marks=(),\n"),),
+        edits=(Edit(STORE, "            marks=self._state.revision_times.marks(),\n", "            marks=(),\n"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(

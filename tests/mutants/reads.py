@@ -151,13 +151,7 @@ MUTANTS = (
         name="read-before-apply",
         rule="A read waits until the read index has been applied.",
         reference="thesis 6.4, B32",
-        edits=(
-            Edit(
-                STATE_MACHINE,
-                "if self._loading is None and self.store.applied_index >= index:",
-                "if True:",
-            ),
-        ),
+        edits=(Edit(STATE_MACHINE, "and self.store.applied_index >= index\n", "\n"),),
         hints=("tests.server.test_state_machine", "tests.server.test_reads"),
     ),
     Mutant(
@@ -177,7 +171,7 @@ MUTANTS = (
         name="stale-read-of-a-half-restored-state",
         rule="No reads are served while a snapshot is restored, since the state is too old.",
         reference="our design, B32",
-        edits=(Edit(SERVER_READS, "done(NoLeader() if self._state_machine.is_restoring else None)", "done(None)"),),
+        edits=(Edit(SERVER_READS, "done(None if is_readable else NoLeader())", "done(None)"),),
         hints=("tests.server.test_reads",),
     ),
 )

@@ -72,7 +72,9 @@ MUTANTS = (
         name="snapshot-forgets-cluster-time",
         rule="Cluster time is part of a snapshot.",
         reference="our design, B34",
-        edits=(Edit(STORE, "store._cluster_time_ms = header.cluster_time_ms", "store._cluster_time_ms = 0"),),
+        edits=(
+            Edit(STORE, "store._state.cluster_time_ms = header.cluster_time_ms", "store._state.cluster_time_ms = 0"),
+        ),
         hints=VIEW_TESTS,
     ),
     Mutant(
@@ -80,7 +82,7 @@ MUTANTS = (
         rule="A restored state has the index of its last entry, and refuses to apply that entry again.",
         reference="B39",
         edits=(
-            Edit(STORE, "        store._applied_index = header.applied_index\n", ""),
+            Edit(STORE, "        store._state.applied_index = header.applied_index\n", ""),
             Edit(
                 SNAPSHOTTER,
                 "        if store.applied_index != meta.index:\n",

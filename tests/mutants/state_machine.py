@@ -20,9 +20,7 @@ MUTANTS = (
         name="entry-applied-twice",
         rule="An entry that the state includes is not applied again.",
         reference="B39",
-        edits=(
-            Edit(STORE, "            self._refuse_again(index)\n        try:\n", "            pass\n        try:\n"),
-        ),
+        edits=(Edit(STORE, "if index <= self.applied_index or self.rest", "if self.rest"),),
         hints=STORE_TESTS,
     ),
     Mutant(
@@ -178,7 +176,7 @@ MUTANTS = (
         name="state-machine-time-goes-back",
         rule="The time of the state machine never goes back, whatever a leader stamps.",
         reference="our design, B34",
-        edits=(Edit(STORE, "if cluster_time_ms > self._cluster_time_ms:", "if True:"),),
+        edits=(Edit(STORE, "if cluster_time_ms > self.cluster_time_ms:", "if True:"),),
         hints=STORE_TESTS,
     ),
     Mutant(

@@ -27,7 +27,7 @@ MUTANTS = (
         name="any-compare-suffices",
         rule="All compares must hold.",
         reference="our design",
-        edits=(Edit(TRANSACTIONS, "return all(tuple(", "return any(tuple("),),
+        edits=(Edit(TRANSACTIONS, "succeeds &= _compare(", "succeeds |= _compare("),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
@@ -37,8 +37,8 @@ MUTANTS = (
         edits=(
             Edit(
                 TRANSACTIONS,
-                "            if not _compare(record[target], operator, operand):\n                return False\n",
-                "            if _compare(record[target], operator, operand):\n                return True\n",
+                "            if not _compare(record[target], operator, operand):\n                    return False\n",
+                "            if _compare(record[target], operator, operand):\n                    return True\n",
             ),
         ),
         hints=TRANSACTION_TESTS,
@@ -74,11 +74,7 @@ MUTANTS = (
         rule="A transaction takes one revision for all that it writes.",
         reference="B60",
         edits=(
-            Edit(
-                TRANSACTIONS,
-                "records.commit(list(slots.values())) if slots else",
-                "[records.commit([slot]) for slot in list(slots.values())][-1] if slots else",
-            ),
+            Edit(TRANSACTIONS, "self.commit(self.open_slots)", "[self.commit([slot]) for slot in self.open_slots]"),
         ),
         hints=TRANSACTION_TESTS,
     ),
@@ -86,20 +82,14 @@ MUTANTS = (
         name="revision-for-reading",
         rule="A transaction that changes nothing takes no revision.",
         reference="our design",
-        edits=(
-            Edit(
-                TRANSACTIONS,
-                "records.commit(list(slots.values())) if slots else records.revision",
-                "records.commit(list(slots.values()))",
-            ),
-        ),
+        edits=(Edit(TRANSACTIONS, "elif self.open_slots:", "else:"),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
         name="key-written-twice",
         rule="A transaction writes each key once, or not at all.",
         reference="B55",
-        edits=(Edit(TRANSACTIONS, "        if key in self._records.open_slots:\n", "        if False:\n"),),
+        edits=(Edit(TRANSACTIONS, "raise _Refused((TRANSACTION_REFUSED,))", "pass"),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
@@ -126,7 +116,7 @@ MUTANTS = (
         name="keys-only-with-values",
         rule="A range of keys only leaves the values out.",
         reference="our design",
-        edits=(Edit(TRANSACTIONS, "if flags & KEYS_ONLY else found.items", "if False else found.items"),),
+        edits=(Edit(TRANSACTIONS, "if flags & KEYS_ONLY else found", "if False else found"),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
@@ -164,8 +154,8 @@ MUTANTS = (
         edits=(
             Edit(
                 STORE,
-                "        keys = list(records.keys(start, end or None, reverse=False))\n",
-                '        keys = list(records.keys(start, end + b"\\0" if end else None, reverse=False))\n',
+                "self._records.runs(start, end or None)",
+                'self._records.runs(start, end + b"\\0" if end else None)',
             ),
         ),
         hints=TRANSACTION_TESTS,
@@ -229,10 +219,10 @@ MUTANTS = (
         edits=(
             Edit(
                 STORE,
-                "        self._sessions.remember(session, sequence, fingerprint, result)\n",
+                "            self._sessions.remember(session, sequence, fingerprint, result)\n",
                 (
-                    "        if result[0] == OK:\n"
-                    "            self._sessions.remember(session, sequence, fingerprint, result)\n"
+                    "            if result[0] == OK:\n"
+                    "                self._sessions.remember(session, sequence, fingerprint, result)\n"
                 ),
             ),
         ),

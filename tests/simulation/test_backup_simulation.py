@@ -118,11 +118,11 @@ class BrokenRuleTests(SynchronousTestCase):
         def shifted(snapshotter: Snapshotter, *, renews: bool = False) -> Any:
             store = snapshotter._state_machine().store
             if store.applied_index > 5:
-                store._applied_index -= 1
+                store._state.applied_index -= 1
                 try:
                     return take(snapshotter, renews=renews)
                 finally:
-                    store._applied_index += 1
+                    store._state.applied_index += 1
             return take(snapshotter, renews=renews)
 
         self.patch(Snapshotter, "take", shifted)

@@ -13,6 +13,7 @@ from zope.interface import implementer
 from raftkv.config import NodeConfig
 from raftkv.errors import OutcomeUnknown
 from raftkv.interfaces import Command, IStorage, Recovered, Result
+from raftkv.kvstore.entry_execution import EntryExecution
 from raftkv.kvstore.store import Store
 from raftkv.membership import founding
 from raftkv.persistence import log_index, log_segment
@@ -268,10 +269,10 @@ class BrokenRuleTests(BrokenRuleTestCase):
     def test_repeats_applied(self) -> None:
         """A store that applies a repeated write of a session again is detected (B63)."""
 
-        def in_session(store: Store, command: Command) -> Result:
-            return store._write(command[4])
+        def in_session(execution: EntryExecution, command: Command) -> Result:
+            return execution._write(command[4])
 
-        self.patch(Store, "_in_session", in_session)
+        self.patch(EntryExecution, "_in_session", in_session)
         self.assert_caught("wrong result", "wrong answer", "wrong state", "linearizability")
 
     def test_answers_of_another_entry(self) -> None:
@@ -292,15 +293,15 @@ class BrokenRuleTests(BrokenRuleTestCase):
 
     def test_states_that_differ(self) -> None:
         """A state machine that depends on anything but the log is detected (B38, B40)."""
-        honest = Store.apply
+        honest = Store.begin
 
-        def apply(store: Store, index: int, payload: bytes) -> list[Result]:
-            results = honest(store, index, payload)
-            if index % 50 == 7:
+        def begin(store: Store, index: int, payload: bytes, step_keys: int) -> list[Result] | None:
+            results = honest(store, index, payload, step_keys)
+            if index % 50 == 7 and results is not None:
                 store._records.put((1, 0, b"only here", b"%d" % id(store)))
             return results
 
-        self.patch(Store, "apply", apply)
+        self.patch(Store, "begin", begin)
         self.assert_caught("states diverge", "wrong result")
 
     def test_silent_leader(self) -> None:

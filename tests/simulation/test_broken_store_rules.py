@@ -12,6 +12,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.store import Store
+from raftkv.kvstore.work_steps import Steps
 from raftkv.server.requests.proposals import ClusterClock
 from raftkv.server.state import leader_tasks as housekeeping
 from raftkv.simulation import simulation
@@ -48,7 +49,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
 
     def test_compacted_and_read(self) -> None:
         """A store that reads compacted revisions is detected."""
-        self.patch(Store, "_check_revision", lambda store, revision: None)
+        self.patch(Store, "_revision_to_read", lambda store, revision: revision)
         self.mix(2)
         self.assert_caught("wrong read", "LookupError")
 
@@ -95,9 +96,9 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
     def test_lock_taken_away(self) -> None:
         """Locks that every client can acquire at any time are detected, although all nodes agree (B62)."""
 
-        def free(tenures: LeasesAndLocks, name: bytes, now_ms: int) -> None:
+        def free(tenures: LeasesAndLocks, name: bytes, now_ms: int) -> Steps[None]:
             while (holder := tenures.locks.first(name)) is not None:
-                tenures._leave(holder[0], now_ms)
+                yield from tenures._leave(holder[0], now_ms)
 
         def evict(plain: ReferenceStore, name: bytes) -> None:
             while plain.queues.get(name):
@@ -140,8 +141,8 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         """A state machine that returns an error for a successful release is detected."""
         honest = LeasesAndLocks.unlock
 
-        def unlock(tenures: LeasesAndLocks, command: Command, now_ms: int) -> Result:
-            result = honest(tenures, command, now_ms)
+        def unlock(tenures: LeasesAndLocks, command: Command, now_ms: int) -> Steps[Result]:
+            result = yield from honest(tenures, command, now_ms)
             return (LOCK_NOT_HELD, 0) if result[0] == OK and result[2] else result
 
         self.patch(LeasesAndLocks, "unlock", unlock)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Final
 
 from twisted.logger import Logger
@@ -132,12 +133,13 @@ class Reads:
     def barrier(self, consistency: Consistency, done: Done, *, max_stale_seconds: float | None = None) -> None:
         """Wait until a read can be served; see :meth:`raftkv.interfaces.IKeyValue.barrier`."""
         self.barriers += 1
+        is_unbounded = consistency == "stale" and max_stale_seconds is None
         if self._refusing:
             done(ShuttingDown())
-        elif consistency == "stale" and max_stale_seconds is None:
+        elif is_unbounded and ((is_readable := self._state_machine.is_readable) or self._state_machine.is_restoring):
             self._stale_read_came = True
             self.served_stale += 1
-            done(NoLeader() if self._state_machine.is_restoring else None)
+            done(None if is_readable else NoLeader())
         elif consistency == "lease" and self._leads_by_lease():
             self.served_by_lease += 1
             done(None)
@@ -146,6 +148,12 @@ class Reads:
             done(None)
         elif self._pending >= self._limits.max_pending_writes:
             done(Overloaded(f"{self._pending} reads are pending; the limit is {self._limits.max_pending_writes}"))
+        elif is_unbounded:
+            # A long entry is changing leases. The read waits only for that, and proves nothing about the age.
+            self._pending += 1
+            self.served_stale += 1
+            now = self._seconds()
+            self._serve(_Asked([_Read(done, now, may_lease=True)], now, -inf), self._state_machine.store.applied_index)
         else:
             self._pending += 1
             self._arrived.append(_Read(done, self._seconds(), may_lease=consistency != "linearizable"))
@@ -165,7 +173,7 @@ class Reads:
     def _is_fresher_than(self, max_stale_seconds: float) -> bool:
         self._stale_read_came = True
         age = self.staleness()
-        return age is not None and age <= max_stale_seconds
+        return age is not None and age <= max_stale_seconds and self._state_machine.store.is_readable
 
     # -- the driver's turn ---------------------------------------------------------------------------------------
 
@@ -215,7 +223,8 @@ class Reads:
         waiting = self._applying.pop(index, None)
         if waiting is None:
             return
-        self._state_age.confirmed(waiting.asked_steady)
+        if waiting.asked_steady > -inf:
+            self._state_age.confirmed(waiting.asked_steady)
         for read in waiting.reads:
             self._answer(read, None)
 

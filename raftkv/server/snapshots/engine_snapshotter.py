@@ -220,9 +220,9 @@ class EngineSnapshotter(Snapshotter):
         finally:
             self._is_committing = False
         self._use(commit, base)
-        frozen = view.overlay.renew(base)
-        if not self._given_up:
-            self._background_work.add(partial(frozen.discard, DISCARDED_AT_ONCE))
+        for unused in view.overlay.renew(base):
+            if not self._given_up:
+                self._background_work.add(partial(unused.discard, DISCARDED_AT_ONCE))
         return commit.info
 
     def _use(self, commit: EngineCommit, base: TableBase) -> None:

@@ -179,6 +179,7 @@ class Snapshotter(Service):
         self._waiting: tuple[Deferred[None], IDelayedCall] | None = (
             None  # a captured state that waits for the log on disk
         )
+        self._postponed: Deferred[None] | None = None  # a snapshot that waits for the end of a long entry
         self._idle: list[Deferred[None]] = []
 
     # -- life ----------------------------------------------------------------------------------------------------
@@ -269,7 +270,7 @@ class Snapshotter(Service):
     @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being taken."""
-        return self._taker.is_busy or self._waiting is not None
+        return self._taker.is_busy or self._waiting is not None or self._postponed is not None
 
     @property
     def expected_bytes(self) -> int | None:
@@ -356,6 +357,9 @@ class Snapshotter(Service):
         if self.is_busy or self._state_machine().is_restoring:
             refused.errback(Conflict("a snapshot is being taken or restored already"))
             return refused
+        if store.is_applying:
+            self._postponed = Deferred()
+            return self._postponed.addCallback(lambda _: self.take(renews=renews)).addBoth(self._postponed_ended)
         newest = self._node.snapshot_index
         if index < newest or (index == newest and not renews) or term is None:
             refused.errback(Conflict(f"no entries have been applied since the snapshot at index {newest}"))
@@ -378,6 +382,15 @@ class Snapshotter(Service):
         taking.addCallback(self._took, apply_seconds)
         return taking.addErrback(self._did_not_take).addBoth(self._ended)
 
+    def take_postponed(self) -> None:
+        """A long entry has ended: take the snapshot that was requested in its middle, if any."""
+        if self._postponed is not None:
+            postponed, self._postponed = self._postponed, None
+            postponed.callback(None)
+
+    def _postponed_ended(self, result: SnapshotInfo | Failure) -> SnapshotInfo | Failure:
+        return result if self.is_busy else self._ended(result)
+
     def _capture(self, store: Store) -> ChunkSource:
         return store.capture()
 
@@ -399,6 +412,9 @@ class Snapshotter(Service):
         return stable
 
     def _stop_waiting(self) -> None:
+        if self._postponed is not None:
+            postponed, self._postponed = self._postponed, None
+            postponed.errback(CancelledError("the snapshot was given up"))
         if self._waiting is not None:
             (stable, call), self._waiting = self._waiting, None
             call.cancel()

@@ -53,7 +53,7 @@ class LeaderTask:
 
     @property
     def _may_propose(self) -> bool:
-        return self._node.role is Role.LEADER and not self._under_way
+        return self._node.role is Role.LEADER and not self._under_way and not self._store().is_applying
 
     def _propose(self, command: Command, done: Callable[[Result], None]) -> None:
         """Propose a command; ``done`` is called with its result."""

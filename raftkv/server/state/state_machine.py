@@ -1,6 +1,7 @@
 """Applies committed entries to the store, reports their results, and restores snapshots.
 
-The driver delivers the entries; the store knows what the commands mean.
+The driver delivers the entries; the store knows what the commands mean. An entry that visits many keys takes many turns
+of the reactor, see ``docs/decisions/long-commands.md``.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from raftkv.errors import InvariantViolation
 from raftkv.interfaces import Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.overlay import BaseUnreadable
+from raftkv.kvstore.work_steps import STEP_KEYS
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
 
@@ -39,6 +41,8 @@ class StateMachine:
     :param fatal: called with an error after which the node must stop.
     :param digest_interval: the digest of the state is recorded at each index that is a multiple of it, and after each
         entry without commands, which a leader proposes to get digests. Equal on all nodes, so that they can compare.
+    :param step_keys: keys of ranges and leases that are read or deleted in one turn.
+    :param step_seconds: time between two such turns; only simulations wait, so that faults can happen meanwhile.
     :ivar store: the current state; replaced as a whole when a snapshot is restored.
     :ivar throttle: if set, it returns after each slice of entries for how many seconds further ones wait.
     :ivar apply_seconds: time spent applying entries since the start.
@@ -55,6 +59,8 @@ class StateMachine:
         discard: Callable[[Store], None],
         fatal: Callable[[BaseException], None],
         digest_interval: int = DIGEST_INTERVAL,
+        step_keys: int = STEP_KEYS,
+        step_seconds: float = 0.0,
     ) -> None:
         self.store = store
         self.applied_entries = 0
@@ -66,6 +72,11 @@ class StateMachine:
         self._discard = discard
         self._fatal = fatal
         self._digest_interval = digest_interval
+        self._step_keys = step_keys
+        self._step_seconds = step_seconds
+        self._is_paused = False  # in the middle of the first entry of the backlog
+        self._pause_listeners: list[AppliedListener] = []
+        self._long_entry_ended: Callable[[], None] = lambda: None
         self._digest_listeners: list[Callable[[int, str], None]] = []
         self._listeners: list[AppliedListener] = []
         self._tickets_changed: Callable[[Sequence[int]], None] = lambda tickets: None
@@ -88,6 +99,11 @@ class StateMachine:
         return self._loading is not None or self._is_suspended
 
     @property
+    def is_readable(self) -> bool:
+        """Whether the store may be read at once. Otherwise it is being restored, or leases are half changed."""
+        return self._loading is None and not self._is_suspended and (not self._is_paused or self.store.is_readable)
+
+    @property
     def is_behind(self) -> bool:
         """Whether entries are waiting to be applied. Further ones should stay on disk meanwhile."""
         return self._loading is not None or bool(self._backlog)
@@ -95,6 +111,14 @@ class StateMachine:
     def on_applied(self, listener: AppliedListener) -> None:
         """Call ``listener`` with each applied entry and its results; there are none for an entry without commands."""
         self._listeners.append(listener)
+
+    def on_paused(self, listener: AppliedListener) -> None:
+        """Call ``listener``, without results, when an entry needs another turn. It may have made revisions already."""
+        self._pause_listeners.append(listener)
+
+    def after_long_entry(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` after the last turn of such an entry, before the next entry begins."""
+        self._long_entry_ended = listener
 
     def on_changed_tickets(self, listener: Callable[[Sequence[int]], None]) -> None:
         """Call ``listener`` with the tickets that acquired their lock or ended, if an entry has changed any."""
@@ -139,16 +163,23 @@ class StateMachine:
     def _apply_slice(self) -> None:
         """Apply some of the waiting entries, and schedule the rest."""
         began, left_bytes, last_command = self._clock.seconds(), _SLICE_BYTES, self.applied_commands + _SLICE_COMMANDS
+        was_paused, step_keys = self._is_paused, self._step_keys
         while self._backlog and left_bytes > 0 and self.applied_commands < last_command:
             entry = self._backlog.popleft()
             left_bytes -= len(entry.payload) + 1
-            self._apply_one(entry)
+            self._apply_one(entry, step_keys)
+            step_keys = 0
+            if was_paused or self._is_paused:
+                break  # also at its end: reads and snapshots must get their turn between two long entries
         self.apply_seconds += self._clock.seconds() - began
-        self._serve_readers()
+        if self._readers and self.store.is_readable:
+            self._serve_readers()
+        if was_paused and not self._is_paused:
+            self._long_entry_ended()
         if self.throttle is not None and self._next_slice is None and (pause_seconds := self.throttle()):
             self._next_slice = self._clock.callLater(pause_seconds, self._work_off)
         if self._backlog and self._next_slice is None and self._loading is None:
-            self._next_slice = self._clock.callLater(0, self._work_off)
+            self._next_slice = self._clock.callLater(self._step_seconds if self._is_paused else 0, self._work_off)
 
     def _work_off(self) -> None:
         self._next_slice = None
@@ -160,18 +191,24 @@ class StateMachine:
             if not self.is_behind:
                 self._caught_up()
 
-    def _apply_one(self, entry: Entry) -> None:
+    def _apply_one(self, entry: Entry, step_keys: int) -> None:
         if entry.index != self.store.applied_index + 1:
             raise InvariantViolation(f"entry {entry.index} cannot follow the state at {self.store.applied_index}")
         results: Sequence[Result] = ()
         is_recorded = not entry.index % self._digest_interval
         if entry.kind == EntryKind.COMMANDS:
             try:
-                results = self.store.apply(entry.index, entry.payload)
+                outcome = (
+                    self.store.resume() if self._is_paused else self.store.begin(entry.index, entry.payload, step_keys)
+                )
             except BaseUnreadable as error:
                 self.suspend()
                 self._unreadable(error)
                 return
+            if outcome is None:
+                self._pause(entry)
+                return
+            results, self._is_paused = outcome, False
             self.applied_commands += len(results)
             is_recorded = is_recorded or not results
         else:
@@ -189,9 +226,21 @@ class StateMachine:
         if changed := self.store.take_changed_tickets():
             self._tickets_changed(changed)
 
+    def _pause(self, entry: Entry) -> None:
+        self._is_paused = True
+        self._backlog.appendleft(entry)
+        if self.store.accounts.version is not self._accounts_version:
+            self._report_accounts()
+        for listener in self._pause_listeners:
+            listener(entry, ())
+
     def when_applied(self, index: int, ready: Callable[[], None]) -> None:
         """Call ``ready`` as soon as the entry at ``index`` has been applied; at once if it already has (B32)."""
-        if self._loading is None and self.store.applied_index >= index:
+        if (
+            self._loading is None
+            and self.store.applied_index >= index
+            and (not self._is_paused or self.store.is_readable)
+        ):
             ready()
         else:
             heapq.heappush(self._readers, (index, next(self._numbers), ready))
@@ -226,7 +275,7 @@ class StateMachine:
         if self._loading is not loading:
             return
         self._loading = None
-        replaced, self.store = self.store, store
+        replaced, self.store, self._is_paused = self.store, store, False
         self._discard(replaced)
         self._log.info(
             "restored snapshot at index {index}: {count} keys, revision {revision}",

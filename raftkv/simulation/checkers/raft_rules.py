@@ -259,7 +259,7 @@ class StateRules:
         self.is_lost: dict[str, bool] = {}  # whether a node has given up its state, possibly within an entry
         self.may_go_back: set[str] = set()  # nodes with a damaged engine
         self._right_from: dict[str, int] = {}
-        self._digests: dict[int, tuple[str, int, str]] = {}
+        self._digests: dict[int, tuple[str, str]] = {}
 
     def applied(self, name: str, entry: Entry) -> None:
         """A node applies an entry only after it is committed, and all nodes apply the same (State Machine Safety)."""
@@ -282,10 +282,10 @@ class StateRules:
         watched.applied_index = now
         if self.is_excused(name, now) or self.is_lost.get(name):
             return
-        facts = (state.digest(), state.revision)
-        digest, revision, who = self._digests.setdefault(now, (*facts, name))
-        if facts != (digest, revision):
-            raise Violation("states diverge", f"at {now} {name} has {facts}, {who} had {(digest, revision)}")
+        own = state.digest()  # it covers the revision, and stays the same in the middle of the next entry
+        digest, who = self._digests.setdefault(now, (own, name))
+        if own != digest:
+            raise Violation("states diverge", f"at {now} {name} has {own}, {who} had {digest}")
 
     def is_excused(self, name: str, index: int) -> bool:
         """Return whether the state of a node may be wrong at an index, because it was corrupted on purpose."""

@@ -35,6 +35,9 @@ class ClusterObserver:
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
         """A node has applied an entry to its state machine."""
 
+    def entry_paused(self, name: str, entry: Entry) -> None:
+        """A node has applied a part of an entry, and continues in a later step."""
+
     def snapshot_restored(self, name: str, index: int) -> None:
         """A node has replaced its state by that of a snapshot."""
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from raftkv.config import Limits, NodeConfig
+from raftkv.kvstore.work_steps import STEP_KEYS
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
 
 
@@ -27,6 +28,8 @@ class ClusterSettings:
     :ivar history_max_age_seconds: age up to which past revisions can be read; 0 for no limit.
     :ivar disk_reserve_bytes: space that each node keeps in reserve on its disk.
     :ivar digest_interval: number of entries between two comparisons of state digests.
+    :ivar step_keys: keys that a long command reads or deletes in one step.
+    :ivar step_seconds: duration of such a step.
     :ivar raft_bounds: limits of the Raft core that differ from the defaults.
     :ivar max_batch_commands: largest number of commands in one entry.
     :ivar lease_reads: whether leaders serve reads from a lease.
@@ -53,6 +56,8 @@ class ClusterSettings:
     segment_bytes: int = 8192
     disk_reserve_bytes: int = 0
     digest_interval: int = DIGEST_INTERVAL
+    step_keys: int = STEP_KEYS
+    step_seconds: float = 0.0
     raft_bounds: Mapping[str, int] = field(default_factory=dict)
     max_batch_commands: int = 4096
     request_timeout_seconds: float = 5.0

@@ -144,6 +144,7 @@ class SimulatedCluster:
         for observer in self.observers:
             observer.node_started(name, replica.driver.node, life.storage.recovered)
         replica.state_machine.on_applied(partial(self._entry_applied, name))
+        replica.state_machine.on_paused(partial(self._entry_paused, name))
         replica.state_machine.on_restored(partial(self._snapshot_restored, name))
         life.process.key_value = life.process.node = replica
         life.process.is_fenced = lambda: replica.quarantine.is_fenced
@@ -194,6 +195,8 @@ class SimulatedCluster:
             ),
             trailing_entries=settings.trailing_entries,
             digest_interval=settings.digest_interval,
+            step_keys=settings.step_keys,
+            step_seconds=settings.step_seconds,
             raft_bounds=settings.raft_bounds,
             unreadable=partial(self._snapshot_rejected, name),
             feature_level=node.feature_level,
@@ -449,6 +452,10 @@ class SimulatedCluster:
             self._committed = (entry.index, Configuration.decode(entry.payload))
         for observer in self.observers:
             observer.entry_applied(name, entry, results)
+
+    def _entry_paused(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
+        for observer in self.observers:
+            observer.entry_paused(name, entry)
 
     def _snapshot_restored(self, name: str, index: int) -> None:
         for observer in self.observers:

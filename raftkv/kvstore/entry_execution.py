@@ -1,0 +1,484 @@
+"""Executes the commands of the entries of the log.
+
+It uses only the entry and the state, so that all nodes have the same state: no clock, no randomness, and no order of a
+dictionary or set (B40). Limits are checked before a command is proposed, never here: with different settings, the
+states of two nodes would differ forever.
+
+A command that may visit many keys is a generator. If it does not end within the current step, it raises ``_Paused``,
+and the entry continues in later steps. So all other commands are plain calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from raftkv.errors import InvariantViolation
+from raftkv.kvstore import digest
+from raftkv.kvstore.account_changes import FREED_REVISION, AccountExecution
+from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.callers import NODE_AUTHOR, Author, AuthorRuns, RevisionAuthors, Signature
+from raftkv.kvstore.commands import (
+    ACCOUNT_CODES,
+    COMPACT,
+    COMPACTED,
+    DELETE,
+    DELETE_RANGE,
+    EXPIRE,
+    EXPIRE_SESSIONS,
+    FEATURES_IN_USE,
+    FENCED,
+    FINGERPRINT_BYTES,
+    FREE_NAMESPACE,
+    FUTURE_REVISION,
+    GRANT,
+    INCREMENT,
+    KEEPALIVE,
+    LOCK,
+    MAX_ALARMS,
+    OK,
+    PUT,
+    QUOTA_EXCEEDED,
+    REVOKE,
+    SEQUENCE_TOO_OLD,
+    SESSION,
+    SESSION_WINDOW,
+    SET_ALARM,
+    SET_FEATURE_LEVEL,
+    TXN,
+    UNLOCK,
+    Command,
+    Result,
+    innermost,
+    unpack_payload,
+)
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL
+from raftkv.kvstore.history import RevisionTimes
+from raftkv.kvstore.lease_commands import LeasesAndLocks
+from raftkv.kvstore.namespaces import OWNED_SESSION
+from raftkv.kvstore.quotas import Quota
+from raftkv.kvstore.records import Records
+from raftkv.kvstore.sessions import Session, Sessions, recall
+from raftkv.kvstore.transactions import TransactionExecution, increment
+from raftkv.kvstore.work_steps import STEP_KEYS, Steps, complete
+
+_FREED_AT_ONCE: Final = 64  # compacted changes that each entry frees, in addition to as many as it may have made
+_CHANGE_BYTES: Final = 32  # of a small change in a transaction
+_CACHED_AUTHORS: Final = 4096
+_MALFORMED: Final = (ValueError, TypeError, LookupError, OverflowError)
+_SETTING_CODES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL, SET_ALARM}
+
+_Sums = tuple[int, int, int, int, int, int, int]
+
+
+class _Paused(Exception):
+    """The current command needs further steps."""
+
+    def __init__(self, steps: Steps[Result]) -> None:
+        self.steps = steps
+
+
+def _first_step(steps: Steps[Result]) -> Result:
+    """Return the result of a command that ends within the current step, or raise :exc:`_Paused`."""
+    try:
+        next(steps)
+    except StopIteration as finished:
+        result: Result = finished.value
+        return result
+    raise _Paused(steps)
+
+
+class EntryExecution:
+    """Changes the state of one :class:`~raftkv.kvstore.store.Store`, which documents the methods and attributes.
+
+    :ivar rest: the remaining steps of the current entry; ``None`` between two entries.
+    :ivar is_ending_leases: whether the current command is one that may end leases and tickets.
+    """
+
+    def __init__(self, records: Records, leases_and_locks: LeasesAndLocks, sessions: Sessions) -> None:
+        self._records = records
+        self._leases_and_locks = leases_and_locks
+        self._sessions = sessions
+        self.revision_times = RevisionTimes()
+        self.compact_revision = 0
+        self.cluster_time_ms = 0  # the largest one of all entries, so it never decreases
+        self.applied_index = 0
+        self.feature_level = 0
+        self.alarms: tuple[tuple[int, int], ...] = ()  # sorted
+        self.accounts = Accounts()
+        self.authors = RevisionAuthors()
+        # Not part of the state: the current entry with its index, size and results, and the digest before it.
+        self.rest: Steps[None] | None = None
+        self.is_ending_leases = False
+        self._entry: tuple[int, int, list[Result]] = (0, 0, [])
+        self._digest_before: _Sums | str = ""
+        # Likewise the time, author and quota of the current command, and a cache of the last two.
+        self._wall_ms = 0
+        self._signature: Signature = ("", "", "")
+        self._quota: Quota | None = None
+        self._known_authors: dict[Author, tuple[Signature, Quota | None]] = {}
+
+    # -- entries -------------------------------------------------------------------------------------------------
+
+    def check_next(self, index: int) -> None:
+        """Raise :exc:`InvariantViolation` unless an entry may be applied next."""
+        if index <= self.applied_index:
+            raise InvariantViolation(f"entry {index} was applied before: the state includes entry {self.applied_index}")
+        if self.rest is not None:
+            raise InvariantViolation(f"entry {index} cannot be applied in the middle of another one")
+
+    def begin(self, index: int, payload: bytes) -> list[Result] | None:
+        """Run the first step of an entry; return its results if it is complete."""
+        if index <= self.applied_index or self.rest is not None:
+            self.check_next(index)
+        results: list[Result] = []
+        self._digest_before = self._sums()
+        try:
+            cluster_time_ms, self._wall_ms, commands, authors = unpack_payload(payload)
+            if cluster_time_ms > self.cluster_time_ms:
+                self.cluster_time_ms = cluster_time_ms
+            if authors or self.feature_level >= ACCOUNTS_LEVEL:
+                self.rest = self._execute_authored(commands, authors, results)
+            elif paused := self._execute_run(commands, results):
+                self.rest = self._finish_run(paused, commands, len(commands), results)
+        except _MALFORMED as error:
+            raise _cannot_apply(index, error) from error
+        if self.rest is not None:
+            self._entry = (index, len(payload), results)
+            return self.resume()
+        self._end_entry(index, len(payload), len(results))
+        return results
+
+    def resume(self) -> list[Result] | None:
+        """Run the next step."""
+        index, size_bytes, results = self._entry
+        if self.rest is None:
+            raise InvariantViolation("no entry is being applied")
+        try:
+            for _ in self.rest:
+                if self._records.revision:  # readers cannot ask for revision 0, and an empty store has little work
+                    return None
+        except _MALFORMED as error:
+            self.rest = None
+            raise _cannot_apply(index, error) from error
+        self.rest, self._entry = None, (0, 0, [])
+        self._end_entry(index, size_bytes, len(results))
+        return results
+
+    def abandon(self) -> None:
+        """Release the steps of the current entry, which form a reference cycle with this object."""
+        if self.rest is not None:
+            self.rest.close()
+
+    def apply_singly(self, index: int, payload: bytes, last_revision: float) -> Iterator[bool]:
+        """Apply an entry command by command, up to a revision."""
+        self.check_next(index)
+        done = 0
+        try:
+            cluster_time_ms, self._wall_ms, commands, authors = unpack_payload(payload)
+            each_author = [(author, 1) for author, count in authors for _ in range(count)]
+            self.cluster_time_ms = max(self.cluster_time_ms, cluster_time_ms)
+            for command in commands:
+                if self._records.revision >= last_revision:
+                    yield False
+                    break
+                complete(self._execute_authored((command,), each_author[done : done + 1], []))
+                done += 1
+                yield True
+        except _MALFORMED as error:
+            raise _cannot_apply(index, error) from error
+        self._end_entry(index, len(payload), done)
+
+    def _execute_run(self, run: Sequence[Command], results: list[Result]) -> Steps[Result] | None:
+        """Execute commands of one author and append their results; stop at one that pauses, and return its steps."""
+        put, other = self._records.put, self._execute
+        try:
+            if self._quota is not None:
+                put = other
+            elif run and run[0][0] == SESSION:
+                self._sessions.carry_out(run, self.cluster_time_ms, results, put=put, other=other)
+                return None
+            for command in run:
+                result = put(command) if len(command) == 4 and command[0] == PUT else other(command)
+                results.append(result)
+        except _Paused as paused:
+            return paused.steps
+        return None
+
+    def _finish_run(
+        self, paused: Steps[Result] | None, commands: Sequence[Command], stop: int, results: list[Result]
+    ) -> Steps[None]:
+        """Finish the paused command of an entry, and execute the following ones up to the position ``stop``."""
+        while paused is not None:
+            self.is_ending_leases = innermost(commands[len(results)])[0] not in (TXN, DELETE_RANGE)
+            yield
+            results.append((yield from paused))
+            paused = self._execute_run(commands[len(results) : stop], results)
+
+    def _execute_authored(self, commands: Sequence[Command], authors: AuthorRuns, results: list[Result]) -> Steps[None]:
+        """Execute commands in the name of their authors; without any, in the name of the node."""
+        records, known, leases_and_locks = self._records, self._known_authors, self._leases_and_locks
+        start = 0
+        for author, count in authors or ((NODE_AUTHOR, len(commands)),):
+            self._signature, self._quota = known.get(author) or self._look_up(author)
+            leases_and_locks.author = author if self.feature_level >= ACCOUNTS_LEVEL else None
+            revision, run = records.revision, commands[start : start + count]
+            start += count
+            if paused := self._execute_run(run, results):
+                for _ in self._finish_run(paused, commands, start, results):
+                    # Only for readers: a compaction later in the run must find the same authors as without a pause.
+                    is_noted = self._note_author(revision)
+                    yield
+                    if is_noted:
+                        self.authors.withdraw()
+            self._note_author(revision)
+        leases_and_locks.author, self._quota, self._signature = None, None, ("", "", "")
+        if start != len(commands):
+            raise ValueError(f"the entry has {len(commands)} commands, and authors for {start}")
+
+    def _note_author(self, revision: int) -> bool:
+        """Record the current author for the revisions after this one; return whether there are any."""
+        if self._records.revision > revision and self.feature_level >= ACCOUNTS_LEVEL:
+            self.authors.note((revision + 1, self._wall_ms, self._signature))
+            return True
+        return False
+
+    def _look_up(self, author: Author) -> tuple[Signature, Quota | None]:
+        user, token, address, number, _ = author
+        namespace, quota = self.accounts.namespace_by_number(number), None
+        if namespace is not None and (namespace.max_keys or namespace.max_bytes):
+            quota = Quota(namespace, self._records, self._leases_and_locks.locks)
+        if len(self._known_authors) >= _CACHED_AUTHORS:
+            self._known_authors.clear()
+        found = self._known_authors[author] = ((self.accounts.name_of(user), token, address), quota)
+        return found
+
+    def _end_entry(self, index: int, size_bytes: int, commands: int) -> None:
+        records = self._records
+        self.applied_index = index
+        records.history.grow(size_bytes)
+        if self.cluster_time_ms >= self.revision_times.next_ms:
+            self.revision_times.note(self.cluster_time_ms, records.revision)
+        self._sessions.reap()
+        if records.history.removed:
+            records.tidy(max(commands, min(size_bytes // _CHANGE_BYTES, STEP_KEYS)) + _FREED_AT_ONCE)
+
+    # -- the digest ----------------------------------------------------------------------------------------------
+
+    def digest(self) -> str:
+        """Return the digest of the state at the applied index."""
+        return self._digest(self._sums() if self.rest is None else self._digest_before)
+
+    def _sums(self) -> _Sums:
+        """Return the parts of the digest that ordinary commands change; quick enough for each entry."""
+        records, numbered = self._records, self._leases_and_locks
+        return (
+            records.weight,
+            self._sessions.weight,
+            numbered.leases.weight + numbered.locks.weight,
+            numbered.leases.owners.weight,
+            numbered.last_number,
+            records.revision,
+            self.compact_revision,
+        )
+
+    def _digest(self, sums: _Sums | str) -> str:
+        if isinstance(sums, str):
+            return sums
+        records_sum, sessions_sum, numbered_sum, owners_sum, last_number, revision, compact_revision = sums
+        weights = [owners_sum, *[table.weight for table, _ in self.accounts.tables()]]
+        return digest.combine(
+            tables_sum=sum([number * weight for number, weight in enumerate(weights, 1)]),
+            records_sum=records_sum,
+            sessions_sum=sessions_sum,
+            numbered_sum=numbered_sum,
+            last_number=last_number,
+            revision=revision,
+            compact_revision=compact_revision,
+            feature_level=self.feature_level,
+            alarms=self.alarms,
+        )
+
+    # -- commands ------------------------------------------------------------------------------------------------
+
+    def _execute(self, command: Command) -> Result:
+        code = command[0]
+        if code == SESSION:
+            return self._in_session(command)
+        if code == EXPIRE:
+            return _first_step(self._leases_and_locks.expire(command, self.cluster_time_ms))
+        if code == EXPIRE_SESSIONS:
+            return self._expire_sessions(command)
+        if code not in _SETTING_CODES:
+            return self._write(command)
+        self._digest_before = self._digest(self._digest_before)  # the sums lack what these commands change
+        if code == SET_FEATURE_LEVEL:
+            return self._set_feature_level(command)
+        return self._set_alarm(command) if code == SET_ALARM else self._change_accounts(command)
+
+    def _write(self, command: Command) -> Result:
+        """Execute a command that may be in a session."""
+        code, author = command[0], self._leases_and_locks.author
+        if author is not None and code != FENCED:
+            error = self._leases_and_locks.error_of_owner(command, author)
+            if error is not None or (self._quota is not None and (error := self._quota.before(command)) is not None):
+                return error
+        if code == PUT:
+            if len(command) == 4:
+                return self._records.put(command)
+            if len(command) == 5:
+                return self._records.put_if(command)
+            return self._leases_and_locks.put(command, self.cluster_time_ms)
+        if code == DELETE:
+            return self._records.delete(command)
+        if code == FENCED:
+            return self._fenced(command)
+        return self._write_rarely(command)
+
+    def _write_rarely(self, command: Command) -> Result:
+        code, now_ms, leases_and_locks = command[0], self.cluster_time_ms, self._leases_and_locks
+        if code == TXN:
+            return _first_step(self._execute_transaction(command))
+        if code == KEEPALIVE:
+            return leases_and_locks.keep_alive(command, now_ms)
+        if code == INCREMENT:
+            return increment(self._records, leases_and_locks, command, now_ms)
+        if code == DELETE_RANGE:
+            return _first_step(self._delete_range(command))
+        if code == GRANT:
+            return _first_step(leases_and_locks.grant(command, now_ms))
+        if code == REVOKE:
+            return _first_step(leases_and_locks.revoke(command, now_ms))
+        if code == LOCK:
+            return _first_step(leases_and_locks.lock(command, now_ms))
+        if code == UNLOCK:
+            return _first_step(leases_and_locks.unlock(command, now_ms))
+        if code == COMPACT:
+            return self._compact(command)
+        raise ValueError(f"unknown command {code!r}")
+
+    def _execute_transaction(self, command: Command) -> Steps[Result]:
+        return TransactionExecution(
+            self._records,
+            self._leases_and_locks,
+            self._leases_and_locks.budget,
+            self.compact_revision,
+            self.cluster_time_ms,
+            None if self._quota is None else self._quota.after,
+        ).carry_out(command)
+
+    def _fenced(self, command: Command) -> Result:
+        _, namespace, name, token, inner = command
+        if namespace != 0 or inner[0] == FENCED:
+            raise ValueError(f"not a fenced command of this namespace: {namespace!r}, {inner[0]!r}")
+        refusal = self._leases_and_locks.error_of_fence(name, token, self.cluster_time_ms)
+        return self._write(inner) if refusal is None else refusal
+
+    def _delete_range(self, command: Command) -> Steps[Result]:
+        _, namespace, start, end = command[:4]
+        if namespace != 0 or type(start) is not bytes or type(end) is not bytes:
+            raise ValueError(f"not a range of this namespace: {namespace!r}, {start!r}, {end!r}")
+        result = yield from self._execute_transaction((TXN, 0, (), (command,), ()))
+        return (OK, result[1], *result[3][0][1:]) if result[0] == OK else result
+
+    def _compact(self, command: Command) -> Result:
+        _, namespace, revision = command
+        if namespace != 0 or type(revision) is not int or revision <= 0:
+            raise ValueError(f"not a revision of this namespace: {namespace!r}, {revision!r}")
+        if revision > self._records.revision:
+            return (FUTURE_REVISION, self._records.revision)
+        if revision < self.compact_revision:
+            return (COMPACTED, self.compact_revision)
+        self.compact_revision = revision
+        self._records.history.compact(revision)
+        self.revision_times.compact(revision)
+        self.authors.compact(revision)
+        return (OK, revision)
+
+    def _in_session(self, command: Command) -> Result:
+        _, client_id, sequence, fingerprint, inner = command
+        if type(sequence) is not int or sequence < 0 or len(fingerprint) != FINGERPRINT_BYTES:
+            raise ValueError(f"not a sequence number and a fingerprint: {sequence!r}, {fingerprint!r}")
+        session = self._sessions.touch(client_id, self.cluster_time_ms)
+        if sequence <= session.highest:
+            kept = session.answers.get(sequence)
+            if kept is not None:
+                return recall(kept, fingerprint)
+            if sequence <= session.highest - SESSION_WINDOW:
+                return (SEQUENCE_TOO_OLD,)
+        try:
+            return self._remember(session, sequence, fingerprint, self._write(inner))
+        except _Paused as paused:
+            paused.steps = self._remember_later(session, sequence, fingerprint, paused.steps)
+            raise
+
+    def _remember(self, session: Session, sequence: int, fingerprint: bytes, result: Result) -> Result:
+        if result[0] != QUOTA_EXCEEDED:
+            self._sessions.remember(session, sequence, fingerprint, result)
+        return result
+
+    def _remember_later(
+        self, session: Session, sequence: int, fingerprint: bytes, steps: Steps[Result]
+    ) -> Steps[Result]:
+        return self._remember(session, sequence, fingerprint, (yield from steps))
+
+    def _set_feature_level(self, command: Command) -> Result:
+        _, level = command
+        if type(level) is not int or not 0 <= level <= HIGHEST_LEVEL:
+            raise ValueError(f"this program implements feature levels up to {HIGHEST_LEVEL}, not {level!r}")
+        if level < ACCOUNTS_LEVEL and (in_use := self.accounts.in_use()):
+            return (FEATURES_IN_USE, in_use)
+        if level == 0 and (names := self._features_in_use()):
+            return (FEATURES_IN_USE, names)
+        if level >= ACCOUNTS_LEVEL:
+            self._records.count_usage()
+        elif self.feature_level >= ACCOUNTS_LEVEL:
+            self._drop_accounts()
+        self.feature_level = level
+        return (OK, level)
+
+    def _change_accounts(self, command: Command) -> Result:
+        if self.feature_level < ACCOUNTS_LEVEL:
+            raise ValueError(f"command {command[0]} needs feature level {ACCOUNTS_LEVEL}")
+        self._known_authors.clear()
+        execution = AccountExecution(
+            self.accounts, self._records, self._leases_and_locks, self._signature, self._wall_ms
+        )
+        if command[0] == FREE_NAMESPACE:
+            return _first_step(execution.free_namespace(*command[1:], now_ms=self.cluster_time_ms))
+        return execution.carry_out(command)
+
+    def _drop_accounts(self) -> None:
+        """Remove what is left of removed users and namespaces, since a program of a lower level cannot hold it."""
+        if freed_revision := self.accounts.counter(FREED_REVISION):
+            self._compact((COMPACT, 0, freed_revision))
+        self._sessions.remove_prefix(OWNED_SESSION)
+        self._leases_and_locks.leases.owners = digest.DigestedTable()
+        self._leases_and_locks.author = None
+        self.accounts = Accounts()
+        self.authors.clear()
+
+    def _features_in_use(self) -> tuple[str, ...]:
+        """Return the data that a program of level 0 could not handle."""
+        chosen = next(reversed(self._leases_and_locks.leases.numbers()), 0) > self._leases_and_locks.last_number
+        return (*(("leases with chosen ids",) if chosen else ()), *(("alarms",) if self.alarms else ()))
+
+    def _set_alarm(self, command: Command) -> Result:
+        _, member, alarm, active = command
+        if type(member) is not int or type(alarm) is not int or type(active) is not bool:
+            raise ValueError(f"not an alarm: {command!r}")
+        alarms = {*self.alarms, (member, alarm)} if active else {*self.alarms} - {(member, alarm)}
+        if len(alarms) == len(self.alarms) or len(alarms) > MAX_ALARMS:
+            return (OK, False)
+        self.alarms = tuple(sorted(alarms))
+        return (OK, True)
+
+    def _expire_sessions(self, command: Command) -> Result:
+        _, before_ms = command
+        if type(before_ms) is not int:
+            raise ValueError(f"not a cluster time: {before_ms!r}")
+        return (OK, self._sessions.expire(before_ms))
+
+
+def _cannot_apply(index: int, error: Exception) -> InvariantViolation:
+    return InvariantViolation(f"entry {index} cannot be applied: {error!r}")

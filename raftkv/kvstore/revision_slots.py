@@ -1,0 +1,121 @@
+"""How the changes of one revision are kept in memory, from none to millions.
+
+Several changes form a block: a flat tuple with three elements for each one. The garbage collector stops tracking such
+tuples. A large revision has many blocks, so that it is searched, shared with a snapshot and freed without a pause.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, compress, count, islice, pairwise
+from operator import ge
+from typing import Any
+
+from raftkv.kvstore.digest import Record
+from raftkv.kvstore.work_steps import PORTION_KEYS
+
+#: The previous state of a key: a record, the revision that deleted it, or ``None`` if it is unknown.
+Previous = Record | int | None
+
+#: A change of one key: the key, its new record (``None`` if it was deleted), and its previous state.
+Slot = tuple[bytes, Record | None, Previous]
+
+Block = tuple[Any, ...]
+
+
+def slots_in(parts: Iterable[Any]) -> Iterator[Slot]:
+    """Yield the slots of a block, or of any other flat sequence."""
+    each = iter(parts)
+    return zip(each, each, each, strict=True)
+
+
+def sorted_blocks(slots: Sequence[Slot]) -> list[Block]:
+    """Return slots as blocks, in their order. A new block begins when a key is less than the previous one."""
+    parts: Block = tuple(chain.from_iterable(slots))
+    keys = parts[::3]
+    edges = sorted({*range(0, len(keys), PORTION_KEYS), *compress(count(1), map(ge, keys, keys[1:])), len(keys)})
+    return [parts[3 * start : 3 * stop] for start, stop in pairwise(edges)]
+
+
+class LargeRevision:
+    """The slots of a revision in sorted blocks. It does not change after it was added to the history.
+
+    Ranges and leases delete their keys in order, so the blocks form a few ascending runs, which are bisected.
+
+    :ivar blocks: only for reading.
+    """
+
+    __slots__ = ("_firsts", "_offsets", "_runs", "blocks")
+
+    def __init__(self, blocks: Iterable[Block] = ()) -> None:
+        self.blocks: list[Block] = []
+        self._firsts: list[bytes] = []  # the first key of each block
+        self._offsets = [0]  # number of slots before each block, and of all slots
+        self._runs: list[range] = []  # of blocks, the longest first; empty until the next search
+        self.extend(blocks)
+
+    def __len__(self) -> int:
+        return self._offsets[-1]
+
+    def extend(self, blocks: Iterable[Block]) -> None:
+        """Append blocks of :func:`sorted_blocks`."""
+        for block in blocks:
+            self.blocks.append(block)
+            self._firsts.append(block[0])
+            self._offsets.append(self._offsets[-1] + len(block) // 3)
+        self._runs = []
+
+    def pop(self) -> Block:
+        """Remove the last block, and return it."""
+        del self._firsts[-1], self._offsets[-1]
+        self._runs = []
+        return self.blocks.pop()
+
+    def slots(self, start: int = 0) -> Iterator[Slot]:
+        """Yield the slots in order, except the first ``start``."""
+        first = bisect_right(self._offsets, start) - 1
+        blocks = map(self.blocks.__getitem__, range(first, len(self.blocks)))
+        return islice(slots_in(chain.from_iterable(blocks)), start - self._offsets[first], None)
+
+    def find(self, key: bytes) -> Slot | None:
+        """Return the slot of a key, or ``None``."""
+        blocks, firsts = self.blocks, self._firsts
+        if not self._runs:
+            edges = [0, *[i for i in range(1, len(blocks)) if firsts[i] < blocks[i - 1][-3]], len(blocks)]
+            self._runs = sorted([range(*pair) for pair in pairwise(edges)], key=len, reverse=True)
+        for run in self._runs:
+            i = bisect_right(firsts, key, run.start, run.stop) - 1
+            if i >= run.start and key <= (block := blocks[i])[-3]:
+                place = 3 * bisect_left(range(0, len(block), 3), key, key=block.__getitem__)
+                if block[place] == key:
+                    return block[place : place + 3]
+        return None
+
+
+def stored_revision(slots: Sequence[Slot]) -> Block:
+    """Return the three elements of a revision in a segment of the history; for up to some thousand slots."""
+    if len(slots) == 1:
+        return slots[0]
+    if len(slots) > PORTION_KEYS:
+        return (LargeRevision(sorted_blocks(slots)), None, None)
+    return (tuple(chain.from_iterable(slots)), None, None)
+
+
+def blocks_of(stored: Sequence[Any]) -> Sequence[Sequence[Any]]:
+    """Return the blocks of a revision, given its three elements in a segment."""
+    first = stored[0]
+    return first.blocks if type(first) is LargeRevision else (first if type(first) is tuple else stored,)
+
+
+def growth_of(slots: Iterable[Slot]) -> tuple[int, int]:
+    """Return how many keys some changes add, and how many bytes of keys and values; both may be negative."""
+    keys = size_bytes = 0
+    for key, new, old in slots:
+        if new is not None:
+            keys += 1
+            size_bytes += len(key) + len(new[0])
+        if type(old) is tuple:
+            keys -= 1
+            size_bytes -= len(key) + len(old[0])
+    return keys, size_bytes

@@ -1,0 +1,92 @@
+"""Tools for work on so many keys that it must be spread over several turns of the reactor.
+
+Such work is a generator that yields when its :class:`WorkBudget` is spent. Its result never depends on the budget.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from itertools import chain
+from typing import Final, Generic, TypeVar
+
+_T = TypeVar("_T")
+
+Steps = Generator[None, None, _T]  #: yields between two steps, and returns the result
+
+STEP_KEYS: Final = 1024  #: keys that are read or deleted in one step: a few milliseconds
+PORTION_KEYS: Final = 256  #: keys that are handled together, between two checks of the budget
+_SHARDS: Final = 64
+
+
+class WorkBudget:
+    """The work that is left in the current step, in keys.
+
+    :ivar left: assign :attr:`step_keys` to begin a step.
+    """
+
+    __slots__ = ("left", "step_keys")
+
+    def __init__(self, step_keys: int = STEP_KEYS) -> None:
+        self.left = self.step_keys = step_keys
+
+    @property
+    def portion_keys(self) -> int:
+        """How many keys to handle together."""
+        return min(self.step_keys, PORTION_KEYS)
+
+    def spend(self, keys: int) -> Steps[None]:
+        """Count work, and end the step if it was enough."""
+        self.left -= keys
+        if self.left <= 0:
+            yield
+            self.left = self.step_keys
+
+
+def complete(steps: Steps[_T]) -> _T:
+    """Run all steps at once, and return the result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as finished:
+            result: _T = finished.value
+            return result
+
+
+class ShardedDict(Generic[_T]):
+    """A dictionary in parts that grow one at a time. A single one takes 35 ms or more to grow at 700,000 keys.
+
+    The order of its keys differs between processes.
+    """
+
+    __slots__ = ("_shards",)
+
+    def __init__(self) -> None:
+        self._shards: list[dict[bytes, _T]] = [{} for _ in range(_SHARDS)]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain.from_iterable(self._shards)
+
+    def __setitem__(self, key: bytes, value: _T) -> None:
+        self._shards[hash(key) % _SHARDS][key] = value
+
+    def get(self, key: bytes) -> _T | None:
+        """Return the value of a key, or ``None``."""
+        return self._shards[hash(key) % _SHARDS].get(key)
+
+    def pop(self, key: bytes) -> _T | None:
+        """Remove a key, and return its value, or ``None``."""
+        return self._shards[hash(key) % _SHARDS].pop(key, None)
+
+    def set_all(self, keys: Iterable[bytes], value: _T) -> None:
+        """Set several keys to one value."""
+        shards = self._shards
+        for key in keys:
+            shards[hash(key) % _SHARDS][key] = value
+
+    def discard(self, limit: int) -> bool:
+        """Remove up to ``limit`` keys; return whether more are left."""
+        for shard in self._shards:
+            while shard and limit > 0:
+                shard.popitem()
+                limit -= 1
+        return any(self._shards)
