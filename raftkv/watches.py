@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from raftkv.kvstore.read_results import Change
 
 PROGRESS_SECONDS = 10.0  #: default interval of progress reports without events
+MERGED_EVENTS = 64  #: of several revisions in one call of a receiver
+MERGED_BYTES = 32 * 1024  #: of their values
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +33,7 @@ class WatchRequest:
     :ivar puts: whether to send puts; likewise ``deletes``.
     :ivar progress_seconds: the longest time between two reports of the progress, without events.
     :ivar is_progress_regular: whether to report the progress as often with events, too.
+    :ivar merges_revisions: whether the receiver accepts several small revisions in one call.
     """
 
     start: bytes = b""
@@ -41,6 +44,7 @@ class WatchRequest:
     deletes: bool = True
     progress_seconds: float = PROGRESS_SECONDS
     is_progress_regular: bool = False
+    merges_revisions: bool = False
 
 
 class WatchEvent:
@@ -76,6 +80,19 @@ class WatchEvent:
         return self.change.record is None
 
 
+def by_revision(events: list[WatchEvent]) -> Iterator[list[WatchEvent]]:
+    """Split events into those of each revision."""
+    if events[0].revision == events[-1].revision:
+        yield events
+        return
+    start = 0
+    for position, event in enumerate(events):
+        if event.revision != events[start].revision:
+            yield events[start:position]
+            start = position
+    yield events[start:]
+
+
 class IWatch(Protocol):
     """A watch, for its client."""
 
@@ -106,6 +123,8 @@ class WatchReceiver(Protocol):
 
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
         """Process the events of one revision, at least one, in order.
+
+        With ``merges_revisions``, they can be those of several whole revisions.
 
         :param is_whole: whether these are the last events of the revision; those of a large one are sent in parts.
         :return: whether to send more. If not, no events are sent until :meth:`IWatch.go_on`.

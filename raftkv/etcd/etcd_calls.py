@@ -65,6 +65,13 @@ class ResponseSink(Protocol):
         """End the stream; this is the last call."""
 
 
+class BinarySink(ResponseSink, Protocol):
+    """A transport that sends protobuf's binary form, so that streams can share the work of encoding."""
+
+    def send_encoded(self, messages: list[bytes]) -> bool:
+        """Send messages; otherwise like :meth:`send`."""
+
+
 class RequestStream(Protocol):
     """The API's side of a stream. After the end of the stream, its methods do nothing."""
 

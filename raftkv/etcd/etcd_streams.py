@@ -4,13 +4,22 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from twisted.internet.interfaces import IDelayedCall
 
 from raftkv.errors import Overloaded, RaftKVError
 from raftkv.etcd import kv_service
-from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response, ResponseSink, Resume
+from raftkv.etcd.etcd_calls import (
+    BinarySink,
+    CallContext,
+    EtcdCall,
+    EtcdMember,
+    Request,
+    Response,
+    ResponseSink,
+    Resume,
+)
 from raftkv.etcd.etcd_errors import EtcdError
 
 _LEADER_CHECK_SECONDS: Final = 1.0
@@ -26,12 +35,14 @@ class EtcdStream:
 
     :ivar call: runs the handler.
     :ivar on_resume: called when the client has caught up.
+    :ivar is_binary: whether :meth:`send_encoded` can be used.
     """
 
     def __init__(self, member: EtcdMember, context: CallContext, sink: ResponseSink) -> None:
         self.call = EtcdCall(member, context, self.end)
         self.on_resume: Callable[[], None] | None = None
         self.is_writable = True
+        self.is_binary = hasattr(sink, "send_encoded")
         self._sink: ResponseSink | None = sink
         self._requests: deque[Request] = deque()
         self._queued_bytes = 0
@@ -110,6 +121,11 @@ class EtcdStream:
     def send(self, response: Response) -> None:
         """Send a message, unless the stream has ended."""
         if self._sink is not None and not self._sink.send(response):
+            self.is_writable = False
+
+    def send_encoded(self, messages: list[bytes]) -> None:
+        """Do the same with messages in protobuf's binary form."""
+        if self._sink is not None and not cast(BinarySink, self._sink).send_encoded(messages):
             self.is_writable = False
 
     def fail(self, error: RaftKVError) -> None:

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Final
 
 from raftkv.errors import Compacted, RaftKVError, Unauthenticated
 from raftkv.etcd import etcd_errors
 from raftkv.etcd.etcd_calls import Request, Response
 from raftkv.etcd.etcd_errors import EtcdError
-from raftkv.etcd.etcd_messages import EventType, FilterType
+from raftkv.etcd.etcd_messages import METHODS, EventType, FilterType
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import key_range, key_value
-from raftkv.watches import WatchEvent, WatchRequest
+from raftkv.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
 
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
 _FRAGMENT_BYTES: Final = 1024 * 1024
 _MERGED_BYTES: Final = 64 * 1024  # of several revisions in one message
 _EVENT_BYTES: Final = 96  # besides keys and values
+_RESPONSE: Final = METHODS["/etcdserverpb.Watch/Watch"].response
 #: Errors that end only one watch, by the names that Go's client expects in the reason. Others end the stream.
 _CODE_NAMES: Final = {
     etcd_errors.INVALID_ARGUMENT: "InvalidArgument",
@@ -127,6 +129,7 @@ class _Watcher:
         self._owner = owner
         self._call = owner.stream.call
         self._id = watch_id
+        self._encoded_id = _RESPONSE.encode({"watch_id": watch_id})
         self._starts_now = not request.start_revision
         self._with_previous = request.prev_kv
         self._notifies = request.progress_notify
@@ -143,6 +146,7 @@ class _Watcher:
             from_revision=request.start_revision or None,
             puts=FilterType.NOPUT not in request.filters,
             deletes=FilterType.NODELETE not in request.filters,
+            merges_revisions=owner.stream.is_binary,
         )
         self.watch = self._call.store.watch(watched, self)
 
@@ -161,10 +165,26 @@ class _Watcher:
         self._owner.stream.wake()
 
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        stream = self._owner.stream
+        is_new = is_whole and not self._events and not self._unsent and events[0].revision >= self._created_revision
+        if is_new and stream.is_binary and not self._may_fragment and _are_small(events):
+            shared, own = _encoded((*self._call.header(1).items(),), self._with_previous, *events), self._encoded_id
+            stream.send_encoded([*map(own.join, shared)])
+        elif events[0].revision == events[-1].revision:
+            self._add(events, is_whole=is_whole)
+        else:
+            for part in by_revision([*events]):
+                self._add(part, is_whole=True)
+        if stream.is_writable or not is_whole:
+            return True
+        self._owner.paused[self._id] = None
+        return False
+
+    def _add(self, events: Sequence[WatchEvent], *, is_whole: bool) -> None:
         # Fragments wait for the whole revision too: Go's client drops other messages that arrive between them.
         self._events += events
         if not is_whole:
-            return True
+            return
         whole, self._events = self._events, []
         size_bytes = sum(map(_size_of, whole))
         if self._unsent_bytes + size_bytes > _MERGED_BYTES:
@@ -175,9 +195,6 @@ class _Watcher:
             self.flush()
         elif len(self._unsent) == len(whole):
             self._call.member.turns.later(self.flush)  # as in etcd, past revisions share a message
-        if not self._owner.stream.is_writable:
-            self._owner.paused[self._id] = None
-        return self._owner.stream.is_writable
 
     def flush(self) -> None:
         """Send the events of the complete revisions."""
@@ -185,7 +202,7 @@ class _Watcher:
         if not events:
             return
         for part in _fragments(events) if self._may_fragment else (events,):
-            messages = [self._message(event) for event in part]
+            messages = [_message(event, self._with_previous) for event in part]
             self._owner.send(self._id, events[-1].revision, fragment=part[-1] is not events[-1], events=messages)
 
     def progress(self, revision: int) -> None:
@@ -212,16 +229,37 @@ class _Watcher:
         else:
             owner.cancel(self._id, cancel_reason=_reason(translated))
 
-    def _message(self, event: WatchEvent) -> Response:
-        key, record, previous = event.change
-        message: Response
-        if record is None:
-            message = {"type": EventType.DELETE, "kv": {"key": key, "mod_revision": event.revision}}
-        else:
-            message = {"kv": key_value(key, record)}
-        if self._with_previous and previous is not None:
-            message["prev_kv"] = key_value(key, previous)
-        return message
+
+def _message(event: WatchEvent, with_previous: bool) -> Response:
+    key, record, previous = event.change
+    message: Response
+    if record is None:
+        message = {"type": EventType.DELETE, "kv": {"key": key, "mod_revision": event.revision}}
+    else:
+        message = {"kv": key_value(key, record)}
+    if with_previous and previous is not None:
+        message["prev_kv"] = key_value(key, previous)
+    return message
+
+
+def _are_small(events: Sequence[WatchEvent]) -> bool:
+    if events[0].revision != events[-1].revision:
+        return True  # only small revisions are merged
+    return len(events) <= MERGED_EVENTS and sum([event.size_bytes for event in events]) <= _MERGED_BYTES
+
+
+@lru_cache(maxsize=8)
+def _encoded(
+    header: tuple[tuple[str, int], ...], with_previous: bool, *events: WatchEvent
+) -> list[tuple[bytes, bytes]]:
+    """Return the message of each revision: the fields before and after the id, which watches of the same keys share."""
+    return [
+        (
+            _RESPONSE.encode({"header": dict(header, revision=part[0].revision)}),
+            _RESPONSE.encode({"events": [_message(event, with_previous) for event in part]}),
+        )
+        for part in by_revision([*events])
+    ]
 
 
 def _reason(error: EtcdError) -> str:

@@ -17,7 +17,7 @@ from raftkv.kvstore import prefix_end
 from raftkv.simulation.checkers.violation import Violation
 from raftkv.simulation.watch_checks import WatchHistory, WatchTranscript
 from raftkv.testing.network import ProcessConnections, SimulatedNetwork
-from raftkv.watches import IWatch, WatchEvent, WatchRequest
+from raftkv.watches import IWatch, WatchEvent, WatchRequest, by_revision
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +144,7 @@ class Watcher:
             end=self._span[1],
             from_revision=first,
             resumes=resumes,
+            merges_revisions=True,
             puts=self._kinds[0],
             deletes=self._kinds[1],
             progress_seconds=self._progress_seconds,
@@ -335,7 +336,8 @@ class WatcherStream:
         self._send("begun", revision)
 
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
-        self._send("events", ([(event.revision, event.change) for event in events], is_whole))
+        for part in by_revision([*events]):
+            self._send("events", ([(event.revision, event.change) for event in part], is_whole))
         window = self._watchers.settings.window
         self._has_waiting = bool(window) and len(self._under_way) >= window
         return not self._has_waiting

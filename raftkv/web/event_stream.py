@@ -7,6 +7,8 @@ A browser's ``EventSource`` reconnects after the end of a stream, but gives up f
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from itertools import pairwise
 from typing import Final
 
 import orjson
@@ -101,6 +103,8 @@ class EventStream(BodySource):
             return False
         if len(events) == 1:
             body.write(event_text(events[0], with_previous=with_previous, is_last=is_whole))
+        elif events[0].revision != events[-1].revision:
+            body.write(_merged_text(with_previous, *events))
         else:
             pieces = [event_text(event, with_previous=with_previous, is_last=False) for event in events[:-1]]
             pieces.append(event_text(events[-1], with_previous=with_previous, is_last=is_whole))
@@ -223,6 +227,15 @@ def event_text(event: WatchEvent, *, with_previous: bool, is_last: bool) -> byte
         if event.forms is not None:
             event.forms[key] = form
     return form
+
+
+@lru_cache(maxsize=8)
+def _merged_text(with_previous: bool, *events: WatchEvent) -> bytes:
+    """Return several whole revisions. Watches of the same keys need them one after the other."""
+    return b"".join(
+        event_text(event, with_previous=with_previous, is_last=event.revision != following.revision)
+        for event, following in pairwise(events)
+    ) + event_text(events[-1], with_previous=with_previous, is_last=True)
 
 
 def progress_text(revision: int) -> bytes:

@@ -124,6 +124,7 @@ class WatchRoutes:
             deletes=deletes,
             progress_seconds=interval_seconds,
             is_progress_regular=progress_seconds is not None,
+            merges_revisions=poll_seconds is None,
         )
         access = exchange.access
         access.limit_read()

@@ -9,9 +9,11 @@ from twisted.logger import capturedLogs, formatEvent
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.http2.http2_frames import PREFACE
+from raftkv.kvstore import commands
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_server import FAREWELL_SECONDS
-from tests.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, message, request_headers
+from tests.web.api_test_case import WatchApiTestCase
+from tests.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, H2Client, message, request_headers
 
 
 class HandOverTests(GrpcTestCase):
@@ -243,3 +245,23 @@ class StopTests(GrpcTestCase):
         self.server.site.drain()
         self.server.clock.advance(FAREWELL_SECONDS)
         self.assertTrue(self.client.transport.disconnecting)
+
+
+class SharedEventTests(WatchApiTestCase):
+    """Events that are encoded once for all watches."""
+
+    def test_same_bytes(self) -> None:
+        """Each watch gets a message for each revision, like a watch with ``fragment``, which encodes its own."""
+        client = H2Client(self.direct, 2**62)
+        shared, own = client.open(WATCH), client.open(WATCH)
+        for stream in (shared, own):
+            for options in ({}, {"prev_kv": True}, {"watch_id": 300}, {"range_end": b""}):
+                create = {"key": b"a", "range_end": b"z", "fragment": stream is own, **options}
+                client.send(stream, message(WATCH, create_request=create))
+        self.write(commands.put(b"a", b"1"))
+        self.write(commands.put(b"b", b"2"), commands.put(b"a", b"3"), commands.delete_range(b"a", b"z"))
+        client.exchange()
+        self.assertEqual(shared.data, own.data)
+        found = [(each.header.revision, len(each.events)) for each in shared.responses() if each.watch_id == 300]
+        self.assertEqual(found[1:], [(2, 1), (3, 1), (4, 1), (5, 2)])
+        client.hang_up()

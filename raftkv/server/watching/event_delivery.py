@@ -17,15 +17,16 @@ from typing import Final, Protocol
 from raftkv.kvstore import Store
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import Group, WatchIndex
-from raftkv.watches import WatchEvent
+from raftkv.watches import MERGED_EVENTS, WatchEvent, by_revision
 
 TURN_CALLS: Final = 256  #: calls of receivers in one turn: a few milliseconds of work
 TURN_BYTES: Final = 1024 * 1024  #: size of the values in one turn; a single watch may exceed it
 MAX_PENDING: Final = 50_000  #: pending events, each counted once per watch
+_SYNCED: Final = State.SYNCED  # members of an enum are slow to look up
 
 Send = Callable[
     [ServerWatch, list[WatchEvent], bool], bool
-]  #: sends events of one revision; the flag says whether they complete it
+]  #: sends events; the flag says whether they complete their last revision
 
 
 class NewEvents:
@@ -61,9 +62,10 @@ class NewEvents:
         """Remove the pending events of a watch."""
         self.count -= len(self._events.pop(watch, ()))
 
-    def send(self, send: Send, finished: Callable[[ServerWatch], None]) -> None:
+    def send(self, send: Send, finished: Callable[[ServerWatch], None], merged_bytes: int) -> None:
         """Send the events of one turn.
 
+        :param merged_bytes: largest size of the values of several revisions in one call.
         :param finished: called with each watch that has no more pending events.
         """
         bytes_left = TURN_BYTES
@@ -74,23 +76,34 @@ class NewEvents:
             if events is None:
                 continue  # it was cancelled during this loop
             self.count -= len(events)
-            bytes_left -= sum([event.size_bytes for event in events])
-            if all(watch.state is State.SYNCED and send(watch, part, True) for part in by_revision(events)):
+            size_bytes = sum([event.size_bytes for event in events])
+            bytes_left -= size_bytes
+            parts: Iterable[list[WatchEvent]]
+            if not watch.request.merges_revisions:
+                parts = by_revision(events)
+            elif size_bytes <= merged_bytes and len(events) <= MERGED_EVENTS:
+                parts = (events,)
+            else:
+                parts = _merged(events, merged_bytes)
+            for part in parts:
+                if watch.state is not _SYNCED or not send(watch, part, True):
+                    break
+            else:
                 finished(watch)
             if bytes_left <= 0:
                 return
 
 
-def by_revision(events: list[WatchEvent]) -> Iterator[list[WatchEvent]]:
-    """Split events into those of each revision."""
-    if events[0].revision == events[-1].revision:
-        yield events
-        return
-    start = 0
+def _merged(events: list[WatchEvent], max_bytes: int) -> Iterator[list[WatchEvent]]:
+    """Split events between revisions, into parts that are within the limits or have only one revision."""
+    start = boundary = size_bytes = boundary_bytes = revision = 0
     for position, event in enumerate(events):
-        if event.revision != events[start].revision:
-            yield events[start:position]
-            start = position
+        if event.revision != revision:
+            revision, boundary, boundary_bytes = event.revision, position, size_bytes
+        size_bytes += event.size_bytes
+        if boundary > start and (size_bytes > max_bytes or position - start >= MERGED_EVENTS):
+            yield events[start:boundary]
+            start, size_bytes = boundary, size_bytes - boundary_bytes
     yield events[start:]
 
 
@@ -101,11 +114,15 @@ SLICE_MATCHES: Final = 20_000  #: matches in one turn; a single change may have 
 class DeliveryHost(Protocol):
     """The methods of :class:`~raftkv.server.watching.watch_hub.Watches` that a pass calls."""
 
+    @property
+    def merged_bytes(self) -> int:
+        """Largest size of the values of several revisions in one call."""
+
     def compacted(self, watch: ServerWatch, compact_revision: int) -> None:
         """The next event of a watch was compacted."""
 
     def send(self, watch: ServerWatch, events: list[WatchEvent], is_whole: bool) -> bool:
-        """Send events of one revision; return whether the receiver can take more.
+        """Send events; return whether the receiver can take more.
 
         If not, the watch has left the pass, and may have ended.
         """
@@ -256,8 +273,9 @@ class LaggingWatches:
                 return
 
     def _send(self, watch: ServerWatch, events: list[WatchEvent]) -> None:
-        """Send the events that were found for a watch, revision by revision, while its receiver can take them."""
-        for part in by_revision(events):
+        """Send the events that were found for a watch, while its receiver can take them."""
+        may_merge = watch.request.merges_revisions and not watch.sub_revision and events[-1].revision < self._revision
+        for part in _merged(events, self._host.merged_bytes) if may_merge else by_revision(events):
             is_whole = part[-1].revision < self._revision
             if not is_whole:
                 self._held[watch] = [part.pop()]

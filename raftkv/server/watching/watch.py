@@ -163,7 +163,7 @@ class ServerWatch:
         )
 
     def send(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
-        """Send events of one revision, advance the position, and return whether the receiver can take more."""
+        """Send events, advance the position, and return whether the receiver can take more."""
         last = events[-1]
         if is_whole:
             self.move_to(last.revision + 1)

@@ -28,7 +28,7 @@ from raftkv.server.watching.event_delivery import MAX_PENDING, LaggingWatches, N
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
-from raftkv.watches import WatchEvent, WatchReceiver, WatchRequest
+from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, the watches read them from the history
@@ -303,6 +303,10 @@ class Watches:
 
     # -- calls to the receivers --------------------------------------------------------------------------------------
 
+    @property
+    def merged_bytes(self) -> int:
+        return min(MERGED_BYTES, self._limits.watch_buffer_bytes // 16)  # a receiver's buffer is checked after a call
+
     def send(self, watch: ServerWatch, events: list[WatchEvent], is_whole: bool) -> bool:
         watch.quiet_since = self._clock.seconds()
         self.sent_events += len(events)
@@ -383,7 +387,7 @@ class Watches:
 
     def _run_turn(self) -> None:
         self._turn = None
-        self._new_events.send(self.send, self._report_wanted_progress)
+        self._new_events.send(self.send, self._report_wanted_progress, self.merged_bytes)
         self._near.step()
         self._far.step()
         self._wake()

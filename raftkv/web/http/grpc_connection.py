@@ -66,7 +66,7 @@ def _count_records(response: Response) -> int:
 
 
 class GrpcCall(Http2Stream):
-    """One call. For a method that streams, it is the :class:`~raftkv.etcd.etcd_calls.ResponseSink`.
+    """One call. For a method that streams, it is the :class:`~raftkv.etcd.etcd_calls.BinarySink`.
 
     :ivar route: the method's path, for metrics and the access log.
     :ivar incomplete_since: when the message that is arriving began.
@@ -306,8 +306,20 @@ class GrpcCall(Http2Stream):
         return True
 
     def send(self, response: Response) -> bool:
-        if not self._write(response):
+        return self._write(response) and self._has_room()
+
+    def send_encoded(self, messages: list[bytes]) -> bool:
+        if self._is_over or self._connection.is_closed:
             return False
+        data = b"".join([len(message).to_bytes(_PREFIX_BYTES) + message for message in messages])
+        self._sent_bytes += len(data) - _PREFIX_BYTES * len(messages)
+        self._connection.session.send(self, _HEAD, data)
+        if self.queue is not None:
+            self._connection.count_unread()
+        return self._has_room()
+
+    def _has_room(self) -> bool:
+        """Have the output of a stream sent, and return whether more may follow."""
         self._connection.flush_soon()
         if self.queue is not None and len(self.queue) >= self._connection.limits.watch_buffer_bytes:
             self._is_full = True

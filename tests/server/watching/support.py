@@ -15,7 +15,7 @@ from raftkv.kvstore.read_results import Change
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.watching import Watches
 from raftkv.server.watching.watch import ServerWatch
-from raftkv.watches import WatchEvent, WatchRequest
+from raftkv.watches import WatchEvent, WatchRequest, by_revision
 from tests.kvstore.helpers import restore, snapshot
 
 Revision = tuple[int, list[Change]]  # a revision and its changes
@@ -65,8 +65,10 @@ class Reader:
         self._expect()
         assert events
         assert self.room > 0
+        *earlier, events = by_revision([*events])
+        assert not earlier or (self.request.merges_revisions and is_whole and self.part is None)
+        self.received += [(part[0].revision, [event.change for event in part]) for part in earlier]
         revision = events[0].revision
-        assert all(event.revision == revision for event in events)
         assert revision > self.up_to, f"{revision} after {self.up_to} was received"
         changes = [event.change for event in events]
         if self.part is not None:

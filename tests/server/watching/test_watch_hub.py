@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import Compacted, FutureRevision, NoLeader, Overflow, Overloaded, RaftKVError, ShuttingDown
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, lock, put, revoke, transaction
 from raftkv.server.watching import event_delivery, watch_hub
-from raftkv.watches import PROGRESS_SECONDS, WatchRequest
+from raftkv.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
 from tests.kvstore.helpers import snapshot
 from tests.server.watching.support import Reader, World, on_key, on_prefix
 
@@ -36,6 +36,28 @@ class WatchTestCase(SynchronousTestCase):
         """Return the revisions and keys that a reader has received, after all events have been sent."""
         self.world.run_due_calls()
         return reader.keys()
+
+
+class MergeTests(WatchTestCase):
+    """Receivers that accept several revisions in one call."""
+
+    def calls(self, *commands: Any) -> tuple[int, int]:
+        """Return the number of calls for a synced watch, and for one that reads the history."""
+        synced = self.world.watch(WatchRequest(merges_revisions=True))
+        self.world.write(*commands)
+        late = self.world.watch(WatchRequest(merges_revisions=True, from_revision=1))
+        self.assertEqual([len(self.received(each)) for each in (synced, late)], [len(commands)] * 2)
+        return synced.calls, late.calls
+
+    def test_count(self) -> None:
+        """A call has a limited number of events, and ends between two revisions."""
+        three = transaction([], [put(key, b"") for key in (b"a", b"b", b"c")])
+        self.assertEqual(self.calls(*[three] * (MERGED_EVENTS // 3 + 1)), (2, 2))
+
+    def test_size(self) -> None:
+        """A large revision has a call of its own."""
+        sizes = (1, 1, MERGED_BYTES, 1, 1)
+        self.assertEqual(self.calls(*[put(b"%d" % at, bytes(size)) for at, size in enumerate(sizes)]), (3, 3))
 
 
 class ListTests(WatchTestCase):
