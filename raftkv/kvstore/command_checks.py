@@ -27,6 +27,9 @@ MAX_DEPTH: Final = 8  #: of nested transactions; less than commands.MAX_DEPTH
 #: etcd limits each list of a transaction, and a write that returns the previous record takes two operations.
 ETCD_OPERATIONS_FACTOR: Final = 4
 
+_READS: Final = (commands.GET, commands.RANGE)
+_WRITES_OF_A_KEY: Final = (PUT, DELETE, INCREMENT)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommandLimits:
@@ -200,8 +203,12 @@ class CommandChecker:
                 raise BadRequest(f"{field}: must be an array")
         count.compares(len(compares))
         count.operations(len(success) + len(failure))
-        size = sum(self._compare(compare, count.lowest_operand) for compare in compares)
-        return size + sum(self._operation(each, count, depth) for each in (*success, *failure))
+        size = 0
+        for compare in compares:
+            size += self._compare(compare, count.lowest_operand)
+        for operation in success + failure:
+            size += self._operation(operation, count, depth)
+        return size
 
     def _compare(self, compare: Any, lowest_operand: int) -> int:
         if type(compare) is not tuple or len(compare) != 5:
@@ -220,7 +227,7 @@ class CommandChecker:
     def _operation(self, operation: Any, count: _Count, depth: int) -> int:
         if type(operation) is not tuple or len(operation) < 3 or type(operation[0]) is not int:
             raise BadRequest("op: unknown or malformed operation")
-        code, namespace = operation[:2]
+        code, namespace = operation[0], operation[1]
         if type(namespace) is not int or namespace != 0:
             raise BadRequest(f"namespace: must be 0, found {namespace!r}")
         if code == commands.PUT:
@@ -236,6 +243,8 @@ class CommandChecker:
         if code == commands.DELETE_RANGE:
             return self._delete_range(operation)
         if code == commands.GET:
+            if len(operation) == 3:
+                return self.check_key(operation[2])
             _, _, key, revision = _filled(operation, 3, (0,))
             check_number(revision, "revision", lowest=0)
             return self.check_key(key)
@@ -377,21 +386,22 @@ def writes_of(operation: Operation, *, deletes_may_overlap: bool = False) -> Wri
     :raises BadRequest: a list of operations writes a key twice.
     """
     code = operation[0]
-    if code in (PUT, DELETE, INCREMENT):
+    if code in _WRITES_OF_A_KEY:
         return [(operation[2], operation[2] + b"\x00", code == DELETE)]
     if code == DELETE_RANGE:
         start, end = operation[2:4]
         return [(start, end, True)] if not end or start < end else []
     if code == TXN:
-        return [each for branch in operation[3:5] for each in _writes_of_list(branch, deletes_may_overlap)]
+        return [each for branch in operation[3:5] if branch for each in _writes_of_list(branch, deletes_may_overlap)]
     return []
 
 
 def _writes_of_list(operations: tuple[Command, ...], deletes_may_overlap: bool) -> Writes:
     """Return the ranges that a list of operations writes. Ranges of different operations do not overlap."""
-    keys = {operation[2]: None for operation in operations if operation[0] == PUT}
-    if len(keys) == len(operations):  # puts of different keys, as in bulk loads
-        return [(key, key + b"\x00", False) for key in keys]
+    writing = [operation for operation in operations if operation[0] not in _READS]
+    keys = {operation[2]: operation[0] == DELETE for operation in writing if operation[0] in _WRITES_OF_A_KEY}
+    if len(keys) == len(writing):  # all write different single keys
+        return [(key, key + b"\x00", is_delete) for key, is_delete in keys.items()]
     found: list[tuple[bytes, bytes, bool, int]] = []
     for number, operation in enumerate(operations):
         writes = writes_of(operation, deletes_may_overlap=deletes_may_overlap)

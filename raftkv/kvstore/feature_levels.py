@@ -16,6 +16,7 @@ from raftkv.kvstore.commands import (
     COMPLETE,
     DELETE_RANGE,
     FENCED,
+    GET,
     GRANT,
     INCREMENT,
     PUT,
@@ -55,7 +56,9 @@ def level_of(command: Command) -> int:
 def _needs_level_1(operation: Operation) -> bool:
     code = operation[0]
     if code == PUT:
-        return operation[3] is None or operation[4:5] not in ((), (ANY,))
+        return operation[3] is None or (len(operation) > 4 and operation[4] != ANY)
+    if code == GET:
+        return False
     if code == RANGE:
         return bool(operation[5] & COMPLETE)
     return code == INCREMENT or level_of(operation) > 0
