@@ -50,7 +50,7 @@ KEY_PREFIX: Final = b"/v1/kv/"
 
 _RAW: Final[Headers] = ((b"Content-Type", b"application/octet-stream"), (b"X-Content-Type-Options", b"nosniff"))
 # A cache keeps the two representations apart, and asks before each use whether its copy is current.
-_REVALIDATED: Final[Headers] = ((b"Vary", b"Accept"), (b"Cache-Control", b"no-cache"))
+REVALIDATED: Final[Headers] = ((b"Vary", b"Accept"), (b"Cache-Control", b"no-cache"))
 _KEY: Final = frozenset({"key"})
 _REVISION: Final = frozenset({"revision"})
 _SET_FIELDS: Final = frozenset({"key", "value", "value_base64", "lease", "ttl"})
@@ -293,7 +293,7 @@ def _tagged_response(exchange: Exchange, text: str, record: Record) -> HttpRespo
         tags = (entity_tag(record[2]), raw_entity_tag(record[2]))
         if not tag_is_listed(headers[b"if-match"], tags, weakly=False):
             raise PreconditionFailed(record[2])
-    validators = ((b"ETag", tag), *_REVALIDATED)
+    validators = ((b"ETag", tag), *REVALIDATED)
     if b"if-none-match" in headers and tag_is_listed(headers[b"if-none-match"], (tag,), weakly=True):
         return HttpResponse(304, validators, b"")
     if is_raw:

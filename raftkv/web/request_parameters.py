@@ -30,6 +30,8 @@ _CLIENT_ID: Final = re.compile(rb"[!-+\--~]{1,%d}" % MAX_CLIENT_ID_BYTES)  # vis
 _LOCK: Final = re.compile(rb"([^,\s]+)=([0-9]{1,19})")
 _DECIMAL: Final = re.compile(rb"[0-9]{1,12}(\.[0-9]{1,9})?")
 _NUMBER: Final = re.compile(rb"[0-9]{1,19}")
+_CONSISTENCY_NAMES: Final = {name.encode(): name for name in CONSISTENCIES}
+_ONLY_CONSISTENCY: Final = {b"consistency=" + raw: {"consistency": raw} for raw in _CONSISTENCY_NAMES}  # most queries
 _FLAGS: Final = {b"true": True, b"1": True, b"false": False, b"0": False}
 _DEFAULT_PORTS: Final = {b"http": b":80", b"https": b":443"}
 _JSON_TYPES: Final = frozenset({b"", b"application/json", b"application/x-www-form-urlencoded"})
@@ -89,15 +91,17 @@ def checked_edge(field: str, raw: bytes, max_key_bytes: int) -> bytes:
 # -- query parameters -------------------------------------------------------------------------------------------------
 
 
-def query_parameters(query: bytes, allowed: Collection[str]) -> dict[str, bytes]:
+def query_parameters(query: bytes, allowed: Collection[str]) -> Parameters:
     """Return the parameters of a query string. ``+`` is a space, as browsers and most HTTP libraries send it.
 
     :param allowed: the parameters of the route.
     :raises BadRequest: a parameter is unknown or repeated.
     """
-    parameters: dict[str, bytes] = {}
     if not query:
-        return parameters
+        return {}
+    if query in _ONLY_CONSISTENCY and "consistency" in allowed:
+        return _ONLY_CONSISTENCY[query]
+    parameters: dict[str, bytes] = {}
     for part in query.split(b"&"):
         if not part:
             continue
@@ -189,13 +193,11 @@ def consistency_of(parameters: Parameters) -> Consistency:
 
     :raises BadRequest: it is unknown.
     """
-    raw = parameters.get("consistency")
-    if raw is None:
-        return "linearizable"
-    name = raw.decode("utf-8", "backslashreplace")
-    if name not in CONSISTENCIES:
+    raw = parameters.get("consistency", b"linearizable")
+    if raw not in _CONSISTENCY_NAMES:
+        name = raw.decode("utf-8", "backslashreplace")
         raise BadRequest(f"consistency: {name[:80]!r} is not one of {', '.join(CONSISTENCIES)}")
-    return name
+    return _CONSISTENCY_NAMES[raw]
 
 
 def max_stale_of(parameters: Parameters, consistency: Consistency) -> float | None:

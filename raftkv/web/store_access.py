@@ -60,7 +60,9 @@ class StoreAccess:
                 if consistency == "stale":
                     staleness = staleness_header(exchange.access.staleness())
                 response = serve(exchange.access.state())
-                exchange.answer(response._replace(headers=response.headers + staleness) if staleness else response)
+                if staleness:
+                    response = HttpResponse(response.status, response.headers + staleness, response.body)
+                exchange.answer(response)
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
@@ -87,7 +89,7 @@ class StoreAccess:
                 if isinstance(outcome, RaftKVError):
                     raise outcome
                 (result,) = outcome
-                exchange.answer(render(result) if result[0] == OK else _refused(whole, result))
+                exchange.answer(render(result) if result[0] == OK else raise_refusal(whole, result))
             except Exception as problem:
                 fail(exchange, problem)
 
@@ -106,7 +108,7 @@ class StoreAccess:
             try:
                 if isinstance(outcome, RaftKVError):
                     raise outcome
-                exchange.answer(render(outcome) if outcome[0] == OK else _refused(whole, outcome))
+                exchange.answer(render(outcome) if outcome[0] == OK else raise_refusal(whole, outcome))
             except Exception as problem:
                 fail(exchange, problem)
 
@@ -126,12 +128,13 @@ class StoreAccess:
         return command
 
 
-def _refused(command: Command, result: Result) -> NoReturn:
+def raise_refusal(command: Command, result: Result) -> NoReturn:
+    """Raise the error for a result that is not a success."""
     refusal = error_of_result(command, result)
     raise refusal if refusal is not None else InvariantViolation(f"{result!r} is not a refusal")
 
 
 def staleness_header(seconds: float | None) -> Headers:
     """Return the header with the maximum age of the state that was read; ``None`` if it is unknown."""
-    value = b"unknown" if seconds is None else b"%.3f" % (math.ceil(seconds * 1000) / 1000)
+    value = b"unknown" if seconds is None else b"%d.%03d" % divmod(math.ceil(seconds * 1000), 1000)
     return ((b"X-Raft-Staleness", value),)

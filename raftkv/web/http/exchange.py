@@ -163,7 +163,7 @@ def _unobserved(exchange: Exchange, status: int) -> None:
 
 def header_lines(headers: Headers) -> bytes:
     """Return headers in the form in which they are sent."""
-    return b"".join([b"%b: %b\r\n" % header for header in headers])
+    return b"\r\n".join(map(b": ".join, headers)) + b"\r\n" if headers else b""
 
 
 class CommonHeaders:
@@ -179,7 +179,7 @@ class CommonHeaders:
         """
         self._node = node
         self._wall_seconds = wall_seconds
-        self._second = -1
+        self._second = -1.0
         self._leadership: Leadership | None = None
         self._pairs: Headers = ()
         self._lines = b""
@@ -193,11 +193,12 @@ class CommonHeaders:
 
     def lines(self, status: int) -> bytes:
         """Return them in the form in which they are sent."""
-        self._update()
+        if not 0.0 <= self._wall_seconds() - self._second < 1.0 or self._node.leadership() is not self._leadership:
+            self._update()
         return header_lines(self.pairs(status)) if status == 401 else self._lines
 
     def _update(self) -> None:
-        second = int(self._wall_seconds())
+        second = self._wall_seconds() // 1.0
         leadership = self._node.leadership()
         if second == self._second and (leadership is self._leadership or leadership == self._leadership):
             return

@@ -33,6 +33,7 @@ from raftkv.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.web.etcd_gateway import GATEWAY_PREFIX, gateway_error
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
+from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch
 from raftkv.web.http.error_responses import SlowRequest, error_response
 from raftkv.web.http.exchange import (
     BODILESS,
@@ -54,6 +55,8 @@ from raftkv.web.http.request_parser import (
 from raftkv.web.http.response_body import ResponseBody, StreamedResponse
 from raftkv.web.http.twisted_request import RequestChannel
 from raftkv.web.http_api import Api, ApiResource
+from raftkv.web.key_routes import KEY_PREFIX
+from raftkv.web.plain_keys import PlainKeys
 from raftkv.web.request_credentials import without_secrets
 
 MAX_PIPELINED_BYTES: Final = 64 * 1024  #: read ahead while a request is served
@@ -110,6 +113,7 @@ class ConnectionSite(typing.Protocol):
     :ivar now_seconds: time of the last sweep. It is precise enough for deadlines, and cheaper than reading the clock.
     :ivar is_stopping: whether connections close after their next response.
     :ivar unread: bytes of responses that clients do not read.
+    :ivar batch: ``None`` if the reactor has no ``call_soon``.
     """
 
     api: Api
@@ -118,6 +122,7 @@ class ConnectionSite(typing.Protocol):
     now_seconds: float
     is_stopping: bool
     unread: BufferLimit[SiteConnection]
+    batch: ConnectionBatch | None
 
     def add_connection(self, connection: HttpConnection) -> str:
         """Count a new connection.
@@ -169,7 +174,7 @@ class HttpConnection(Protocol):
         *("_expired", "_has_dropped", "_head", "_http2", "_is_advancing", "_is_choked", "_is_chunked", "_is_closing"),
         *("_is_first_request", "_is_reading", "_keeps_open", "_klein_requests", "_limits", "_method", "_minor"),
         *("_next_turn", "_out", "_out_bytes", "_outgoing", "_peer", "_position", "_read", "_refusal", "_site"),
-        *("_target", "_tcp", "deadline", "spared_until"),
+        *("_batch", "_plain_keys", "_target", "_tcp", "deadline", "spared_until"),
     )
 
     _log = Logger()
@@ -179,6 +184,7 @@ class HttpConnection(Protocol):
         self._limits = site.api.limits
         self._access_log = site.api.access_log
         self._peer: ConnectionFacts | None = None
+        self._batch: ConnectionBatch | None = None
         # input
         self._buffer = b""
         self._position = 0
@@ -202,7 +208,8 @@ class HttpConnection(Protocol):
         self._body: IncomingBody | None = None
         self._keeps_open = False
         self._refusal: RaftKVError | None = None  # of the first request, if there are too many connections
-        # who serves it: at most one of the first three
+        # who serves it: at most one of the first four
+        self._plain_keys: PlainKeys | None = None
         self._exchange: Exchange | None = None
         self._channel: RequestChannel | None = None
         self._outgoing: ResponseBody | None = None
@@ -223,6 +230,8 @@ class HttpConnection(Protocol):
         # ITransport and IConsumer, with abortConnection: no interface of Twisted covers both TCP and TLS.
         self._tcp = cast(Any, self.transport)
         set_up_socket(self._tcp)
+        if isinstance(self._tcp, FileDescriptor):
+            self._batch = self._site.batch
         self._tcp.registerProducer(self, True)
         refusal = self._site.add_connection(self)
         if refusal:
@@ -238,7 +247,10 @@ class HttpConnection(Protocol):
             self._http2.dataReceived(data)
             return
         self._buffer = self._buffer + data if self._buffer else data
-        self._advance()
+        if self._batch is not None and len(data) <= BATCHED_BYTES:
+            self._batch.serve_later(self, self._advance)
+        else:
+            self._advance()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel the request that is being served."""
@@ -254,6 +266,8 @@ class HttpConnection(Protocol):
         exchange, self._exchange = self._exchange, None
         outgoing, self._outgoing = self._outgoing, None
         channel, self._channel = self._channel, None
+        if self._plain_keys is not None:
+            self._plain_keys.abandon()
         if exchange is not None:
             exchange.abandon()
         if outgoing is not None:
@@ -337,7 +351,8 @@ class HttpConnection(Protocol):
             self._refuse(error)
         finally:
             self._is_advancing = False
-            self._flush()
+            if self._out or self._is_closing:
+                self._flush_soon()
         if self._position:
             self._buffer = self._buffer[self._position :]
             self._position = 0
@@ -350,7 +365,7 @@ class HttpConnection(Protocol):
         buffer, start = self._buffer, self._position
         if start == len(buffer):
             return False
-        while buffer.startswith(b"\r\n", start):
+        while buffer[start : start + 2] == b"\r\n":
             start = self._position = start + 2  # some clients send an empty line after a body (RFC 9112, 2.2)
         end = buffer.find(b"\r\n\r\n", start)
         if end < 0 or end - start > self._limits.max_header_bytes:
@@ -506,10 +521,15 @@ class HttpConnection(Protocol):
         self.deadline = None
         site = self._site
         target = self._target
+        plain = self._plain_keys
+        if plain and self._block is not _FORGOTTEN and plain.serve(self._method, target, self._head.headers, body):
+            return
         path, _, query = target.partition(b"?")
         route = site.api.direct_route(path) if site.uses_direct_path else None
         if route is not None:
             peer = self._peer = self._peer or facts_of(self.transport)
+            if plain is None and path.startswith(KEY_PREFIX):
+                self._plain_keys = PlainKeys(site.api, peer, self._send_success, self._respond)
             exchange = self._exchange = Exchange(
                 self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer
             )
@@ -529,25 +549,36 @@ class HttpConnection(Protocol):
         elif isinstance(response, StreamedResponse):  # for mypy, which does not narrow by type()
             self._begin_body(response)
 
+    def _send_success(self, head: bytes, body: bytes) -> None:
+        if self._site.is_stopping:
+            self._announce_close()
+        self._out += (head, self._connection_line, b"\r\n", body)
+        self._out_bytes += len(body)
+        if self._access_log:
+            self._log_access(200, len(body))
+        self._finish()
+
     def _write_response(self, response: HttpResponse) -> None:
         status, headers, body = response
-        self._write_head(status, headers, b"" if status in BODILESS else b"Content-Length: %d\r\n" % len(body))
+        size_bytes = len(body)
+        self._write_head(status, headers, b"" if status in BODILESS else b"Content-Length: %d\r\n" % size_bytes)
         if self._method != b"HEAD":
             self._out.append(body)
-            self._out_bytes += len(body)
+            self._out_bytes += size_bytes
         if self._access_log:
-            self._log_access(status, len(body))
+            self._log_access(status, size_bytes)
 
     def _write_head(self, status: int, headers: Headers, framing: bytes) -> None:
         if self._site.is_stopping:
             self._announce_close()
-        out = self._out
-        out.append(STATUS_LINES[status])
-        out.append(self._site.api.common_headers.lines(status))
-        out.append(_JSON_LINES if headers is JSON else header_lines(headers))
-        out.append(framing)
-        out.append(self._connection_line)
-        out.append(b"\r\n")
+        self._out += (
+            STATUS_LINES[status],
+            self._site.api.common_headers.lines(status),
+            _JSON_LINES if headers is JSON else header_lines(headers),
+            framing,
+            self._connection_line,
+            b"\r\n",
+        )
 
     def _finish(self) -> None:
         """After a response: read the next request, or close."""
@@ -561,8 +592,12 @@ class HttpConnection(Protocol):
             self._linger()
         else:
             self._end()
-        if not self._is_advancing:
+        if self._is_advancing:
+            return
+        if self._buffer or not self._is_reading:
             self._advance()
+        else:
+            self._flush_soon()
 
     def _next_request(self) -> None:
         self._is_first_request = False
@@ -724,6 +759,12 @@ class HttpConnection(Protocol):
             self._next_request()
 
     # -- sending and closing ------------------------------------------------------------------------------------------
+
+    def _flush_soon(self) -> None:
+        if self._batch is not None and self._out_bytes <= BATCHED_BYTES and self._outgoing is None:
+            self._batch.send_later(self, self._flush)
+        else:
+            self._flush()
 
     def _flush(self) -> None:
         if self._out:

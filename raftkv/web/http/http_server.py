@@ -22,6 +22,7 @@ from raftkv.bufferlimit import BufferLimit
 from raftkv.config import LIMIT_KEYS
 from raftkv.descriptors import ConnectionQuota
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.web.http.connection_batch import ConnectionBatch
 from raftkv.web.http.grpc_connection import GrpcConnection
 from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection, SiteConnection
 from raftkv.web.http_api import Api
@@ -60,6 +61,8 @@ class ApiSite(Factory):
         self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
         self._buffered_bytes = 0
         self.unread: BufferLimit[SiteConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
+        call_soon = getattr(reactor, "call_soon", None)
+        self.batch = ConnectionBatch(call_soon, api.authorizer.at_turn_end) if call_soon else None
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftkv.errors import BadRequest, TooLarge
 
@@ -40,20 +40,6 @@ def shown(data: bytes, limit: int = 80) -> str:
         return repr(cut)[1:] + more
 
 
-class RequestLine(NamedTuple):
-    """The first line of a request.
-
-    :ivar target: path and query, as sent; ``b"*"`` for the server as a whole.
-    :ivar minor: the minor version of HTTP/1.
-    :ivar authority: host of a target in absolute form, which overrides ``Host`` (RFC 9112, 3.2.2); else empty.
-    """
-
-    method: bytes
-    target: bytes
-    minor: bytes
-    authority: bytes
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeaderBlock:
     """The headers of a request, and the facts that the connection needs to read and answer it.
@@ -75,9 +61,11 @@ class HeaderBlock:
     has_host: bool
 
 
-def parse_request_line(data: bytes, start: int, end: int) -> RequestLine:
+def parse_request_line(data: bytes, start: int, end: int) -> tuple[bytes, bytes, bytes, bytes]:
     """Parse the request line ``data[start:end]``.
 
+    :return: the method; path and query as sent, or ``b"*"``; the minor version of HTTP/1; and the host of a target in
+        absolute form, which overrides ``Host`` (RFC 9112, 3.2.2), or else ``b""``.
     :raises BadRequest: it is malformed.
     """
     found = _REQUEST_LINE.fullmatch(data, start, end)
@@ -85,7 +73,7 @@ def parse_request_line(data: bytes, start: int, end: int) -> RequestLine:
         raise BadRequest(f"request line: expected METHOD /path HTTP/1.1, found {shown(data[start:end])}")
     method, target, minor = found.groups()
     if target[0] == 0x2F:  # "/"
-        return RequestLine(method, target, minor, b"")
+        return method, target, minor, b""
     absolute = _ABSOLUTE_FORM.match(target)
     if absolute is not None:
         authority, rest = absolute[1], target[absolute.end() :]
@@ -93,9 +81,9 @@ def parse_request_line(data: bytes, start: int, end: int) -> RequestLine:
             raise BadRequest("request line: expected one host and port, without user and password")
         if not authority or _HOST.fullmatch(authority) is None:
             raise BadRequest(f"request line: expected one host and port, found {shown(authority)}")
-        return RequestLine(method, rest if rest[:1] == b"/" else b"/" + rest, minor, authority)
+        return method, rest if rest[:1] == b"/" else b"/" + rest, minor, authority
     if target == b"*" and method == b"OPTIONS":
-        return RequestLine(method, target, minor, b"")
+        return method, target, minor, b""
     raise BadRequest(f"request line: expected a path that starts with /, found {shown(target)}")
 
 

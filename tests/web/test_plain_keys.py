@@ -1,0 +1,158 @@
+"""The short path for plain requests, compared with Klein's, and the batches of connections."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import Any
+from unittest import mock
+
+from twisted.internet.abstract import FileDescriptor
+from twisted.internet.protocol import connectionDone
+
+from raftkv.config import Limits
+from raftkv.errors import NoLeader, OutcomeUnknown
+from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, put
+from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch
+from tests.web.api_test_case import ApiTestCase, Transport, parse_responses, request
+
+GET, PUT = request("GET", "/v1/kv/a"), request("PUT", "/v1/kv/a", body=b"1")
+KEYS = (b"a", b"b/c", b"b%2Fc", b"leased", b"%", b"%ff", b"\xff", "é".encode(), b'"\\', b"k" * 8, b"k" * 9, b"a#+", b"")
+QUERIES = (b"?", b"?consistency=stale", b"?consistency=lease", b"?consistency=x", b"?revision=1", b"?ttl=5")
+HEADERS = (
+    *("Accept: application/octet-stream", "Accept: */*", 'If-Match: "1"', "If-None-Match: *", "X-Lock: l=1"),
+    *("Origin: http://other", "Content-Encoding: gzip", "Content-Range: x", "X-Client-Id: c", "Authorization: x"),
+)
+
+
+class PlainKeyTests(ApiTestCase):
+    """Requests after the first one of a connection."""
+
+    limits = Limits(max_key_bytes=8)
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.send(PUT)
+
+    def test_is_used(self) -> None:
+        """Plain requests bypass the routes."""
+        with mock.patch.object(self.direct.api, "serve") as serve:
+            self.assertEqual([each.status for each in parse_responses(self.send(PUT + GET))], [200, 200])
+        serve.assert_not_called()
+
+    def test_same_as_the_route(self) -> None:
+        """Responses, calls of the store and metrics are those of the route, for any request and outcome."""
+        self.each(lambda server: server.key_value.apply(grant(1000), put(b"leased", b"", lease=1)))
+        random = Random(1)
+
+        def seldom(usual: Any, *others: Any) -> Any:
+            return random.choice(others) if random.random() < 0.25 else usual
+
+        for _ in range(600):
+            method = seldom(random.choice(("GET", "PUT")), "HEAD", "DELETE", "POST")
+            target = b"/v1/kv/" + random.choice(KEYS) + seldom(b"", *QUERIES)
+            refusal, age = seldom(None, NoLeader(), OutcomeUnknown("lost")), seldom(0.0, None, 1.0101)
+            results = seldom(None, [(QUOTA_EXCEEDED, "default", "max_keys", 1)])
+            for server in self.servers:
+                server.key_value.refusal, server.key_value.age, server.key_value.results = refusal, age, results
+            headers, body = seldom((), *zip(HEADERS)), seldom(None, b"v", b"\xff")
+            self.assertTrue(self.send(request(method, target, *headers, body=body)))
+        ours, theirs = (
+            (each.key_value.commands, each.key_value.consistencies, [*each.api.metrics.collect()])
+            for each in self.servers
+        )
+        self.assertEqual(ours, theirs)
+
+    def test_stopping(self) -> None:
+        """A stopping server announces that it closes the connection."""
+        self.each(lambda server: setattr(server.site, "is_stopping", True))
+        self.assertIn(b"Connection: close", self.send(GET))
+        self.assertTrue(self.direct.transport.disconnecting)
+
+    def test_late_outcomes(self) -> None:
+        """A repeated outcome does not answer the next request, and nothing is sent after a disconnect."""
+        server = self.direct
+        server.key_value.holds = True
+        server.connection.dataReceived(PUT + GET)
+        server.key_value.waiting[0]()
+        server.key_value.waiting[0]()
+        server.hang_up()
+        server.key_value.waiting[1]()
+        self.assertEqual([each.json() for each in parse_responses(server.received())], [{"key": "a", "revision": 2}])
+
+    def test_internal_error(self) -> None:
+        """An error of the program is logged, and answered with 500."""
+        self.each(lambda server: setattr(server.key_value, "write", lambda *_, **__: 1 // 0))
+        self.assertEqual([each.status for each in parse_responses(self.send(PUT + GET))], [500, 200])
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
+
+
+class Socket(Transport, FileDescriptor):
+    """A transport that counts as a socket without TLS."""
+
+
+class BatchTests(ApiTestCase):
+    """Two connections of a port whose reactor has ``call_soon``."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.calls: list[Callable[[], None]] = []
+        self.is_in_turn = False
+        self.store = self.direct.key_value
+        self.direct.site.batch = ConnectionBatch(self.calls.append, self.at_turn_end)
+        self.connections = [self.direct.site.buildProtocol(None) for _ in range(2)]
+        for each in self.connections:
+            each.makeConnection(Socket())
+
+    def at_turn_end(self, call: Callable[[], None]) -> bool:
+        self.calls += [call] * self.is_in_turn
+        return self.is_in_turn
+
+    def receive(self, *requests: bytes) -> None:
+        for each, data in zip(self.connections, requests, strict=True):
+            each.dataReceived(data)
+
+    def statuses(self) -> list[list[int]]:
+        return [[found.status for found in parse_responses(each.transport.value())] for each in self.connections]
+
+    def test_one_call(self) -> None:
+        """One call serves all connections, and sends their responses before any of them closes."""
+        self.receive(PUT + GET, request("GET", "/v1/kv/b", "Connection: close"))
+        self.assertEqual(self.statuses(), [[], []])
+        self.assertFalse(self.connections[0].is_idle)
+        self.calls.pop()()
+        self.assertEqual((self.statuses(), self.calls), ([[200, 200], [404]], []))
+        self.assertTrue(self.connections[1].transport.disconnecting)
+
+    def test_end_of_turn(self) -> None:
+        """A response waits for the end of the store's turn; outside of a turn it is sent at once."""
+        self.store.holds = True
+        self.receive(PUT, PUT)
+        self.calls.pop()()
+        self.store.waiting[0]()
+        self.is_in_turn = True
+        self.store.waiting[1]()
+        self.assertEqual(self.statuses(), [[200], []])
+        self.calls.pop()()
+        self.assertEqual(self.statuses(), [[200], [200]])
+
+    def test_large(self) -> None:
+        """Large requests and responses do not wait, since the limits on memory would not count them."""
+        self.is_in_turn = True
+        self.connections[0].dataReceived(request("PUT", "/v1/kv/a", body=b"v" * BATCHED_BYTES) + GET)
+        self.assertEqual((self.statuses(), self.calls), ([[200, 200], []], []))
+
+    def test_lost(self) -> None:
+        """A connection may close while its request waits for the batch."""
+        self.receive(PUT, GET)
+        self.connections[0].connectionLost(connectionDone)
+        self.calls.pop()()
+        self.assertEqual(self.statuses(), [[], [404]])
+
+    def test_error(self) -> None:
+        """An error aborts only its connection."""
+        self.connections[0].transport.write = lambda _: 1 // 0
+        self.receive(PUT, GET)
+        self.calls.pop()()
+        self.assertEqual((self.statuses(), self.connections[0].transport.aborted), ([[], [200]], True))
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
