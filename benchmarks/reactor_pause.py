@@ -1,9 +1,9 @@
-"""The longest pauses of the reactor while a million keys are written, snapshotted and restored.
+"""The longest pauses of the reactor while a million keys are written, snapshotted, restored and deleted.
 
 ``python -m benchmarks.reactor_pause [--keys N] [--rounds N] [--json]``. It runs a single node with a real disk, real
 threads and the real reactor. Each round has the same phases, and the table shows medians over the rounds. The effect of
 a snapshot is the difference to the same writes without one. The start on the resulting directory is measured in a
-separate process.
+separate process. With ``--delete``, each round writes all keys and deletes them with one command instead.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.daemon.node_process import steady_seconds, tune_interpreter, use_monotonic_clock
 from raftkv.interfaces import Identity, IForwarder, IPeerTransport
 from raftkv.kvstore import Restorer
-from raftkv.kvstore.commands import put
+from raftkv.kvstore.commands import Command, compact, delete_range, grant, put, revoke, transaction
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.persistence.worker import ThreadWorker
@@ -156,7 +156,7 @@ def dictionary_sizes(replica: Replica) -> tuple[int, ...]:
     """Return the sizes of the dictionaries that grow with the state, also of one that is being restored."""
     records = replica.state_machine.store._records
     restored = RESTORED[-1]._records._by_key if RESTORED else ()
-    return sys.getsizeof(records._by_key), sys.getsizeof(records._preserved), sys.getsizeof(restored)
+    return sys.getsizeof(records._by_key), sys.getsizeof(restored)
 
 
 class Writer:
@@ -274,6 +274,41 @@ class Rounds:
         gc.collect()
         await deferLater(self._reactor, 0.1)
 
+    async def deleting_round(self, how: str) -> None:
+        """Write all keys, delete them as a ``range`` or with their ``lease``, and free that revision."""
+        machine = self._replica.state_machine
+        self.probe.enter("growing")
+        lease = (await self._write(grant(3_600_000)))[1] if how == "lease" else 0
+        for first in range(0, self._keys, 500):
+            numbers = range(first, min(first + 500, self._keys))
+            await self._write(transaction([], [put(key_of(number), bytes(100), lease=lease) for number in numbers]))
+        await self._free_history()
+        self.probe.enter(f"{how} deleted")
+        began = time.monotonic()
+        _, _, deleted = await self._write(revoke(lease) if lease else delete_range(b"/", b"0"))
+        self._note("delete_seconds", time.monotonic() - began)
+        self._note("deleted_keys", deleted)
+        self.probe.enter("its revision in a snapshot")
+        info = await self._take("take_seconds")
+        self.probe.enter("its revision restored")
+        machine.restore(info.meta)
+        await self._until(lambda: not machine.is_restoring and self._snapshotter._background_work.is_idle)
+        self.probe.enter("its revision freed")
+        await self._free_history()
+
+    async def _free_history(self) -> None:
+        _, revision = await self._write(put(b"other", b""))
+        await self._write(compact(revision))
+        await self._until(lambda: not self._replica.state_machine.store.tidy(2000))  # as ticks do, but more often
+
+    async def _write(self, command: Command) -> Any:
+        done: Deferred[Any] = Deferred()
+        self._replica.write([command], lambda outcome: self._reactor.callLater(0, done.callback, outcome))
+        outcome = await done
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome[0]
+
     def _overwrite(self) -> None:
         self.writer.begin(lambda: key_of(self._chance.randrange(self._keys)), PUTS_PER_SECOND)
 
@@ -334,7 +369,9 @@ async def settle(reactor: Any, replica: Replica) -> None:
         await deferLater(reactor, 0.001)
 
 
-async def main_process(reactor: Any, folder: Path, keys: int, rounds: int, seconds: float) -> dict[str, Any]:
+async def main_process(
+    reactor: Any, folder: Path, keys: int, rounds: int, seconds: float, delete: str | None
+) -> dict[str, Any]:
     """Run the rounds on a node; return the figures."""
     replica, disk = build(reactor, folder)
     freeze_long_lived()
@@ -348,11 +385,12 @@ async def main_process(reactor: Any, folder: Path, keys: int, rounds: int, secon
     run.probe.start()
     await deferLater(reactor, 1.0)
     STATUS.print(f"filling in {keys:,} keys …")
-    await run.fill()
+    if not delete:
+        await run.fill()
     full_bytes = resident_bytes()
     for number in range(rounds):
         STATUS.print(f"round {number + 1} of {rounds}, load average {os.getloadavg()[0]:.1f} …")
-        await run.round()
+        await (run.deleting_round(delete) if delete else run.round())
     run.probe.stop()
     await replica.stopService()
     collector.stopService()
@@ -473,9 +511,10 @@ def show(result: dict[str, Any]) -> None:
 @click.option("--keys", default=1_000_000, show_default=True, help="Keys that the node holds.")
 @click.option("--rounds", default=3, show_default=True, help="Number of rounds.")
 @click.option("--seconds", default=5.0, show_default=True, help="Duration of each phase that does not end by itself.")
+@click.option("--delete", type=click.Choice(["range", "lease"]), help="Measure the deletion of all keys at once.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON in place of the tables.")
 @click.option("--start", type=click.Path(), default=None, hidden=True)
-def main(keys: int, rounds: int, seconds: float, as_json: bool, start: str | None) -> None:
+def main(keys: int, rounds: int, seconds: float, delete: str | None, as_json: bool, start: str | None) -> None:
     """Measure the longest pause of the reactor in each phase."""
     if start is not None:
         began = time.monotonic()
@@ -483,8 +522,8 @@ def main(keys: int, rounds: int, seconds: float, as_json: bool, start: str | Non
         return
     folder = Path(tempfile.mkdtemp(prefix="raftkv-pause-", dir="."))
     try:
-        result = run(lambda reactor: main_process(reactor, folder, keys, rounds, seconds))
-        for number in range(rounds):
+        result = run(lambda reactor: main_process(reactor, folder, keys, rounds, seconds, delete))
+        for number in range(0 if delete else rounds):
             STATUS.print(f"start {number + 1} of {rounds} …")
             command = [sys.executable, "-m", "benchmarks.reactor_pause", "--start", str(folder)]
             started = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=300).stdout)
