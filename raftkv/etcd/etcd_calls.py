@@ -61,6 +61,9 @@ class ResponseSink(Protocol):
     def send(self, response: Response) -> bool:
         """Send a message, and return whether the client keeps up. If not, :meth:`RequestStream.resume` follows."""
 
+    def send_framed(self, pieces: list[bytearray]) -> bool:
+        """Do the same with the pieces of an :class:`~raftkv.etcd.encoded_revision.EncodedRevision`, and keep them."""
+
     def end(self, error: EtcdError | None) -> None:
         """End the stream; this is the last call."""
 
@@ -94,6 +97,7 @@ class EtcdMember:
     :ivar random: draws lease ids.
     :ivar queued_bytes: size of the requests that wait in all streams.
     :ivar collected_records: number of records that long reads hold between their steps.
+    :ivar encoded_event_bytes: size of the incomplete revisions that watches hold.
     :ivar turns: limits the work of long reads in one turn of the reactor.
     """
 
@@ -107,6 +111,7 @@ class EtcdMember:
         self.random = random
         self.queued_bytes = 0
         self.collected_records = 0
+        self.encoded_event_bytes = 0
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)
 

@@ -128,6 +128,11 @@ class EtcdStream:
         if self._sink is not None and not cast(BinarySink, self._sink).send_encoded(messages):
             self.is_writable = False
 
+    def send_framed(self, pieces: list[bytearray]) -> None:
+        """Do the same with messages in the form and framing of the transport."""
+        if self._sink is not None and not self._sink.send_framed(pieces):
+            self.is_writable = False
+
     def fail(self, error: RaftKVError) -> None:
         """End the stream with an error of the store."""
         self.end(self.call.translated(error))

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftkv.errors import Compacted, RaftKVError, Unauthenticated
 from raftkv.etcd import etcd_errors
+from raftkv.etcd.encoded_revision import EncodedRevision
 from raftkv.etcd.etcd_calls import Request, Response
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import METHODS, EventType, FilterType
@@ -18,6 +19,7 @@ from raftkv.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
 _FRAGMENT_BYTES: Final = 1024 * 1024
 _MERGED_BYTES: Final = 64 * 1024  # of several revisions in one message
+_ENCODED_AT_ONCE: Final = 256  # events; a revision with more is encoded while it arrives
 _EVENT_BYTES: Final = 96  # besides keys and values
 _RESPONSE: Final = METHODS["/etcdserverpb.Watch/Watch"].response
 #: Errors that end only one watch, by the names that Go's client expects in the reason. Others end the stream.
@@ -45,7 +47,7 @@ async def watch(stream: EtcdStream) -> None:
         await stream.until(lambda: not watches.by_id)
     finally:
         for each in watches.by_id.values():
-            each.watch.cancel()
+            each.cancel()
 
 
 class _StreamWatches:
@@ -93,7 +95,7 @@ class _StreamWatches:
             self.remove(watch_id)
 
     def remove(self, watch_id: int) -> None:
-        self.by_id.pop(watch_id).watch.cancel()
+        self.by_id.pop(watch_id).cancel()
         self.paused.pop(watch_id, None)
         self.note_progress(watch_id)
         self.stream.wake()
@@ -134,7 +136,9 @@ class _Watcher:
         self._with_previous = request.prev_kv
         self._notifies = request.progress_notify
         self._may_fragment = request.fragment
-        self._events: list[WatchEvent] = []  # of an incomplete revision
+        self._events: list[WatchEvent] = []  # of an incomplete revision, unless they are encoded
+        self._large: EncodedRevision | None = None
+        self._fragment_bytes = 0  # of its current fragment
         self._unsent: list[WatchEvent] = []  # of complete revisions
         self._unsent_bytes = 0
         self._created_revision = 0
@@ -166,7 +170,11 @@ class _Watcher:
 
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
         stream = self._owner.stream
-        is_new = is_whole and not self._events and not self._unsent and events[0].revision >= self._created_revision
+        is_new = (
+            is_whole
+            and not (self._events or self._unsent or self._large)
+            and events[0].revision >= self._created_revision
+        )
         if is_new and stream.is_binary and not self._may_fragment and _are_small(events):
             shared, own = _encoded((*self._call.header(1).items(),), self._with_previous, *events), self._encoded_id
             stream.send_encoded([*map(own.join, shared)])
@@ -183,6 +191,9 @@ class _Watcher:
     def _add(self, events: Sequence[WatchEvent], *, is_whole: bool) -> None:
         # Fragments wait for the whole revision too: Go's client drops other messages that arrive between them.
         self._events += events
+        if self._large or len(self._events) > _ENCODED_AT_ONCE:
+            self._encode_events(is_whole=is_whole)
+            return
         if not is_whole:
             return
         whole, self._events = self._events, []
@@ -195,6 +206,42 @@ class _Watcher:
             self.flush()
         elif len(self._unsent) == len(whole):
             self._call.member.turns.later(self.flush)  # as in etcd, past revisions share a message
+
+    def _encode_events(self, *, is_whole: bool) -> None:
+        """Add the collected events to a large revision, and send it if it is complete."""
+        events, self._events = self._events, []
+        stream, member = self._owner.stream, self._call.member
+        if self._large is None:
+            fields = {"header": self._call.header(events[0].revision), "watch_id": self._id}
+            self._large, self._fragment_bytes = EncodedRevision(fields, is_binary=stream.is_binary), 0
+        large = self._large
+        others_bytes = member.encoded_event_bytes - large.size_bytes
+        for number, part in enumerate(_fragments(events, self._fragment_bytes) if self._may_fragment else (events,)):
+            if number:
+                large.end_message(is_fragment=True)
+                self._fragment_bytes = 0
+            if part:
+                large.add([_message(event, self._with_previous) for event in part])
+                self._fragment_bytes += sum(map(_size_of, part))
+        member.encoded_event_bytes = others_bytes + large.size_bytes
+        if is_whole:
+            large.end_message(is_fragment=False)
+            self._release()
+            self.flush()
+            stream.send_framed(large.pieces)
+        elif others_bytes > member.limits.max_unread_bytes:
+            # After this code, clients watch again from their last revision.
+            stream.end(EtcdError(etcd_errors.UNAVAILABLE, "too many watches receive a large revision at once"))
+
+    def _release(self) -> None:
+        if self._large is not None:
+            self._call.member.encoded_event_bytes -= self._large.size_bytes
+            self._large = None
+
+    def cancel(self) -> None:
+        """End the watch without a message."""
+        self._release()
+        self.watch.cancel()
 
     def flush(self) -> None:
         """Send the events of the complete revisions."""
@@ -270,11 +317,12 @@ def _size_of(event: WatchEvent) -> int:
     return event.size_bytes + 2 * len(event.change.key) + _EVENT_BYTES
 
 
-def _fragments(events: list[WatchEvent]) -> Iterator[list[WatchEvent]]:
-    first = size_bytes = 0
+def _fragments(events: list[WatchEvent], size_bytes: int = 0) -> Iterator[list[WatchEvent]]:
+    """Divide events. The first part continues a fragment of ``size_bytes``, and may be empty."""
+    first = 0
     for position, event in enumerate(events):
         event_bytes = _size_of(event)
-        if position > first and size_bytes + event_bytes > _FRAGMENT_BYTES:
+        if size_bytes and size_bytes + event_bytes > _FRAGMENT_BYTES:
             yield events[first:position]
             first, size_bytes = position, 0
         size_bytes += event_bytes

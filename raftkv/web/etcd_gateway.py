@@ -183,11 +183,11 @@ def _documents(body: bytes) -> Iterator[Any]:
         yield document
 
 
-def _ranges_in(response: Response) -> list[Response]:
-    """Return the responses of the ranges that have records, also those in transactions."""
+def _ranges_in(response: Response) -> list[tuple[Response, str]]:
+    """Return the responses that have lists of records, with the name of that field; also those in transactions."""
     if "responses" in response:
         return [found for each in response["responses"] for part in each.values() for found in _ranges_in(part)]
-    return [response] if response.get("kvs") else []
+    return [(response, field) for field in ("kvs", "prev_kvs") if response.get(field)]
 
 
 def _steps(records: Iterable[Response]) -> Iterator[list[Response]]:
@@ -205,14 +205,14 @@ def _steps(records: Iterable[Response]) -> Iterator[list[Response]]:
 
 def _take_long_ranges(response: Response) -> list[list[Response]]:
     """If the records of a response take several steps, replace their lists by placeholders and return them."""
-    if "responses" not in response and len(response.get("kvs", ())) < 2:
+    if "responses" not in response and len(response.get("kvs") or response.get("prev_kvs", ())) < 2:
         return []
     ranges = _ranges_in(response)
-    lists = [each["kvs"] for each in ranges]
+    lists = [each[field] for each, field in ranges]
     if len(next(_steps(chain(*lists)))) == sum(map(len, lists)):
         return []
-    for each in ranges:
-        each["kvs"] = [_PLACEHOLDER]
+    for each, field in ranges:
+        each[field] = [_PLACEHOLDER]
     return lists
 
 
@@ -280,6 +280,11 @@ class _JsonLines(BodySource):
 
     def send(self, response: Response) -> bool:
         self._write({"result": self._to_json(response)})
+        return self._body is not None and self._body.is_writable
+
+    def send_framed(self, pieces: list[bytearray]) -> bool:
+        self._unsent += map(bytes, pieces)
+        self._flush()
         return self._body is not None and self._body.is_writable
 
     def end(self, error: EtcdError | None) -> None:

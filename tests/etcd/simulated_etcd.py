@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
@@ -36,6 +37,11 @@ class ClientStream:
     def send(self, response: dict[str, Any]) -> bool:
         assert not self.ends
         self.responses.append(self._method.response.create(**response))
+        return self.has_room
+
+    def send_framed(self, pieces: list[bytearray]) -> bool:
+        assert not self.ends
+        self.responses += [self._method.response.from_json(json.loads(line)["result"]) for line in pieces]
         return self.has_room
 
     def end(self, error: EtcdError | None) -> None:

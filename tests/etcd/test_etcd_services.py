@@ -215,6 +215,15 @@ class WatchTests(EtcdTestCase):
         self.assertEqual([len(each.events) for each in whole.responses[1:]], [300])
         self.assertEqual(([each.fragment for each in parts.responses[1:]], parts.events), ([True, False], whole.events))
 
+    def test_memory_of_large_revisions(self) -> None:
+        """Watches that hold too much of an incomplete revision end with 14, and the last one receives it."""
+        self.native(*(commands.put(b"%d" % number, b"") for number in range(600)))
+        streams, member = [self.watch({}) for _ in range(3)], self.api._member
+        member.limits = replace(member.limits, max_unread_bytes=1000)
+        self.native(commands.delete_range(b"", b""))
+        found = sorted((len(each.events), [error.code for error in each.ends if error]) for each in streams)
+        self.assertEqual((found, member.encoded_event_bytes), ([(0, [14]), (0, [14]), (600, [])], 0))
+
     def test_slow_client(self) -> None:
         """Events wait for a slow client. If it stops reading, the stream ends with 14."""
         stream = self.watch({})

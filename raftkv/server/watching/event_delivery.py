@@ -108,6 +108,7 @@ def _merged(events: list[WatchEvent], max_bytes: int) -> Iterator[list[WatchEven
 
 
 SLICE_CHANGES: Final = 256  #: changes read in one turn, besides those of the last revision
+_EVENT_BYTES: Final = 256  # an event counts as so many bytes besides its values, since it has to be encoded
 SLICE_MATCHES: Final = 20_000  #: matches in one turn; a single change may have more
 
 
@@ -267,7 +268,7 @@ class LaggingWatches:
             events = self._found.pop(watch, None)
             if events is None:
                 continue  # it was cancelled during this loop
-            bytes_left -= sum([event.size_bytes for event in events])
+            bytes_left -= sum([event.size_bytes for event in events]) + _EVENT_BYTES * len(events)
             self._send(watch, events)
             if bytes_left <= 0:
                 return

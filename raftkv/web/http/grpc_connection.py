@@ -318,6 +318,15 @@ class GrpcCall(Http2Stream):
             self._connection.count_unread()
         return self._has_room()
 
+    def send_framed(self, pieces: list[bytearray]) -> bool:
+        if self._is_over or self._connection.is_closed:
+            return False
+        for piece in pieces:
+            self._sent_bytes += len(piece)
+            self._connection.session.send(self, _HEAD, piece)
+        self._connection.count_unread()
+        return self._has_room()
+
     def _has_room(self) -> bool:
         """Have the output of a stream sent, and return whether more may follow."""
         self._connection.flush_soon()
