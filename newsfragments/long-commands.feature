@@ -1,1 +1,1 @@
-Deleting a large range, ending a lease with many keys, and transactions on large ranges do not stop the nodes: heartbeats and replication continue, and the change is still one revision.
+Deleting a large range, ending a lease with many keys, and transactions on large ranges do not stop the nodes: heartbeats and replication continue, and the change is still one revision. A transaction that would compare or sort more than two million keys on every node is refused.

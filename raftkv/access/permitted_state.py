@@ -14,6 +14,7 @@ from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
 from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
+from raftkv.kvstore.transactions import scans_of
 from raftkv.kvstore.work_steps import Steps
 
 #: Members of the store that reveal nothing about keys. Any other member needs a method below.
@@ -72,6 +73,12 @@ class PermittedState:
 
     def _stored_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         return self._rights.require_range(READ, start, end).range(start, end)
+
+    def check_scans(self, command: Command) -> None:
+        """Check only an allowed command, since the error reveals a number of keys. The leader refuses the others."""
+        rights = self._rights
+        if scans_of(command) and rights.command_refusal(command) is None:
+            self._store.check_scans(stored_command(rights.existing_namespace(), rights.caller.user, command))
 
     def read_transaction(self, command: Command) -> Steps[Result]:
         rights = self._rights

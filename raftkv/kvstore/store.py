@@ -27,7 +27,7 @@ from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, 
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import SnapshotHeader, SnapshotView, account_tables
-from raftkv.kvstore.transactions import TransactionExecution
+from raftkv.kvstore.transactions import TransactionExecution, check_scans
 from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget
 
 
@@ -306,6 +306,10 @@ class Store:
         if revision in (0, records.revision):
             return records.revision if records.is_open else 0
         return revision
+
+    def check_scans(self, command: Command) -> None:
+        """Raise :exc:`BadRequest` if a valid command is a transaction that would delay other writes for too long."""
+        check_scans(self._records, command)
 
     def read_transaction(self, command: Command) -> Steps[Result]:
         """Return the result of a transaction that only reads, without an entry in the log, and without a size limit.

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from raftkv.errors import Compacted
+from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore import ranges
 from raftkv.kvstore.commands import (
     ANSWER_TOO_LARGE,
@@ -58,6 +58,7 @@ from raftkv.kvstore.commands import (
     Command,
     Operation,
     Result,
+    innermost,
 )
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.lease_commands import LeasesAndLocks
@@ -66,6 +67,7 @@ from raftkv.kvstore.ranges import Item
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.work_steps import Steps, WorkBudget
 
+MAX_SCANNED_KEYS: Final = 2_000_000  #: in one transaction of the log: a few seconds, in which other writes wait
 _PUT_RESULT: Final = (PUT,)
 _FIRST_PORTION_KEYS: Final = 8  # many reads end early
 _COUNT_KEYS: Final = 32  # counting a range takes as long as reading so many keys,
@@ -412,6 +414,38 @@ class TransactionExecution:
         self._has_deleted_range = True
         count = yield from self._records.remove_runs(self._records.runs(start, end or None), self._budget, check)
         return (DELETE_RANGE, count, tuple(found)) if flags & PREVIOUS else (DELETE_RANGE, count)
+
+
+def check_scans(records: Records, command: Command) -> None:
+    """Refuse a valid command that would visit too many keys. Only before it is proposed: all nodes apply any entry.
+
+    :raises BadRequest: it is a transaction whose scanned ranges have more than :data:`MAX_SCANNED_KEYS` together.
+    """
+    scans = scans_of(command)
+    if not scans or len(scans) * (len(records) + records.tombstones.size) <= MAX_SCANNED_KEYS:
+        return
+    keys = 0
+    for start, end, revision in scans:
+        keys += records.count(start, end or None) + (records.tombstones.count(start, end or None) if revision else 0)
+        if keys > MAX_SCANNED_KEYS:
+            raise BadRequest(
+                f"txn: the ranges that it compares, sorts, filters or reads at a revision have more than "
+                f"{MAX_SCANNED_KEYS} keys together; use smaller ranges"
+            )
+
+
+def scans_of(command: Command) -> list[tuple[bytes, bytes, int]]:
+    """Return start, end and revision of the ranges whose work is not limited by the size of the result."""
+    transaction = innermost(command)
+    if transaction[0] != TXN:
+        return []
+    found = [(start, end, 0) for _, _, start, end, _ in transaction[2] if end is not None]
+    for operation in transaction[3] + transaction[4]:
+        if operation[0] == TXN:
+            found += scans_of(operation)
+        elif operation[0] == RANGE and len(operation) > 6:
+            found.append((operation[2], operation[3], operation[6]))
+    return found
 
 
 def _compare(found: Any, operator: int, operand: Any) -> bool:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv import errors
-from raftkv.kvstore import Store
-from raftkv.kvstore.commands import get, grant, in_session, pack_batch, put, transaction
+from raftkv.kvstore import Store, transactions
+from raftkv.kvstore.commands import EQUAL, TARGET_VERSION, compare, get, grant, in_session, pack_batch, put, transaction
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import MIB, FrameLimits
 from raftkv.protocols.rpc_port.rpc_calls import MAX_RANGE_ANSWER_BYTES
@@ -324,3 +324,15 @@ class SmallMessageTests(CallTestCase):
         self.fill(1, b"v" * 3000)
         self.assertIsInstance(self.ask("range"), errors.TooLarge)
         self.assertEqual(self.ask("range", keys_only=True)["count"], 1)
+
+
+class ScanLimitTests(CallTestCase):
+    def test_refused(self) -> None:
+        """A transaction that compares too many keys is refused, alone or with other commands."""
+        self.patch(transactions, "MAX_SCANNED_KEYS", 3)
+        self.fill(4)
+        command = transaction([compare(TARGET_VERSION, EQUAL, b"", 1, end=b"")], [])
+        for batch in ([command], [put(b"k", b""), command]):
+            self.asker.write(batch, self.done.append)
+            self.network.flush()
+            self.assertIn("smaller ranges", str(self.done.pop()))

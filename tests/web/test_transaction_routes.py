@@ -6,7 +6,7 @@ import base64
 import json
 from typing import Any
 
-from raftkv.kvstore import commands
+from raftkv.kvstore import commands, transactions
 from tests.web.api_test_case import ApiTestCase, Response
 
 
@@ -45,6 +45,13 @@ class TransactionTestCase(ApiTestCase):
 
 class ResultTests(TransactionTestCase):
     """Each operation is answered as its endpoint would."""
+
+    def test_scan_limit(self) -> None:
+        """A transaction that compares too many keys is refused."""
+        self.patch(transactions, "MAX_SCANNED_KEYS", 3)
+        compare = {"prefix": "", "target": "version", "op": "=", "value": 1}
+        self.assertTrue(self.holds(compare))
+        self.assert_bad({"compare": [compare] * 2}, "smaller ranges")
 
     def test_each_operation(self) -> None:
         """One result for each operation, all at one revision; a missing key is null."""

@@ -37,6 +37,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
+from raftkv.kvstore.transactions import scans_of
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -181,7 +182,7 @@ class RpcServerProtocol(HandshakeProtocol):
                 ):
                     try:
                         if kind == WRITE and option == 0 and not self._write_forwarded:
-                            size_bytes = plain_bytes(items[0]) or self._check_commands(items, from_node=self._from_node)
+                            size_bytes = plain_bytes(items[0]) or self._check_write(items)
                             self._add_write(request_id, items, size_bytes)
                             continue
                         if kind == GET and (gets := self._gets.get((option,))):
@@ -241,7 +242,7 @@ class RpcServerProtocol(HandshakeProtocol):
             raise BadRequest("flags: only nodes may forward writes")
         if not 0 < len(commands) <= MAX_ITEMS:
             raise BadRequest(f"commands: expected 1 to {MAX_ITEMS}, got {len(commands)}")
-        size_bytes = self._check_commands(commands, from_node=self._from_node)
+        size_bytes = self._check_write(commands)
         if runs:
             # Not combined with others: the sender has done that, and keeps a change of the accounts by itself.
             callers, count = checked_callers(runs, len(commands)), len(commands)
@@ -254,6 +255,15 @@ class RpcServerProtocol(HandshakeProtocol):
             self._start_writes()
             self._write_forwarded = forwarded
         self._add_write(request_id, commands, size_bytes)
+
+    def _check_write(self, commands: tuple[Any, ...]) -> int:
+        """Check commands, and return their size. A forwarding node has compared their ranges with its own state."""
+        size_bytes = self._check_commands(commands, from_node=self._from_node)
+        if not self._from_node:
+            for command in commands:
+                if scans_of(command):
+                    self._login.access.state().check_scans(command)
+        return size_bytes
 
     def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int) -> None:
         """Combine a write with those before it, up to the limits of a group."""
