@@ -19,6 +19,7 @@ here are their definition, used when a state is restored and in tests.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 from itertools import repeat
 from operator import mul
 from typing import Any, Final, Generic, TypeVar
@@ -93,8 +94,20 @@ def numbered_weight(number: int, fields: tuple[Any, ...]) -> int:
 
     :raises TypeError: msgpack cannot pack the fields.
     """
+    return (number + SEQUENCE_OFFSET) * _fields_factor(*fields)
+
+
+def renewal_weight(number: int, before: tuple[int, ...], after: tuple[int, ...]) -> int:
+    """Return the change of a lease's number. Leases that are renewed in the same entry often have equal fields."""
+    return (number + SEQUENCE_OFFSET) * (_recent_factor(*after) - _recent_factor(*before))
+
+
+def _fields_factor(*fields: Any) -> int:
     crc: int = extend(0, msgpack.packb(fields))
-    return (number + SEQUENCE_OFFSET) * (crc + len(fields) * TOKEN_OFFSET)
+    return crc + len(fields) * TOKEN_OFFSET
+
+
+_recent_factor: Final = lru_cache(maxsize=256, typed=True)(_fields_factor)
 
 
 _Key = TypeVar("_Key", str, int)

@@ -152,7 +152,7 @@ class Leases:
         lease = self._by_number[number]
         ttl_ms, _, kind = lease
         renewed = (ttl_ms, now_ms + ttl_ms, kind)
-        self.weight += digest.numbered_weight(number, renewed) - digest.numbered_weight(number, lease)
+        self.weight += digest.renewal_weight(number, lease, renewed)
         self._by_number[number] = renewed
         return ttl_ms
 

@@ -111,7 +111,7 @@ class RangeSteps:
             start = page.next
             yield b""
 
-    def page(self, place: bytes | None, left: int) -> RangePage:
+    def page(self, place: bytes | None, left: int, max_bytes: int = STEP_BYTES) -> RangePage:
         """Read one step.
 
         :param place: the start of the page: :attr:`beginning`, or ``next`` of the previous page.
@@ -129,7 +129,7 @@ class RangeSteps:
             reverse=request.reverse,
             prefix=request.prefix,
             delimiter=request.delimiter,
-            max_bytes=STEP_BYTES,
+            max_bytes=max_bytes,
             max_looks=STEP_LOOKS,
         )
         if page.next is not None:

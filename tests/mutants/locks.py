@@ -222,7 +222,7 @@ MUTANTS = (
         name="digest-not-kept-up-by-renewal",
         rule="The digest follows the end of a lease when it is put off.",
         reference="B38",
-        edits=(Edit(LEASES, "digest.numbered_weight(number, renewed) - digest.numbered_weight(number, lease)", "0"),),
+        edits=(Edit(LEASES, "digest.renewal_weight(number, lease, renewed)", "0"),),
         hints=LEASE_TESTS,
     ),
     Mutant(

@@ -543,6 +543,9 @@ class ValidationTests(RpcTestCase):
             ((*session[:4], expire_sessions(5)), "malformed"),
             ((*session[:4], (1, 0, b"", b"v")), "key"),
             ((*session[:4], ()), "malformed"),
+            *[((12, 0, lease), "lease") for lease in (0, True, 1.0, 2**63)],
+            *[((12, namespace, 1), "namespace") for namespace in (1, False)],
+            ((12.0, 0, 1), "malformed"),
             (5, "array"),
             (None, "array"),
         ]

@@ -19,6 +19,7 @@ from raftkv.kvstore.commands import (
     EXPIRE,
     EXPIRE_SESSIONS,
     FINGERPRINT_BYTES,
+    KEEPALIVE,
     PUT,
     SESSION,
     SET_ALARM,
@@ -58,6 +59,11 @@ class CommandRules:
         """
         total_bytes = 0
         for command in commands:
+            if type(command) is tuple and len(command) == 3:
+                code, namespace, lease = command
+                are_numbers = type(code) is type(namespace) is type(lease) is int
+                if are_numbers and code == KEEPALIVE and namespace == 0 and 0 < lease < NUMBER_LIMIT:
+                    continue
             size_bytes = self.plain_bytes(command)
             if not size_bytes:
                 if type(command) is not tuple:

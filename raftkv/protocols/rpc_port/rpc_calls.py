@@ -47,6 +47,7 @@ _PART_BYTES: Final = 8  # for each value that is neither text nor bytes, and for
 MAX_LISTED_AT_ONCE: Final = 1_000  #: in one response: records and folders, leases, or keys of a lease
 MAX_RANGE_ANSWER_BYTES: Final = 1024 * 1024  #: of keys and values, after which a response ends
 
+_STEP_BYTES: Final = 128 * 1024  # more than over HTTP, since a step encodes nothing
 _MAX_TOKEN_CHARACTERS: Final = 16 * 1024  # much more than a token with the longest key
 _RECORD_ARGUMENTS: Final = READ_ARGUMENTS | {"key", "revision"}
 _RANGE_ARGUMENTS: Final = READ_ARGUMENTS | {
@@ -267,7 +268,7 @@ class StoreCalls:
         folders: list[bytes] = []
         continue_at, size_bytes = steps.beginning, 0
         while True:
-            page = steps.page(continue_at, left)
+            page = steps.page(continue_at, left, _STEP_BYTES)
             found = [(key, (b"", *r[1:])) for key, r in page.items] if request.keys_only else page.items
             items += found
             folders += page.folders

@@ -14,7 +14,6 @@ from typing import Final, TypeVar
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
-from raftkv.kvstore.command_checks import size_of as size_of_command
 from raftkv.kvstore.commands import (
     ACCOUNT_CODES,
     COMPACT,
@@ -142,17 +141,17 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, int]:
         inner = command[4] if command[0] == SESSION else command
         if inner[0] == PUT and inner[3] is not None:
             size += len(inner[2]) + len(inner[3])
-        else:
-            size += size_of_command(inner)
-            parts += _arrays_in(inner)
+        elif inner[0] != KEEPALIVE:  # which has no bytes, no arrays, and level 0
+            arrays = [inner]  # grows by the operations and comparisons of a transaction, at any depth
+            for array in arrays:
+                for part in array:
+                    if type(part) is bytes:
+                        size += len(part)
+                    elif type(part) is tuple:
+                        arrays.append(part)
+            parts += len(arrays) - 1
             feature_level = max(feature_level, level_of(inner))
     return size, size + COMMAND_BYTES * parts, feature_level
-
-
-def _arrays_in(command: Command) -> int:
-    """Return the number of arrays in a command, at any depth: the operations and comparisons of a transaction."""
-    arrays = [part for part in command if type(part) is tuple]
-    return len(arrays) + sum(map(_arrays_in, arrays))
 
 
 def makes_lease(command: Command) -> bool:

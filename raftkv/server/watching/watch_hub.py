@@ -305,7 +305,7 @@ class Watches:
 
     @property
     def merged_bytes(self) -> int:
-        return min(MERGED_BYTES, self._limits.watch_buffer_bytes // 16)  # a receiver's buffer is checked after a call
+        return min(MERGED_BYTES, self._limits.watch_buffer_bytes // 4)  # a receiver's buffer is checked after a call
 
     def send(self, watch: ServerWatch, events: list[WatchEvent], is_whole: bool) -> bool:
         watch.quiet_since = self._clock.seconds()
