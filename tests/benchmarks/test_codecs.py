@@ -17,6 +17,7 @@ from benchmarks.peers import Etcd, RaftKV
 from benchmarks.workloads import WORKLOADS
 from raftkv.bench.codecs import Codec
 from raftkv.bench.load import Load
+from raftkv.etcd.etcd_messages import MESSAGES
 
 
 def load(protocol: str, operation: str = "put", value_bytes: int = 4, interface: str = "") -> Load:
@@ -28,6 +29,7 @@ def load(protocol: str, operation: str = "put", value_bytes: int = 4, interface:
         operation=operation,
         value_bytes=value_bytes,
         interface=interface,
+        keys=10,
     )
 
 
@@ -185,3 +187,40 @@ class GrpcTests(SynchronousTestCase):
         for stream, key in ((1, b"a"), (3, b"b")):
             payloads = [payload for kind, _, which, payload in sent if kind == 0 and which == stream]
             self.assertEqual(b"".join(payloads)[5:], body("put", key, b"v" * 60_000))
+
+
+class CheckedTests(SynchronousTestCase):
+    """Responses to ranges, transactions and keepalives count only if they are right."""
+
+    def test_rpc(self) -> None:
+        """A short range, a failed compare and a missing lease are errors."""
+        item = (b"k", (b"vvvv", 1, 1, 1, 0))
+        for operation, right, wrong in (
+            ("range", {"items": [item] * 1000}, {"items": [item] * 999}),
+            ("txn", [(0, 1, True, [(5, item[1])] * 10)], [(0, 1, False, [])]),
+            ("keepalive", [(0, 600_000)], [(4, 1)]),
+        ):
+            data = msgpack.packb((20, 0, wrong)) + b"\n" + msgpack.packb((20, 1, right))
+            self.assertEqual(heard(make_codec(load("rpc", operation)), data), ([1], [0], b""))
+
+    def test_grpc(self) -> None:
+        """The same holds for etcd's calls, whose responses may have several frames."""
+        found = [{"value": b"vvvv"}]
+        for operation, right, wrong in (
+            ("range", {"kvs": found * 1000}, {"kvs": found * 999}),
+            ("txn", {"responses": [{"response_range": {"kvs": found}}] * 10}, {"responses": [{}] * 10}),
+        ):
+            encode = MESSAGES[f"{operation.title()}Response"].encode
+            data = b"".join(
+                frame(0, 0, stream, len(message).to_bytes(5)) + frame(0, 0, stream, message) + frame(1, 5, stream, b"")
+                for stream, message in ((1, encode(wrong)), (3, encode(right)))
+            )
+            self.assertEqual(heard(make_codec(load("grpc", operation)), data), ([1], [0], b""))
+
+    def test_keepalives(self) -> None:
+        """They share a stream and respect its window; etcd reports a missing lease without a time to live."""
+        codec = make_codec(load("grpc", "keepalive"))
+        self.assertEqual(sum(len(each[3]) for each in frames(codec.encode([b"key0000001"] * 10_000))), 65_535)
+        messages = [MESSAGES["LeaseKeepAliveResponse"].encode({"ID": 600, "TTL": ttl}) for ttl in (0, 600)]
+        data = b"".join(len(message).to_bytes(5) + message for message in messages)
+        self.assertEqual(heard(codec, frame(0, 0, 1, data[:11]) + frame(0, 0, 1, data[11:])), ([1], [0], b""))

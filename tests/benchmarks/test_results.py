@@ -81,6 +81,14 @@ class LineTests(SynchronousTestCase):
         ours, _ = session({"raftkv": [60.0, float("nan")], "etcd": [10.0, 10.0]}).lines()
         self.assertEqual((ours.value, ours.rounds, ours.errors), (60.0, 1, 2.0))
 
+    def test_relative_to_plain(self) -> None:
+        """HTTPS is measured with HTTP, and relative to the same contestant and round."""
+        plain, secure = chosen(("https-put",))
+        made = session({"raftkv": [10.0, 20.0], "etcd": [4.0]}, plain)
+        for sample in session({"raftkv": [8.0, 10.0], "etcd": [1.0]}, secure).samples:
+            made.add(secure, sample)
+        self.assertEqual([each.figures["rate_to_plain"] for each in made.samples[3:]], [0.8, 0.5, 0.25])
+
     def test_own_ratio(self) -> None:
         """A figure that is a ratio already is not compared with the peers."""
         measure = Measure(figure="rate_during_to_before", better="higher", is_ratio=True)
