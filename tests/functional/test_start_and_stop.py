@@ -161,6 +161,15 @@ class RefusedStartTests(FunctionalTestCase):
 class ForegroundTests(FunctionalTestCase):
     """``twistd -n raftkv``."""
 
+    def test_unused_libraries(self) -> None:
+        """A node without TLS and encryption does not load the library ``cryptography``, which is large."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        libraries = Path(f"/proc/{node.process.pid}/maps").read_text()
+        self.assertIn("/msgpack/", libraries)
+        self.assertNotIn("/cryptography/", libraries)
+
     def test_original_nine_settings(self) -> None:
         """The example with the nine original settings starts a single node, and SIGKILL loses no data."""
         text = (ROOT / "conf" / "single.yaml").read_text()
