@@ -90,6 +90,7 @@ def _link_or_copy(source: str, target: str) -> None:
     if source.endswith(".sst") or Path(source).parent.name == SNAPSHOT_FOLDER:  # these never change
         with suppress(OSError):  # another file system
             os.link(source, target)
+            shutil.copyfile(target, os.devnull)  # into the page cache, like a copy, and like etcd's file at its start
             return
     with open(shutil.copy(source, target), "rb") as copy:
         os.fsync(copy)  # or the first commit would have to

@@ -197,9 +197,9 @@ class EngineRun(StoreRun):
         cluster_id = load_existing_meta(self._engine.disk).cluster_id
         view, head = CommitView(store), SnapshotHead(cluster_id=cluster_id, meta=meta, revision=store.revision)
         self._jobs.current, base = await self._jobs.commit(view, head)
-        frozen = view.overlay.renew(base)
-        while frozen.discard(DISCARDED_AT_ONCE):
-            await deferLater(self._reactor, 0)
+        for unused in view.overlay.renew(base):
+            while unused.discard(DISCARDED_AT_ONCE):
+                await deferLater(self._reactor, 0)
         await self._calls.run(lambda: self._saved.commits.prune(2))
         self._jobs.remove_unused()
 

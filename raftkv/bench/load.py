@@ -7,13 +7,14 @@ import math
 import ssl
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
-from itertools import cycle, islice
+from itertools import count, cycle, islice
 from typing import Final
 
 TOKEN_VARIABLE: Final = "RAFTKV_TOKEN"
 #: Keys are used in steps of this prime: each once before any is repeated, and neighbouring keys far apart.
 STRIDE: Final = 7919
 _OTHER_STRIDE: Final = 7907  # if the number of keys is a multiple of the first
+_MAX_LISTED_KEYS: Final = 1_000_000  # a list of more keys would delay the start by seconds
 _MIX: Final = 9973  # requests until a mix repeats; a prime, so that the written keys change each time
 
 
@@ -91,7 +92,8 @@ class Load:
 
     def key_stream(self) -> Iterator[bytes]:
         """Return the keys of the requests in order; endless, unless the number of requests is fixed."""
-        endless = cycle([self.key(number) for number in range(self.keys)])
+        is_listed = self.keys <= _MAX_LISTED_KEYS
+        endless = cycle(list(map(self.key, range(self.keys)))) if is_listed else map(self.key, count())
         return islice(endless, self.requests) if self.requests else endless
 
     @property
