@@ -41,7 +41,7 @@ class StorageEngine(Protocol):
         """The data directory."""
 
     def open(self, name: str, *, for_long: bool = False) -> EngineTable:
-        """Open a table, also on a full disk.
+        """Open a table; that takes no more disk space.
 
         :param for_long: whether it stays open during many commits. Opening it may then take long.
         """

@@ -37,7 +37,7 @@ _POLL_SECONDS: Final = 0.01
 def engine_error(operation: str, path: str, error: Exception) -> Exception:
     """Return our error for one of rocksdict, which has only a text. Other errors are returned unchanged."""
     text = str(error)
-    if type(error) is not Exception:
+    if type(error) is not Exception and not (isinstance(error, OSError) and "(os error" in text):
         return error
     if "No space left on device" in text or "quota exceeded" in text:
         return NoRoom(operation, path, text)

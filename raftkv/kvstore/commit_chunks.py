@@ -101,7 +101,7 @@ class CommitView:
         records = store.records
         self.overlay = overlay_of(store)
         self._others = store.capture(with_records=False)
-        self._segments = records.history.capture_segments()
+        self._segments = deque(records.history.capture_segments())
         self._sums = (SUMS, records.weight % digest.MODULUS, records.count_usage().rows(), self._segments[0][0])
         self.overlay.freeze()
 
@@ -116,7 +116,8 @@ class CommitView:
                 yield pack((CHANGES, list(islice(keys, len(records))), records))
             yield from mapping_chunks(SIGNS, frozen.signs)
         yield pack(self._sums)
-        for _, segment in self._segments:
+        while self._segments:
+            _, segment = self._segments.popleft()  # freeing all compacted ones at the end would be a pause
             is_flat = set(map(type, segment[::3])) == {bytes}
             for parts in _portions(segment if is_flat else _flattened(segment), 3 * SEGMENT_REVISIONS):
                 yield pack((PAST, parts))
@@ -124,7 +125,7 @@ class CommitView:
 
     def close(self) -> None:
         """Release the captured state; closing twice is allowed. The overlay stays frozen."""
-        self._segments = []
+        self._segments.clear()
         self._others.close()
 
 

@@ -6,6 +6,7 @@ import random
 from functools import partial
 from pathlib import Path
 
+import rocksdict
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine.commit_files import export_snapshot, open_store
@@ -97,6 +98,15 @@ class TableTests(SynchronousTestCase):
         self.engine.remove(commits.newest.table)
         self.engine.write(commits.newest.table, "", [])
         self.assertIn("digest", str(self.assertRaises(CorruptData, commits.export)))
+
+    def test_open_on_full_disk(self) -> None:
+        """B112: if rocksdict cannot rewrite its settings, the error is that of a full disk."""
+
+        def fail(*arguments: object) -> None:
+            raise OSError("No space left on device (os error 28)")
+
+        self.patch(rocksdict, "Rdict", fail)
+        self.assertRaises(NoRoom, self.engine.open, "a")
 
     def test_error_texts(self) -> None:
         """The text of an error decides whether the node retries, stops or replaces its state."""

@@ -136,7 +136,7 @@ class EngineJobs:
                         end = self._clock.seconds() + _SLICE_SECONDS
             write = partial(commit_files.write_commit, job.name, previous, head, chunks)
             info, blocks = await self._run(job, self._commit_calls, write)
-            base = await self._commit_calls.run(lambda: TableBase(self._engine.open(job.name), blocks))
+            base = await self._call(job, self._commit_calls, lambda: TableBase(self._engine.open(job.name), blocks))
             return await self._install_commit(job, info), base
 
     async def ingest(self, snapshot: SnapshotInfo) -> SnapshotInfo:
@@ -178,8 +178,11 @@ class EngineJobs:
         return EngineCommit(info=info, table=job.name)
 
     async def _run(self, job: _Job, calls: BlockingCalls, function: partial[T]) -> T:
+        return await self._call(job, calls, partial(self._engine.run, function, lambda: job.is_cancelled))
+
+    async def _call(self, job: _Job, calls: BlockingCalls, function: Callable[[], T]) -> T:
         try:
-            result = await calls.run(partial(self._engine.run, function, lambda: job.is_cancelled))
+            result = await calls.run(function)
         except (StorageError, SnapshotFailed) as error:
             job.check()  # the input of a cancelled job may have been removed
             if isinstance(error, NoRoom):
