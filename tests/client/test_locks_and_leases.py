@@ -170,6 +170,23 @@ class RegistrationTests(FlavouredTestCase):
         self.leave(registration)
         self.assertIsNone(self.value())
 
+    def test_lease_ends_before_the_key_is_set_again(self) -> None:
+        """If the lease ends between the check of the key and the write, the key is set with a new lease."""
+        registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT))
+        contract = self.cluster.contract
+        handle = contract._key
+
+        def expire_first(request: Any, key: bytes) -> Any:
+            if request.method == "PUT":
+                del contract._key
+                contract.advance(SHORT)
+            return handle(request, key)
+
+        contract._key = expire_first  # type: ignore[method-assign]
+        self.run_call(lambda: self.make().delete("worker/7"))
+        self.cluster.wait_for(lambda: contract.store.get(b"worker/7") is not None)
+        self.leave(registration)
+
     def test_never_deleted_meanwhile(self) -> None:
         """A registration whose responses are lost is not revoked: the key stays once it is there."""
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT, timeout=0.3))

@@ -39,7 +39,7 @@ _OUTAGES: Final = (NoLeader, NotReached, OutcomeUnknown, RequestTimeout, Timeout
 KEEPALIVES_PER_TTL: Final = 3  #: so that two can fail
 _RETRIES_PER_TTL: Final = 10  # after a failed keepalive
 _PAUSE_SECONDS: Final = 1.0  # before a registered key is set again, after an error
-_CHECK_SECONDS: Final = 10.0  # how often to look at least whether a registered key exists
+_CHECK_SECONDS: Final = 10.0  # the longest interval between two checks that a registered key exists
 
 
 class LeaseKeeper:
@@ -48,8 +48,7 @@ class LeaseKeeper:
     :param granted: the lease.
     :param sent: when the request for it was sent, on the clock of the runtime.
     :param persists: continue after the loss was reported to the user's program. Only for an owner that is certain to
-        call
-        :meth:`stop`; otherwise a forgotten lease would never end.
+        call :meth:`stop`; otherwise a forgotten lease would never end.
     :ivar lost: set when the loss is reported; never after :meth:`stop`.
     :ivar ended: set when the keeper was stopped, or the loss is reported.
     :ivar over: set when the keeper has sent its last request. Waiting for it does not report a loss, unlike waiting for
@@ -247,7 +246,7 @@ class LeaseProgram:
         traceback: TracebackType | None = None,
     ) -> None:
         """End a ``with`` block. An error of its body has priority; else an error reports that the lease was lost."""
-        if _tells_of_outage(error) and not self.kept.is_of_parent:
+        if _is_outage(error) and not self.kept.is_of_parent:
             # The body failed because the cluster was unreachable. A revocation would be applied once the cluster is
             # back, and at the same moment by all programs that use it.
             self.kept.stop()
@@ -292,13 +291,13 @@ class LeaseProgram:
         self._engine.runtime.if_lost(self.revoke)
 
 
-def _tells_of_outage(error: BaseException | None) -> bool:
+def _is_outage(error: BaseException | None) -> bool:
     """Return whether an error, or one of its causes, says that the cluster was unreachable."""
     seen: list[BaseException] = []
     while error is not None and error not in seen:
         if isinstance(error, _OUTAGES) and not isinstance(error, SequenceTooOld | UnexpectedAnswer):
             return True
-        if isinstance(error, BaseExceptionGroup) and any(map(_tells_of_outage, error.exceptions)):
+        if isinstance(error, BaseExceptionGroup) and any(map(_is_outage, error.exceptions)):
             return True
         seen.append(error)
         error = error.__cause__ or error.__context__
@@ -377,6 +376,8 @@ class RegistrationProgram:
                             await self._set(only_if_absent=True, stop=stop)
                         is_missing = False
                 except (RaftKVError, RuntimeError) as error:  # the latter if no thread can be started
+                    if isinstance(error, LeaseNotFound):
+                        is_missing = False  # wait until the keeper notices it too; the next check gets a new lease
                     if not stop.is_set:
                         self._engine.reporter.failed(runtime.now(), f"the registration of {self._key!r}", str(error))
                         await runtime.wait(stop, _PAUSE_SECONDS)
@@ -395,7 +396,7 @@ class RegistrationProgram:
             else:
                 self._lease = lease
             return True
-        # Old data do no harm, because the write has a condition.
+        # A stale read is enough, because the write has a condition.
         read = partial(operations.get_record, self._key, "stale")
         return await self._engine.optional(read, timeout_seconds=self._timeout, stop=stop) is None
 
