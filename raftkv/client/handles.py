@@ -264,7 +264,7 @@ class CallsHandle(Handle[Calls]):
 
     @property
     def counters(self) -> ClientCounters:
-        """How often the client had to get over a failure. Each also writes a line to the log, up to a limit."""
+        """How often the client has recovered from a failure. Each recovery is also logged, up to a limit."""
         counters: ClientCounters = self._engine.reporter.counters
         return counters
 

@@ -1,4 +1,4 @@
-"""Counts and logs how a client gets over failures: retries, changes of node, resumed streams and refilled caches."""
+"""Counts and logs how a client recovers from failures: retries, node changes, resumed streams and refilled caches."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _logger = logging.getLogger("raftkv.client")
 
 @dataclass(slots=True, kw_only=True)
 class ClientCounters:
-    """How often a client had to get over a failure since it was created. It counts on while the program holds it.
+    """How often a client has recovered from a failure since it was created. The fields are updated in place.
 
     :ivar retries: attempts after the first one of a call, or of a watch that opens a stream.
     :ivar node_changes: how often the calls moved to another node, because the leader changed or a node failed.

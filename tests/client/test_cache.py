@@ -6,9 +6,11 @@ import gc
 import threading
 import time
 from typing import Any
+from unittest import mock
 
 from raftkv import errors
 from raftkv.client import ClientCounters, Event, Put, Record, StaleCache, ValueNotText
+from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore.commands import put
 from tests.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
 
@@ -344,6 +346,25 @@ class BlockingThreadTests(CacheTestCase):
         for reader in readers:
             reader.join()
         self.assertEqual((errors_seen, flags["a"], len(flags)), ([], "99", 101))
+
+    def test_refused_watch(self) -> None:
+        """The pauses grow while the cluster refuses the watch, and the cache continues afterwards."""
+        with (
+            mock.patch.object(self.cluster.contract, "_watch", side_effect=errors.Forbidden("revoked")) as watch,
+            mock.patch.object(RetryPolicy, "backoff_seconds", return_value=0.01) as backoff,
+        ):
+            flags = self.cache()
+            self.cluster.wait_for(lambda: watch.call_count > 3)
+        self.assertEqual([call.args[0] for call in backoff.call_args_list[:3]], [1, 2, 3])
+        self.wait(flags, self.set("flags/a", "1"))
+
+    def test_close_in_a_callback(self) -> None:
+        """A callback can close the client, although closing waits for the cache that runs the callback."""
+        client, closed = self.make(), []
+        flags = self.enter(client.cache("flags/"))
+        flags.on_change(lambda events: closed.append(client.close()))
+        self.set("flags/a", "1")
+        self.cluster.wait_for(lambda: bool(closed))
 
     def test_client_in_a_callback(self) -> None:
         """A callback can use the client, and the cache."""

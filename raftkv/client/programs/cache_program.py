@@ -26,7 +26,7 @@ from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
-from raftkv.client.results import Record, StaleCache, text_bytes
+from raftkv.client.results import ClientClosed, Record, StaleCache, text_bytes
 from raftkv.client.retry import check_timeout
 from raftkv.client.runtime import Flag
 from raftkv.errors import (
@@ -50,7 +50,7 @@ _FILLS: Final = 3  # attempts at the start: with very many writes, the range can
 
 @dataclass(slots=True, kw_only=True)
 class _Copy:
-    """What the cache knows. In the blocking flavour, other threads read it while it is changed.
+    """The cached records. With the blocking client, other threads read them while they change.
 
     :ivar changes: odd while a revision is being applied. A lock would be slower, and an exception of a signal handler
         could leave it locked.
@@ -171,7 +171,7 @@ class CacheProgram:
             raise StaleCache(age, self._max_stale)
         return copy
 
-    # -- life --------------------------------------------------------------------------------------------------------
+    # -- start and stop ----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Read the range, and keep it current from then on."""
@@ -242,16 +242,16 @@ class CacheProgram:
         what = f"the cache of {self.prefix!r}"
         try:
             while not stop.is_set:
+                began = runtime.now()
                 try:
                     if is_gone:
                         await self._fill(stop)
                         is_gone = False
-                    failures = 0
                     await self._follow(stop)
                 except RaftKVError as error:
                     if stop.is_set:
                         return
-                    failures += 1
+                    failures = 1 if runtime.now() - began > SILENCE_SECONDS else failures + 1
                     if isinstance(error, Compacted | FutureRevision | _ClusterReplaced):
                         is_gone = True
                         reporter.refilled(runtime.now(), what, str(error))
@@ -261,7 +261,7 @@ class CacheProgram:
         finally:
             forget()
             if not stop.is_set:
-                self.stop()  # after an internal error, nobody may read old data for ever
+                self.stop()  # after an internal error, reads must fail instead of returning old data
             over.set()
 
     async def _fill(self, stop: Flag) -> None:
@@ -335,7 +335,7 @@ class CacheProgram:
         await self._announce(lambda: events)
 
     async def _announce(self, make_events: Callable[[], list[Event]]) -> None:
-        """Wake those who wait for a revision, and call the callbacks if there are events."""
+        """Wake the callers of :meth:`wait_for`, and call the callbacks if there are events."""
         moved, self._moved = self._moved, Flag()
         moved.set()
         if not self._callbacks or not (events := tuple(make_events())):
@@ -344,6 +344,8 @@ class CacheProgram:
             try:
                 await self._engine.runtime.call_back(partial(callback, events))
             except Exception as error:  # it must not affect the others, nor the cache
+                if isinstance(error, ClientClosed) and self._engine.closing.is_set:
+                    return
                 self._engine.reporter.callback_failed(f"a callback of the cache of {self.prefix!r}", error)
 
     async def _cluster_id(self, stop: Flag) -> str:

@@ -25,7 +25,8 @@ from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.process import this_process
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.errors import RaftKVError
@@ -51,6 +52,7 @@ class BlockingRuntime:
         self._connections = Connections(self._dial, max_idle=max_connections)
         self._limits: dict[Job[Any], _Limit] = {}  # of the jobs that carry out an exchange
         self._spawned: dict[Flag, None] = {}  # set when the coroutine has ended
+        self._callbacks: dict[Flag, list[BaseException]] = {}  # of each running callback: its end, and its error
 
     def __del__(self) -> None:
         if hasattr(self, "_connections"):
@@ -134,7 +136,11 @@ class BlockingRuntime:
             done.set()
 
         start_new_thread(run, ())
-        await self.wait(done, math.inf)
+        self._callbacks[done] = errors
+        try:
+            await self.wait(done, math.inf)
+        finally:
+            del self._callbacks[done]
         if errors:
             raise errors.pop()
 
@@ -144,7 +150,10 @@ class BlockingRuntime:
     async def close(self) -> None:
         self._connections.close()
         while self._spawned:
-            await self.wait(next(iter(self._spawned)), math.inf)
+            if not await self.wait(next(iter(self._spawned)), SETTLING_SECONDS):
+                for done, errors in self._callbacks.items():  # one of them may have called this method
+                    errors.append(ClientClosed())
+                    done.set()
         self._worker.end()
 
     @property
