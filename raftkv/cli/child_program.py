@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from raftkv.cli.failures import Failure
 
 POLL_SECONDS = 0.05
+_QUIET_SECONDS = 1.0  # a longer wait for the children of a program is reported
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126  # exit statuses, as in shells
 # Kills the program if its standard input ends without a second line, which means that this process was killed.
-_GUARD = 'read target && { read done || kill -s KILL -- "$target"; }'
+# Its arguments are a command that kills the children of the program.
+_GUARD = 'read target && { read done || { kill -s KILL -- "$target"; exec "$@" "$target"; }; }'
 
 
 def check_program(program: Sequence[str]) -> None:
@@ -60,19 +65,28 @@ def caught_signals(*more: int) -> Iterator[list[int]]:
 
 
 def run_while(
-    may_run: Callable[[], bool], program: Sequence[str], variables: Mapping[str, str], *, grace_seconds: float
+    may_run: Callable[[], bool],
+    program: Sequence[str],
+    variables: Mapping[str, str],
+    *,
+    grace_seconds: float,
+    note: Callable[[str], None],
 ) -> int | None:
     """Run a program, and pass signals on to it.
 
+    If a signal interrupts it, also wait for its children: a shell ends at once, while its command may still be writing.
+
     :param may_run: once it is false, the program and its children get SIGTERM, and after ``grace_seconds`` SIGKILL.
+    :param note: prints a remark for the user.
     :return: its exit status; ``None`` if it had to be stopped.
     """
     # In a process group of its own, a program could not read from the terminal.
     has_group = not _has_terminal()
+    marker, session = f"RAFTKV_RUN_{os.urandom(8).hex()}", os.getsid(0)
     with (
         caught_signals(signal.SIGUSR1, signal.SIGUSR2) as signals,
         subprocess.Popen(
-            ["/bin/sh", "-c", _GUARD],
+            ["/bin/sh", "-c", _GUARD, "sh", sys.executable, "-P", "-m", __name__, marker, str(session)],
             stdin=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             bufsize=0,
@@ -84,36 +98,101 @@ def run_while(
         with starting(program):
             child = subprocess.Popen(
                 program,
-                env={**os.environ, **variables},
+                env={**os.environ, **variables, marker: "1"},
                 process_group=0 if has_group else None,
                 # The child reports itself, since this process may be killed as soon as the program runs.
                 preexec_fn=lambda: os.write(to_guard, b"%d\n" % (-os.getpid() if has_group else os.getpid())),
             )
-
-        def targets() -> list[int]:
-            return [-child.pid] if has_group else _with_descendants(child.pid)
-
+        processes = _ProgramProcesses(child.pid, marker, session)
+        received = set()
         while (code := child.poll()) is None and may_run():
             while signals:
-                number = signals.pop(0)
-                if has_group or number not in (signal.SIGINT, signal.SIGQUIT):  # the terminal sends these to both
-                    _send(number, targets())
+                received.add(number := signals.pop(0))
+                if has_group:
+                    _send(number, [-child.pid])
+                elif number not in (signal.SIGINT, signal.SIGQUIT):  # the terminal sends these to both
+                    _send(number, processes.find())
             time.sleep(POLL_SECONDS)
         if code is None:
-            _stop(child, targets, grace_seconds)
+            processes.stop(grace_seconds)
+            if child.poll() is None:  # /proc can be configured to hide processes
+                _send(signal.SIGKILL, [-child.pid if has_group else child.pid])
+            child.wait()
+        elif received.union(signals) & {signal.SIGINT, signal.SIGTERM, -code}:
+            signals.clear()
+            if not processes.wait(may_run, _QUIET_SECONDS):
+                with suppress(OSError):  # the terminal is gone after SIGHUP
+                    note(f"Waiting for the child processes of {program[0]}; another signal stops them.")
+                processes.wait(lambda: may_run() and not signals, math.inf)
+                processes.stop(grace_seconds)
         guard.communicate(b"\n")
     return None if code is None else exit_status(code)
 
 
-def _stop(child: subprocess.Popen[bytes], targets: Callable[[], list[int]], grace_seconds: float) -> None:
-    deadline = time.monotonic() + grace_seconds
-    left = _send(signal.SIGTERM, targets())
-    while left and time.monotonic() < deadline:
-        time.sleep(POLL_SECONDS)
-        child.poll()
-        left = _send(0, left)
-    _send(signal.SIGKILL, left + targets() if child.poll() is None else left)
-    child.wait()
+class _Process(NamedTuple):
+    pid: int
+    parent: int
+    group: int
+    session: int
+    start_ticks: int  # distinguishes it from a later process with the same id
+
+
+class _ProgramProcesses:
+    """The processes of a program: its process group, its orphans, and all their descendants.
+
+    The group is not enough: there is none at a terminal, and commands such as ``timeout`` create their own.
+
+    :param marker: an environment variable that only these processes have, by which orphans are found.
+    :param session: orphans in other sessions are daemons, which are left alone.
+    """
+
+    def __init__(self, pid: int, marker: str, session: int) -> None:
+        self._pid = pid
+        self._marker = marker.encode()
+        self._session = session
+        self._known: set[tuple[int, int]] = set()  # id and start of each process of the last search
+
+    def find(self) -> list[int]:
+        """Return the ids of those that are running."""
+        found: list[_Process] = []
+        others: dict[int, list[_Process]] = {}  # by parent
+        for each in _running_processes():
+            (found if self._includes(each) else others.setdefault(each.parent, [])).append(each)
+        for each in found:
+            found += others.pop(each.pid, ())
+        self._known = {(each.pid, each.start_ticks) for each in found}
+        return [each.pid for each in found]
+
+    def wait(self, may_wait: Callable[[], bool], limit_seconds: float) -> bool:
+        """Return whether all have ended in time."""
+        deadline = time.monotonic() + limit_seconds
+        while (left := self.find()) and may_wait() and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        return not left
+
+    def stop(self, grace_seconds: float) -> None:
+        """Send SIGTERM, and after some time SIGKILL."""
+        _send(signal.SIGTERM, self.find())
+        self.wait(lambda: True, grace_seconds)
+        self.kill()
+
+    def kill(self) -> None:
+        """Send SIGKILL, also to processes that are started meanwhile."""
+        killed: set[int] = set()
+        while reached := _send(signal.SIGKILL, [pid for pid in self.find() if pid not in killed]):
+            killed.update(reached)
+
+    def _includes(self, process: _Process) -> bool:
+        if (process.pid, process.start_ticks) in self._known:
+            return True
+        if (process.pid, process.parent) == (self._pid, os.getpid()):
+            return True
+        if process.session != self._session:
+            return False
+        try:
+            return process.group == self._pid or self._marker in Path(f"/proc/{process.pid}/environ").read_bytes()
+        except OSError:  # it has ended, or runs as another user
+            return False
 
 
 def _send(number: int, targets: Sequence[int]) -> list[int]:
@@ -126,16 +205,12 @@ def _send(number: int, targets: Sequence[int]) -> list[int]:
     return reached
 
 
-def _with_descendants(pid: int) -> list[int]:
-    children: dict[int, list[int]] = {}
+def _running_processes() -> Iterator[_Process]:
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError):  # it has ended
-            parent = Path(f"/proc/{name}/stat").read_bytes().rpartition(b")")[2].split()[1]
-            children.setdefault(int(parent), []).append(int(name))
-    found = [pid]
-    for each in found:
-        found += children.pop(each, ())
-    return found
+            fields = Path(f"/proc/{name}/stat").read_bytes().rpartition(b")")[2].split()
+            if fields and (fields[0] != b"Z" or int(fields[17]) > 1):  # a zombie may still have other threads
+                yield _Process(int(name), *map(int, (*fields[1:4], fields[19])))
 
 
 def _has_terminal() -> bool:
@@ -144,3 +219,7 @@ def _has_terminal() -> bool:
     except OSError:
         return False
     return True
+
+
+if __name__ == "__main__":  # run by _GUARD
+    _ProgramProcesses(abs(int(sys.argv[3])), sys.argv[1], int(sys.argv[2])).kill()

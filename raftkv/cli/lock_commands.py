@@ -206,7 +206,13 @@ def _hold(
         if program:
             variables = {**calls.variables(), LOCK_VARIABLE: fence, "RAFTKV_LOCK_TOKEN": str(held.token)}
             margin_seconds = grace_seconds + 2 * POLL_SECONDS
-            status = run_while(lambda: held.remaining > margin_seconds, program, variables, grace_seconds=grace_seconds)
+            status = run_while(
+                lambda: held.remaining > margin_seconds,
+                program,
+                variables,
+                grace_seconds=grace_seconds,
+                note=calls.note,
+            )
         else:
             with caught_signals() as signals:
                 calls.show({"name": name, "token": held.token, "lease": held.lease}, fence)

@@ -62,7 +62,7 @@ def run(
     fields = dict(pair.split("=", 1) for pair in meta)
     with calls.client(all_members=True) as client, ExitStack() as registration:
         registration.enter_context(client.register_service(name, address=address, ttl=ttl, id=instance_id, meta=fields))
-        status = run_while(lambda: True, program, calls.variables(), grace_seconds=0)
+        status = run_while(lambda: True, program, calls.variables(), grace_seconds=0, note=calls.note)
         try:
             registration.close()
         except RaftKVError:

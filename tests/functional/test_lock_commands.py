@@ -9,8 +9,8 @@ import signal
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import RAFTKV
 
-# Ignores SIGTERM, as does its child, which keeps the output open for as long as it lives.
-_STUBBORN = ("sh", "-c", "trap '' TERM HUP; sleep 100 & echo running; wait")
+# Ignores SIGTERM. Its children keep the output open while they live: an orphan, and one in another process group.
+_STUBBORN = ("sh", "-c", "trap '' TERM HUP; (sleep 50 &); timeout 50 sh -c 'echo running; sleep 50' & wait")
 
 
 class LockCommandTests(CommandTestCase):
@@ -52,6 +52,26 @@ class LockCommandTests(CommandTestCase):
         for each, status in ((stopped, 143), (killed, -9), (typed, 130)):
             self.assertEqual((each.communicate(timeout=30)[0], each.returncode), ("", status))
         self.assertEqual([self.call(f"lock {name} --release") for name in "ac"], ["not held\n"] * 2)
+
+    def test_children_of_interrupted_program(self) -> None:
+        """If a signal ends a script, the lock is held until its children end, or until a second signal."""
+        script = ("sh", "-c", "(trap '' TERM INT; echo running; timeout 50 cat $0) & wait")
+        for name in "ab":
+            os.mkfifo(self.folder / name)
+        stopped = self.spawn("lock", "a", *script, "a")
+        typed, keyboard = self.spawn_at_terminal("lock", "b", *script, "b")
+        for each in (stopped, typed):
+            self.assertEqual(each.stdout.readline(), "running\n")
+        with open(self.folder / "b", "w"):
+            with open(self.folder / "a", "w"):
+                stopped.terminate()
+                os.write(keyboard, b"\x03")
+                for each in (stopped, typed):
+                    self.assertIn("Waiting for the child processes of sh", each.stdout.readline())
+                self.assertEqual([each["name"] for each in self.documents("lock --list")], ["a", "b"])
+            os.write(keyboard, b"\x03")
+            for each, status in ((stopped, 143), (typed, 130)):
+                self.assertEqual((each.communicate(timeout=30)[0], each.returncode), ("", status))
 
     def test_lost(self) -> None:
         """A program and its children are stopped if the lock is taken away, or the cluster does not answer."""
