@@ -220,7 +220,7 @@ class ClusterCalls:
         """Return the environment variables with which the commands of a child process use the same cluster."""
         # Without the token of a login, which has to stay bound to its addresses.
         if self._source is not None:
-            return {"RAFTKV_ADDRESSES": "", "RAFTKV_DISCOVER": self._source.full_text, **self.settings.variables()}
+            return {"RAFTKV_ADDRESSES": "", "RAFTKV_DISCOVER": self._source.full_text, **self._settings.variables()}
         return {"RAFTKV_ADDRESSES": ",".join(self.urls), **self._settings.variables()}
 
     def note(self, text: str) -> None:

@@ -10,8 +10,9 @@ from click import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.bench.load import Load
-from raftkv.cli.client_calls import node_urls, take_calls
+from raftkv.cli.client_calls import ClusterCalls, node_urls, take_calls
 from raftkv.cli.connection_settings import store_token, stored_token, take_settings
+from raftkv.client.discovered_route import client_source
 
 
 class ConnectionSettingsTests(SynchronousTestCase):
@@ -36,6 +37,13 @@ class ConnectionSettingsTests(SynchronousTestCase):
             self.assertIsNone(stored_token(urls))
         store_token(["https://a:1"], None)
         self.assertEqual([stored_token(["https://b:1"]), stored_token(["https://c:1"])], [None, "rkv_2"])
+
+    def test_login_is_not_inherited(self) -> None:
+        """A child program does not get the token of a login, since its commands would send it to any address."""
+        for source in (None, client_source("dns:kv.example", has_tls=False, ca=None)):
+            calls = ClusterCalls(["http://a"], take_settings({}), timeout_seconds=1, patience_seconds=0, source=source)
+            store_token(calls.login_names, "rkv_1")
+            self.assertEqual((calls.settings.token, calls.variables()["RAFTKV_TOKEN"]), ("rkv_1", ""))
 
     def test_secrets_are_not_shown(self) -> None:
         """B71: a secret is neither in an error nor in the arguments of a load generator."""
