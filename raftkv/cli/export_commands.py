@@ -35,6 +35,8 @@ from raftkv.errors import RaftKVError
 @cluster_command
 def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) -> None:
     """Print all keys that begin with PREFIX as of one revision, each as a line of JSON."""
+    if output in ("/dev/stdout", "/dev/fd/1"):
+        output = "-"  # a file that the shell has opened with >> must not be replaced
     count = 0
     with (
         calls.client() as client,

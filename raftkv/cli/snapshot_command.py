@@ -62,7 +62,7 @@ def save(file: str, consistency: str, **options: Any) -> None:
     except click.UsageError as error:
         raise Failure(error.message, "usage") from None  # this command's exit status for an invalid address is 1
     query = f"?fresh=true&consistency={consistency}"
-    with _told_plainly(), BackupFile(file) as backup, progress_bar("saving", in_bytes=True) as progress:
+    with _plain_errors(), BackupFile(file) as backup, progress_bar("saving", in_bytes=True) as progress:
         fetched = fetch(
             calls.urls, backup, calls.settings, query=query, patience_seconds=calls.timeout_seconds, progress=progress
         )
@@ -93,7 +93,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
 
     The exit status is 0 if it is valid, and 1 if it is damaged, not a backup, or its key is missing.
     """
-    with _told_plainly(), progress_bar("checking") as progress:
+    with _plain_errors(), progress_bar("checking") as progress:
         facts = backup_facts(_place(file, keyring_of(keys_path)), lambda what, done, of: progress(done, of))
     if as_json:
         _print_json(facts)
@@ -159,7 +159,7 @@ def restore_(
     if file is None and not archives:
         raise click.UsageError("expected a FILE, or an --archive with a snapshot")
     target = ReplayTarget(revision=to_revision, time_ms=None if to_time is None else _milliseconds(to_time))
-    with _told_plainly(), progress_bar("restoring") as progress:
+    with _plain_errors(), progress_bar("restoring") as progress:
         config = load_config(config_path)
         for warning in config.warnings:
             click.echo(f"Warning: {warning}", err=True)
@@ -261,7 +261,7 @@ def _print_json(facts: dict[str, Any]) -> None:
 
 
 @contextmanager
-def _told_plainly() -> Iterator[None]:
+def _plain_errors() -> Iterator[None]:
     """Report expected errors in one line, without a traceback."""
     try:
         yield

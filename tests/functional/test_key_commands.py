@@ -6,6 +6,7 @@ import json
 import sys
 
 from tests.functional.commands import CommandTestCase
+from tests.functional.processes import RAFTKV
 
 
 class KeyCommandTests(CommandTestCase):
@@ -119,6 +120,10 @@ class KeyCommandTests(CommandTestCase):
             path.write_text(text, encoding, newline="\r\n")
             self.assertEqual(self.call(f"import {path}"), "2 keys imported\n")
             self.assertEqual(self.call("get é/ --prefix"), before)
+        path.write_text(text)
+        appending = ("sh", "-c", '"$@" >> "$0"', str(path.resolve()), *RAFTKV)
+        self.assertEqual(self.spawn("export", "é/", "-o", "/dev/stdout", command=appending).wait(30), 0)
+        self.assertEqual(path.read_text(), text + self.call("export é/"))
         of_etcd = {"header": {"revision": 3}, "kvs": [{"key": "ZS8x", "value": "aGk="}, {"key": "ZS8y"}]}
         self.assertEqual(self.raftkv("import", data=json.dumps(of_etcd)).stdout, "2 keys imported\n")
         self.assertEqual(self.call("get e/ --prefix"), "e/1\thi\ne/2\t\n")
