@@ -5,6 +5,13 @@ from __future__ import annotations
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
 
+_CHOOSE_EMPTY_FILE = """(() => {
+    const chosen = new DataTransfer(), field = document.querySelector("input[type=file]");
+    chosen.items.add(new File([], "empty"));
+    field.files = chosen.files;
+    field.dispatchEvent(new Event("change"));
+})()"""
+
 
 class DashboardTests(DashboardTestCase):
     """The dashboard of an open cluster."""
@@ -50,6 +57,18 @@ class DashboardTests(DashboardTestCase):
         node.set("motd", "back")
         self.click("Refresh", "motd")
         self.see("back")
+
+        # An empty file is a value, and a lease id of an etcd client may be too large for JavaScript's numbers.
+        lease = 2**62 + 1
+        node.request("POST", "/v3/lease/grant", {"ID": str(lease), "TTL": 600})
+        node.request("POST", "/set", {"key": "motd", "value": "leased", "lease": lease})
+        self.see(f"lease {lease}")
+        self.click("Edit")
+        self.see("Or the content of a file")
+        browser.run(_CHOOSE_EMPTY_FILE)
+        self.wait_for("document.querySelector('textarea').disabled")
+        self.click("Save")
+        self.see("The value is empty.", f"lease {lease}")
 
         # An address that was typed by hand may be malformed.
         browser.run("location.hash = 'keys/100%'")

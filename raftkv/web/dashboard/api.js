@@ -16,6 +16,10 @@ export class ApiError extends Error {
   }
 }
 
+// Clients of etcd's API can choose lease ids that a JavaScript number would round, so these are kept as text.
+const readLargeLease = (name, value, parsed) => (name === "lease" && value > Number.MAX_SAFE_INTEGER ? (parsed?.source ?? value) : value);
+const writeLargeLease = (name, value) => (name === "lease" && typeof value === "string" ? JSON.rawJSON(value) : value);
+
 async function request(method, path, query = {}, body) {
   const given = Object.entries(query).filter(([, value]) => value !== null && value !== undefined);
   let response, text;
@@ -23,7 +27,7 @@ async function request(method, path, query = {}, body) {
     // Relative, so that the page also works below a path of a proxy.
     response = await fetch(given.length ? `${path}?${new URLSearchParams(given)}` : path, {
       method,
-      body: body && JSON.stringify(body),
+      body: body && JSON.stringify(body, writeLargeLease),
       headers: { Accept: "application/json", ...(body && { "Content-Type": "application/json" }) },
       signal: AbortSignal.timeout(TIMEOUT_MS),
     });
@@ -34,7 +38,7 @@ async function request(method, path, query = {}, body) {
   if (response.ok && path === "metrics") return text;
   let document;
   try {
-    document = JSON.parse(text);
+    document = JSON.parse(text, readLargeLease);
   } catch {
     throw new ApiError(`Unexpected response with status ${response.status}, perhaps of a proxy.`);
   }

@@ -73,7 +73,7 @@ function KeyForm({ name, record, base, onDone, children }) {
   const submit = async (event) => {
     event.preventDefault();
     setState({ isBusy: true });
-    const content = file ? { value_base64: file } : editor.stored(value);
+    const content = file !== null ? { value_base64: file } : editor.stored(value);
     const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];
     try {
       const conflict = await putKey(name(), revision, content, life);
@@ -94,7 +94,7 @@ function KeyForm({ name, record, base, onDone, children }) {
           rows="12"
           spellcheck=${false}
           autocomplete="off"
-          disabled=${Boolean(file)}
+          disabled=${file !== null}
           value=${value}
           onInput=${(event) => setValue(event.target.value)}
         ></textarea>
