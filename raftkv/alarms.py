@@ -126,6 +126,12 @@ ALARMS: Final = (
         advice="copy the leader's key file to the node, and reload it",
         page="encryption.md#missing-keys",
     ),
+    Alarm(
+        name="encryption_delayed",
+        meaning="the log keeps its old key, or stays unencrypted, since the disk lacks space for two segments",
+        advice="free disk space, and take a snapshot",
+        page="encryption.md#turn-it-on",
+    ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),
     _nearly_full("leases_nearly_full", "leases", "limits.maxLeases"),
     _nearly_full("lock_waiters_nearly_full", "lock requests", "limits.maxLockWaiters"),

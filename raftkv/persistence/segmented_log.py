@@ -406,11 +406,15 @@ class SegmentedLog:
         """
         with storage_errors("statvfs", self._disk.root):
             if self._disk.free_bytes() < 2 * self._settings.segment_bytes:
+                self._keyring.postponed_key = self._keyring.keys.active
                 return
         try:
             self._rotate(0, self._keyring.hold(LOG_FOLDER), partial(_create_segment, self._disk))
         except NoRoomForFile:
+            self._keyring.postponed_key = self._keyring.keys.active
             self._report_keys()  # the next commit tries again
+        else:
+            self._keyring.postponed_key = ""
 
     def _write_batch(self, batch: list[_Staged], size_bound: int) -> None:
         is_large = size_bound > self._settings.max_batch_bytes

@@ -377,6 +377,7 @@ class Replica(Service):
             "engine_damaged": self.snapshotter.is_engine_damaged,
             "log_incomplete": raft.may_lack_entries,
             "encryption_key": self._parts.keyring.lacks_key,
+            "encryption_delayed": self._parts.keyring.is_delayed,
         }
         of_archive = self.archiver.alarms() if self.archiver is not None else ()
         return [

@@ -61,6 +61,21 @@ class RotationTests(LevelTestCase):
         self.lower("n1", 0)
         self.assertEqual([0, 0, 0], self.used_levels())
 
+    def test_no_space_for_the_new_key(self) -> None:
+        """A log that cannot change its key is reported once, and raises an alarm until it has changed it."""
+        node = self.cluster.nodes["n3"]
+        self.rotate(["n3"], "none")
+        node.disk.capacity_bytes = node.disk.used_bytes()
+        with capturedLogs() as events:
+            node.reload_keys(keys("k1"))
+            self.run_for(3)
+        self.assertEqual([each.get("alarm") for each in events].count("encryption_delayed"), 1)
+        self.assertIn("encryption_delayed", self.replica("n3").status()["alarms"])
+        node.disk.mend()
+        self.result("n1", put(b"later", b"1"))
+        self.run_for(3)
+        self.assertEqual([], self.replica("n3").status()["alarms"])
+
     def test_backup_has_active_key(self) -> None:
         """The download of the latest snapshot does not return one from before the encryption."""
         self.rotate(NAMES, "none")

@@ -1,4 +1,7 @@
-"""Raises the feature level while this node encrypts, so that no program joins that could not read its snapshots."""
+"""Raises the feature level while this node encrypts, so that no program joins that could not read its snapshots.
+
+It also warns if the log cannot change to the active key.
+"""
 
 from __future__ import annotations
 
@@ -37,12 +40,14 @@ class EncryptionLevel:
         self._wait_ticks = 0
         self._under_way = False
         self._awaited = ""
+        self._is_delayed = False
 
     def soft_state_changed(self, state: SoftState) -> None:
         """Nothing to do: any member can make the request."""
 
     def tick(self) -> None:
         """Request the level if that is due."""
+        self._report_delay()
         if self._keyring.keys.active == NO_KEY or self._under_way or self._node.leader is None:
             return
         store = self._store()
@@ -52,6 +57,14 @@ class EncryptionLevel:
         if self._wait_ticks < 0:
             self._wait_ticks, self._under_way = self._election_ticks, True
             self._proposals.submit([set_feature_level(ENCRYPTION_LEVEL)], self._answered)
+
+    def _report_delay(self) -> None:
+        was_delayed, self._is_delayed = self._is_delayed, self._keyring.is_delayed
+        if self._is_delayed and not was_delayed:
+            self._log.warn(
+                "the log keeps its old encryption key, or stays unencrypted, until the disk has space for two segments",
+                alarm="encryption_delayed",
+            )
 
     def _answered(self, outcome: Sequence[Result] | RaftKVError) -> None:
         self._under_way = False
