@@ -365,7 +365,12 @@ def _add_node(
             fatal=fatal,
         )
         identity = identity_of_new_node(config, disk, make_id=_make_id)
-        unavailable = UnavailableNode(node_id=config.node_id, reason=lambda: bootstrap.reason, seconds=reactor.seconds)
+        unavailable = UnavailableNode(
+            node_id=config.node_id,
+            reason=lambda: bootstrap.reason,
+            seconds=reactor.seconds,
+            may_have_accounts=bool(config.auth_initial),
+        )
         bootstrap.run_until_start(*client_ports(identity, unavailable, unavailable.calls()))
         port = partial(EmptyNodePort, identity=identity, endpoint=raft_port, clock=reactor, limits=network.frame_limits)
         search: Callable[..., ClusterSearch] | None = None  # with raft.join: no other node asks for its state

@@ -13,6 +13,8 @@ from raftkv.engine.commit_files import export_snapshot, read_commit, temporary_f
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import IDisk
+from raftkv.kvstore import Restorer, SnapshotError
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
@@ -70,6 +72,17 @@ class SavedStates:
         """Return index, term and configuration of :meth:`newest`."""
         info = self.newest()
         return None if info is None else info.meta
+
+    def may_have_accounts(self, newest: SnapshotMeta) -> bool:
+        """Return whether the result of :meth:`newest_meta` has a feature level with accounts, or an unknown one."""
+        reader, restorer = self.newest_folder.open_at(newest), Restorer()
+        try:
+            restorer.feed(next(reader.chunks(), b""))
+        except SnapshotError:
+            return True  # the restore reports it
+        finally:
+            reader.close()
+        return restorer.header is None or restorer.header.feature_level >= ACCOUNTS_LEVEL
 
     def unused_tables(self) -> list[str]:
         """Return the tables that no readable commit names."""

@@ -124,6 +124,11 @@ class LogRepair:
             if slot.is_readable and slot.kind == EntryKind.CONFIGURATION:
                 yield self._entry(slot)
 
+    def has_payload(self, head: bytes, *, after_index: int) -> bool:
+        """Return whether the payload of a readable entry after an index begins with ``head``."""
+        slots = (slot for slot in reversed(self._log.slots) if slot.is_readable and slot.index > after_index)
+        return any(self._entry(slot).payload.startswith(head) for slot in slots)
+
     # -- requests to other members -------------------------------------------------------------------------------------
 
     def request(self) -> EntriesRequest | None:

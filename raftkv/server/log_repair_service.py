@@ -36,6 +36,7 @@ from raftkv.interfaces import (
     IPeerTransport,
     IStorage,
 )
+from raftkv.kvstore.commands import AUTHORS_HEAD
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.log_repair import LogRepair
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile, ISnapshotSink, ISnapshotSource
@@ -120,6 +121,7 @@ class LogRepairService(Service):
     :param transport: connects to the other members, to learn their addresses.
     :param repaired: called once, when the new log is written.
     :param fatal: called instead, with the error that makes it impossible.
+    :param may_have_accounts: whether the cluster may be closed.
     :ivar waiting: stands in for the node on the client ports.
     """
 
@@ -136,6 +138,7 @@ class LogRepairService(Service):
         clock: IReactorTime,
         repaired: Callable[[], None],
         fatal: Callable[[BaseException], None],
+        may_have_accounts: bool = False,
     ) -> None:
         self._repair = repair
         self.identity = identity
@@ -149,7 +152,11 @@ class LogRepairService(Service):
         self._fatal = fatal
         self._asking: Deferred[None] | None = None
         self.waiting = UnavailableNode(
-            node_id=identity.node_id, role="repairing", reason=self._reason, seconds=clock.seconds
+            node_id=identity.node_id,
+            role="repairing",
+            reason=self._reason,
+            seconds=clock.seconds,
+            may_have_accounts=may_have_accounts,
         )
 
     def _reason(self) -> str:
@@ -306,7 +313,8 @@ def assemble_repair(
     snapshots = SnapshotDirectory(
         environment.disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable, keyring=environment.keyring
     )
-    newest = SavedStates(environment.disk, snapshots).newest_meta()
+    saved = SavedStates(environment.disk, snapshots)
+    newest = saved.newest_meta()
     DiskReserve(
         environment.disk, size_bytes=config.disk_reserve_bytes
     ).release()  # the log is rewritten, and needs the space
@@ -336,4 +344,7 @@ def assemble_repair(
         clock=environment.clock,
         repaired=repaired,
         fatal=environment.fatal,
+        may_have_accounts=bool(config.auth_initial)
+        or (newest is not None and saved.may_have_accounts(newest))
+        or repair.has_payload(AUTHORS_HEAD, after_index=newest.index if newest else 0),
     )

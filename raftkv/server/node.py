@@ -17,10 +17,9 @@ from raftkv.config import NodeConfig
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Recovered
-from raftkv.kvstore import Restorer, SnapshotError, Store
+from raftkv.kvstore import Store
 from raftkv.kvstore.commands import AUTHORS_HEAD
 from raftkv.kvstore.commit_chunks import OverlayRecords
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.membership import (
     AddressAnnouncer,
     LearnerPromoter,
@@ -468,7 +467,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             reserve=reserve,
             keyring=keyring,
             recovered_snapshot=recovered.snapshot,
-            accounts_index=_accounts_index(recovered, saved.newest_folder),
+            accounts_index=_accounts_index(recovered, saved),
             machine=environment.machine,
             tls_status=environment.tls_status,
         ),
@@ -528,16 +527,9 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     return replica
 
 
-def _accounts_index(recovered: Recovered, snapshots: SnapshotDirectory) -> int:
+def _accounts_index(recovered: Recovered, saved: SavedStates) -> int:
     """Return the last index at which the recovered data may have accounts; 0 if it has none."""
     index, snapshot = recovered.last_by_head.get(AUTHORS_HEAD, 0), recovered.snapshot
     if snapshot is None or index > snapshot.index:
         return index
-    reader, restorer = snapshots.open_at(snapshot), Restorer()
-    try:
-        restorer.feed(next(reader.chunks(), b""))
-    except SnapshotError:
-        return snapshot.index  # the restore reports it
-    finally:
-        reader.close()
-    return 0 if restorer.header is not None and restorer.header.feature_level < ACCOUNTS_LEVEL else snapshot.index
+    return snapshot.index if saved.may_have_accounts(snapshot) else 0

@@ -71,11 +71,20 @@ class UnavailableNode:
     :param role: the role in its status.
     :param reason: returns the event that the node waits for, as a text for operators.
     :param seconds: a monotonic clock.
+    :param may_have_accounts: whether the cluster may be closed. The node cannot check credentials, so only the control
+        socket then gets the status.
     """
 
     def __init__(
-        self, *, node_id: str, reason: Callable[[], str], seconds: Callable[[], float], role: str = "joining"
+        self,
+        *,
+        node_id: str,
+        reason: Callable[[], str],
+        seconds: Callable[[], float],
+        role: str = "joining",
+        may_have_accounts: bool = False,
     ) -> None:
+        self._may_have_accounts = may_have_accounts
         self._node_id = node_id
         self._role = role
         self._reason = reason
@@ -85,7 +94,7 @@ class UnavailableNode:
         self.backups = NoBackups(self._refusal)
 
     def _refusal(self) -> NodeUnavailable:
-        return NodeUnavailable(self._reason())
+        return NodeUnavailable("see its log" if self._may_have_accounts else self._reason())
 
     def write(
         self,
@@ -108,7 +117,7 @@ class UnavailableNode:
         return False
 
     def is_replaying_accounts(self) -> bool:
-        return False
+        return self._may_have_accounts
 
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
         """Nothing to do: this node has no state."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node
 
 
@@ -82,6 +83,32 @@ class DamageTests(FunctionalTestCase):
         self.wait_ready(*nodes)
         for node in nodes:
             self.assertEqual(node.get("key-5", "stale"), "value-0005")
+
+    def test_closed_cluster(self) -> None:
+        """A node that repairs data with accounts, or joins with auth.initial, serves only its control socket."""
+        with_log, with_snapshot, wiped = nodes = self.make_cluster()
+        with_log.control("PUT", "/v1/auth/users/alice", {"roles": ["admin"], "password": PASSWORD})
+        self.assertEqual(with_log.control("POST", "/v1/auth/close", {"plaintext": True}).status, 200)
+        self.assertEqual(with_snapshot.control("POST", "/v1/snapshots").status, 200)
+        for value in (b"damaged-value", b"later-value"):
+            with_log.control("PUT", "/v1/kv/key", value)
+            for node in nodes:
+                self.assertEqual(node.control("GET", "/v1/kv/key").status, 200)
+        for node in nodes:
+            node.stop()
+        self.damage(with_log, b"damaged-value")
+        self.damage(with_snapshot, b"damaged-value")
+        shutil.rmtree(wiped.data_dir)
+        wiped.configure(auth={"initial": "accounts.yaml"})
+        for node in nodes:
+            node.start()
+        for node, role in zip(nodes, ("repairing", "repairing", "joining"), strict=True):
+            self.wait_until((node.data_dir / "control.sock").exists, "the control socket")
+            for line in ("GET /v1/status", "GET /metrics", "GET /health/ready", "GET /v1/kv/key", "POST /v1/reload"):
+                response = node.request(*line.split())
+                self.assertEqual(response.status, 503, line)
+                self.assertNotRegex(response.body, rb"damaged|127\.0")
+            self.assertEqual(node.control("GET", "/v1/status").json["role"], role)
 
     def test_alone(self) -> None:
         """B41, B42: a single node with a damaged log does not start, and reports the file and the offset."""
