@@ -329,6 +329,10 @@ class EntryExecution:
             if len(command) == 5:
                 return self._records.put_if(command)
             return self._leases_and_locks.put(command, self.cluster_time_ms)
+        if code == TXN:
+            return _first_step(self._execute_transaction(command))
+        if code == KEEPALIVE:
+            return self._leases_and_locks.keep_alive(command, self.cluster_time_ms)
         if code == DELETE:
             return self._records.delete(command)
         if code == FENCED:
@@ -337,10 +341,6 @@ class EntryExecution:
 
     def _write_rarely(self, command: Command) -> Result:
         code, now_ms, leases_and_locks = command[0], self.cluster_time_ms, self._leases_and_locks
-        if code == TXN:
-            return _first_step(self._execute_transaction(command))
-        if code == KEEPALIVE:
-            return leases_and_locks.keep_alive(command, now_ms)
         if code == INCREMENT:
             return increment(self._records, leases_and_locks, command, now_ms)
         if code == DELETE_RANGE:

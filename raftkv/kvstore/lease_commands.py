@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from raftkv.kvstore.callers import ANONYMOUS_USER, Author
 from raftkv.kvstore.commands import (
+    DELETE,
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
     LOCK_HELD,
@@ -139,9 +140,14 @@ class LeasesAndLocks:
 
     def _end(self, lease: int, now_ms: int) -> Steps[int]:
         """End a lease with its keys and tickets; return how many keys were deleted, in one revision."""
-        runs = yield from self.leases.sorted_keys(lease, self.budget)
-        deleted = yield from self._records.remove_runs(runs, self.budget)
-        yield from self._records.commit_open(self.budget)
+        deleted = self.leases.key_count(lease)
+        if deleted == 1:  # as for each key with a time to live
+            (key,) = self.leases.unordered_keys(lease)
+            self._records.delete((DELETE, 0, key))
+        elif deleted:
+            runs = yield from self.leases.sorted_keys(lease, self.budget)
+            yield from self._records.remove_runs(runs, self.budget)
+            yield from self._records.commit_open(self.budget)
         if self.leases.get(lease) is not None:  # a lease of kind OF_KEY has ended with its key
             self.leases.drop(lease)
         for ticket in self.locks.of_lease(lease):

@@ -18,7 +18,7 @@ from itertools import chain, repeat
 from operator import itemgetter
 from typing import cast
 
-from raftkv.checksums import extend
+from raftkv.checksums import value as crc32c
 from raftkv.kvstore import digest
 from raftkv.kvstore.commands import (
     ABSENT,
@@ -51,6 +51,7 @@ _TOKEN_OFFSET = digest.TOKEN_OFFSET
 _MODIFIED = digest.MODIFIED
 _VERSION = digest.VERSION
 _CREATED_NOW = digest.CREATED + digest.MODIFIED  # of a new record, whose two revisions are equal
+_BULK_KEYS = 3  # fewer are deleted faster one by one
 _BYTES_AS_KEY = 8192  # the checksum of so many bytes takes about as long as deleting a key
 
 
@@ -166,17 +167,17 @@ class Records:
         old = self._by_key.get(key)
         # The following adds digest.token(key) * (weight of the new record - weight of the old one).
         if old is None:
-            weight = extend(0, value) + _CREATED_NOW * revision + _VERSION
-            self.weight += (extend(0, key) + _TOKEN_OFFSET) * weight
+            weight = crc32c(value) + _CREATED_NOW * revision + _VERSION
+            self.weight += (crc32c(key) + _TOKEN_OFFSET) * weight
             record = self._by_key[key] = (value, revision, revision, 1, 0)
             self._keys.add(key)
             self.history.note((key, record, self.tombstones.remove(key) if self.tombstones.size else None))
         else:
             old_value, create_revision, mod_revision, version, lease = old
-            grown = extend(0, value) - extend(0, old_value) + _MODIFIED * (revision - mod_revision) + _VERSION
+            grown = crc32c(value) - crc32c(old_value) + _MODIFIED * (revision - mod_revision) + _VERSION
             if lease:
                 grown -= digest.LEASE * lease
-            self.weight += (extend(0, key) + _TOKEN_OFFSET) * grown
+            self.weight += (crc32c(key) + _TOKEN_OFFSET) * grown
             if mod_revision <= self._captured_revision and key >= self._frontier:
                 self._preserved[key] = old
             record = self._by_key[key] = (value, create_revision, revision, version + 1, 0)
@@ -257,19 +258,22 @@ class Records:
         """
         revision = self.revision + 1
         old = self._by_key.get(key)
+        before: Previous = old
+        # The sums of the digest are written out as in put().
         if old is None:
             record = (value, revision, revision, 1, 0 if lease == KEEP_LEASE else lease)
-            weight = digest.weight(record)
-        else:
-            record = (value, old[1], revision, old[3] + 1, old[4] if lease == KEEP_LEASE else lease)
-            weight = digest.weight(record) - digest.weight(old)
-        self.weight += digest.token(key) * weight
-        before: Previous = old
-        if old is None:
+            weight = crc32c(value) + _CREATED_NOW * revision + _VERSION + digest.LEASE * record[4]
+            self.weight += (crc32c(key) + _TOKEN_OFFSET) * weight
             before = self.tombstones.remove(key)
             self._keys.add(key)
         else:
-            self._preserve(key, old)
+            record = (value, old[1], revision, old[3] + 1, old[4] if lease == KEEP_LEASE else lease)
+            weight = crc32c(value) - crc32c(old[0]) + _MODIFIED * (revision - old[2]) + _VERSION
+            if record[4] != old[4]:
+                weight += digest.LEASE * (record[4] - old[4])
+            self.weight += (crc32c(key) + _TOKEN_OFFSET) * weight
+            if self._captured_revision >= 0:
+                self._preserve(key, old)
             if old[4]:
                 self._leases.detach(old[4], key)
         self._by_key[key] = record
@@ -357,7 +361,10 @@ class Records:
         return count
 
     def _remove_portion(self, keys: list[bytes], olds: list[Record]) -> None:
-        """Do the same as :meth:`remove` for each key, in a third of the time."""
+        """Do the same as :meth:`remove` for each key, in about half the time."""
+        if len(keys) < _BULK_KEYS:
+            self.open_slots += filter(None, map(self.remove, keys))
+            return
         by_key, usage, is_captured = self._by_key, self._usage, self._captured_revision >= 0
         for key, old in zip(keys, olds, strict=True):
             del by_key[key]

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgpack
 
-from raftkv.checksums import extend
+from raftkv.checksums import value as crc32c
 from raftkv.kvstore import digest
 from raftkv.kvstore.commands import (
     ANSWER_NOT_KEPT,
@@ -189,11 +189,11 @@ class Sessions:
                     result = put(inner)
                     results.append(result)
                     kept = fingerprint + pack(result)
-                    grown += (sequence + _SEQUENCE_OFFSET) * (extend(0, kept) + _TOKEN_OFFSET)
+                    grown += (sequence + _SEQUENCE_OFFSET) * (crc32c(kept) + _TOKEN_OFFSET)
                     answers, left = session.answers, sequence - SESSION_WINDOW
                     gone = answers.pop(left, None)
                     if gone is not None:
-                        grown -= (left + _SEQUENCE_OFFSET) * (extend(0, gone) + _TOKEN_OFFSET)
+                        grown -= (left + _SEQUENCE_OFFSET) * (crc32c(gone) + _TOKEN_OFFSET)
                     answers[sequence] = kept
                     session.highest = sequence
                     continue

@@ -164,6 +164,8 @@ class TransactionExecution:
             if code == PUT and len(operation) == 4:
                 self._change(operation[2], operation[3], NO_LEASE)
                 results.append(_PUT_RESULT)
+            elif code == GET:
+                results.append(self._get(operation[2]) if len(operation) == 3 else self._get(*operation[2:]))
             elif code == RANGE:
                 results.append((yield from self._range(*operation[2:])))
             elif code == DELETE_RANGE:
@@ -219,12 +221,10 @@ class TransactionExecution:
     # -- operations ----------------------------------------------------------------------------------------------
 
     def _carry_out(self, operation: Operation) -> Result:
-        """Execute an operation on one key."""
+        """Execute a write of one key."""
         code = operation[0]
         if code == PUT:
             return self._put(*operation[2:])
-        if code == GET:
-            return self._get(*operation[2:])
         if code == DELETE:
             _, _, key = operation
             return (DELETE, self._remove(key))
