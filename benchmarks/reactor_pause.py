@@ -83,6 +83,19 @@ class NoPeers:
     def set_members(self, configuration: Any) -> None:
         """Do nothing."""
 
+    def suggest(self, addresses: Any) -> None:
+        """Do nothing."""
+
+    def trust(self, later: Any) -> None:
+        """Do nothing."""
+
+    def require_level(self, level: Any) -> None:
+        """Do nothing."""
+
+    def problems(self) -> Mapping[str, str]:
+        """Return nothing."""
+        return {}
+
     def leave(self) -> None:
         """Do nothing."""
 
@@ -376,6 +389,7 @@ async def main_process(
     replica, disk = build(reactor, folder)
     freeze_long_lived()
     collector = GarbageCollector(reactor)
+    collector.is_urgent = lambda: replica.state().is_applying
     collector.startService()
     replica.startService()
     await settle(reactor, replica)
@@ -412,6 +426,7 @@ async def start_process(reactor: Any, folder: Path, began: float) -> dict[str, A
     probe.enter("start: snapshot restored, log applied")
     probe.start()
     collector = GarbageCollector(reactor)
+    collector.is_urgent = lambda: replica.state().is_applying
     collector.startService()
     replica.startService()
     await settle(reactor, replica)

@@ -59,6 +59,8 @@ class GarbageCollector(Service):
     :param count: returns, as the first number, the new minus the freed containers since the last collection.
     :param freeze: excludes all existing objects from future collections.
     :param seconds: the processor time of this thread, which does not include that of other processes.
+    :ivar is_urgent: returns whether a few containers may be growing quickly, as in a large range delete. Then each
+        check is a full collection, so that they are frozen while they are small.
     """
 
     name = "collector"
@@ -72,6 +74,7 @@ class GarbageCollector(Service):
         freeze: Callable[[], object] = gc.freeze,
         seconds: Callable[[], float] = time.thread_time,
     ) -> None:
+        self.is_urgent: Callable[[], bool] = lambda: False
         self._collect = collect
         self._count = count
         self._freeze = freeze
@@ -98,7 +101,11 @@ class GarbageCollector(Service):
 
     def _check(self) -> None:
         self._checks += 1
-        if self._new_containers + self._count()[0] >= _NEW_CONTAINERS or self._checks >= _MAX_CHECKS:
+        if (
+            self._new_containers + self._count()[0] >= _NEW_CONTAINERS
+            or self._checks >= _MAX_CHECKS
+            or self.is_urgent()
+        ):
             self._collect_all()
             self._new_containers = self._checks = 0
         else:

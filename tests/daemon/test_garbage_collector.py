@@ -50,6 +50,12 @@ class CollectorTests(SynchronousTestCase):
         self.clock.pump([0.25] * times)
         return list(self.done)
 
+    def test_urgent(self) -> None:
+        """While a few containers grow quickly, each check is a full collection."""
+        self.collector.is_urgent = lambda: True
+        self.clock.pump([0.25] * 2)
+        self.assertEqual(self.done, [2, 2])
+
     def test_by_time(self) -> None:
         """The youngest are visited several times a second, however few new ones Python counts."""
         self.assertEqual(self.look(8), [0] * 8)
