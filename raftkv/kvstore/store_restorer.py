@@ -204,6 +204,7 @@ class HistoryRestorer:
         self._slots: list[Slot] = []  # of this revision, the last one first
         self._blocks: list[Block] = []  # with its later slots, if there are many; likewise
         self._segment: list[Block] = []  # the newest first
+        self._segment_bytes = 0  # of the values that it has written
         self._segments: deque[tuple[list[Any], int]] = deque()
         self._expected: ShardedDict[Previous] = ShardedDict()  # the states of keys whose changes have yet to come
 
@@ -235,6 +236,8 @@ class HistoryRestorer:
             record = since if deleted is False and type(since) is tuple and since[2] == revision else None
             if record is None:
                 self._check_deletion(revision, key, since, deleted)
+            else:
+                self._segment_bytes += len(record[0])
             if previous is not None or record is None or record[3] != 1:
                 if not _can_precede(previous, record, revision):
                     raise ValueError(f"before revision {revision}, {key!r} cannot have been {previous!r}")
@@ -280,7 +283,8 @@ class HistoryRestorer:
 
     def _end_segment(self) -> None:
         segment = list(chain.from_iterable(reversed(self._segment)))
-        self._segments.appendleft((segment, sum([len(record[0]) for record in segment[1::3] if record])))
+        self._segments.appendleft((segment, self._segment_bytes))
+        self._segment_bytes = 0
         self._segment.clear()
 
 

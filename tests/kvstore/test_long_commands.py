@@ -125,6 +125,11 @@ class StepTests(SynchronousTestCase):
             self.assertRaises(InvariantViolation, self.store.capture)
             self.assertRaises(InvariantViolation, self.store.skip, 3)
 
+    def test_size_of_restored_history(self) -> None:
+        """The values of transactions count against the limit of the history after a restore, too."""
+        apply(self.store, c.transaction([], [c.put(key, bytes(100_000)) for key in (b"a", b"b")]))
+        self.assertGreater(restored(self.store.capture()).history_bytes, 200_000)
+
     def begin_read(self) -> Any:
         steps = self.store.read_transaction(c.transaction([self.all_new] * 2, [c.get(key_of(999))]))
         next(steps)
