@@ -185,17 +185,17 @@ class Leases:
 
     def remove_many_without_key(self, budget: WorkBudget) -> Steps[None]:
         """Do the same in steps."""
-        count = len(self)
+        if len(self.changing) > budget.step_keys:
+            # Otherwise the next search for a deadline would pass all the removed leases at once.
+            deadlines = Deadlines(self._deadline_of)
+            for number, lease in self._by_number.items():
+                if number not in self.changing or not self._is_unused(number):
+                    deadlines.add(lease[1], number, len(self))
+                yield from budget.spend(1)
+            self._deadlines = deadlines
         for number in self.changing:
             self.remove_if_unused(number)
             yield from budget.spend(1)
-        if count - len(self) > budget.step_keys:
-            # Otherwise the next search for a deadline would pass all these leases at once.
-            deadlines = Deadlines(self._deadline_of)
-            for number, lease in self._by_number.items():
-                deadlines.add(lease[1], number, count)
-                yield from budget.spend(1)
-            self._deadlines = deadlines
         self.changing.clear()
 
     def remove_if_unused(self, number: int) -> None:
@@ -203,10 +203,12 @@ class Leases:
 
         If a ticket uses the lease, the lease must remain: otherwise the lock would never be released.
         """
+        if self._is_unused(number):
+            self.drop(number)
+
+    def _is_unused(self, number: int) -> bool:
         lease = self._by_number.get(number)
-        if lease is None or lease[2] != OF_KEY or number in self._keys or number in self.named_by_tickets:
-            return
-        self.drop(number)
+        return not (lease is None or lease[2] != OF_KEY or number in self._keys or number in self.named_by_tickets)
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 

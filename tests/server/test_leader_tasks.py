@@ -309,6 +309,16 @@ class CompactionTests(HousekeepingTestCase):
                 self.look_and_carry_out(compaction)
             self.assertTrue(3 < size() < 5, size())
 
+    def test_first_election(self) -> None:
+        """The first leader of an empty store has no readers to wait for."""
+        compaction = self.compaction(revisions=100)
+        self.node.last_index = 2
+        compaction.soft_state_changed(SoftState(role=Role.LEADER, term=1, leader="a"))
+        self.put_many(200)
+        for _ in range(2):
+            self.look_and_carry_out(compaction)
+        self.assertEqual(self.store.compact_revision, 100)
+
     def test_election(self) -> None:
         """field-B17: a new leader does not know what is being read, and keeps everything for a minute."""
         compaction = self.compaction(revisions=100)

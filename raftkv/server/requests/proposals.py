@@ -608,6 +608,8 @@ class Proposals:
             # Entries are in order of time, so the first recent one ends the search.
             if now - self._proposed[index].writes[-1].arrived < limit:
                 return
+            if self._store().is_applying and index <= self._node.commit_index:
+                continue  # it is committed, and its result follows that of a long entry
             proposed = self._proposed.pop(index)
             message = f"the write was not committed within {limit:g} seconds (limits.requestTimeout); it may be yet"
             self._finish(proposed.writes, RequestTimeout(message, "unknown"))

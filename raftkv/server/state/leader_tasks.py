@@ -53,7 +53,7 @@ class LeaderTask:
 
     @property
     def _may_propose(self) -> bool:
-        return self._node.role is Role.LEADER and not self._under_way and not self._store().is_applying
+        return self._node.role is Role.LEADER and not self._under_way
 
     def _propose(self, command: Command, done: Callable[[Result], None]) -> None:
         """Propose a command; ``done`` is called with its result."""
@@ -230,7 +230,8 @@ class Compaction(LeaderTask):
 
     def soft_state_changed(self, state: SoftState) -> None:
         """After an election, keep everything for a while: only the former leader knew which revisions are read."""
-        if state.role is Role.LEADER:
+        # A log with no more than the configuration and this leader's first entry has had no pages.
+        if state.role is Role.LEADER and (self._store().revision or self._node.last_index > 2):
             self._continued.append((self._ticks, max(self._store().compact_revision, 1)))
 
     def tick(self) -> None:
