@@ -113,14 +113,15 @@ def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None) -> IS
     """
     config = live.current
     supervisor = Supervisor(reactor=reactor, node_id=config.node_id, reload=partial(logged_reload, live))
-    notifier = SystemdNotifier(reactor)
+    notifier, collector = SystemdNotifier(reactor), GarbageCollector(reactor)
 
     def process_services() -> list[Any]:
         pid_files = [PidFile(pidfile)] if pidfile else []
-        return [supervisor, FileOwner(config.data_dir, _DATA_FILES), GarbageCollector(reactor), notifier, *pid_files]
+        return [supervisor, FileOwner(config.data_dir, _DATA_FILES), collector, notifier, *pid_files]
 
     def node_changed(node: INode) -> None:
         notifier.node = node
+        collector.is_urgent = lambda: isinstance(node, Replica) and node.state().is_applying
 
     services = OrderedServices()
     compose_node(
