@@ -9,12 +9,11 @@ from raftkv.access.caller_rights import CallerRights, command_fields, error_of_r
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.authorization import lease_refusal
 from raftkv.kvstore.callers import ANONYMOUS_USER
-from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right
+from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right, scans_of
 from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
 from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
-from raftkv.kvstore.transactions import scans_of
 from raftkv.kvstore.work_steps import Steps
 
 #: Members of the store that reveal nothing about keys. Any other member needs a method below.

@@ -569,6 +569,20 @@ def leases_of(command: Command) -> list[int]:
     return [command[place]] if place < len(command) and command[place] > NO_LEASE else []
 
 
+def scans_of(command: Command) -> list[tuple[bytes, bytes, int]]:
+    """Return start, end and revision of the ranges whose work is not limited by the size of the result."""
+    transaction = innermost(command)
+    if transaction[0] != TXN:
+        return []
+    found = [(start, end, 0) for _, _, start, end, _ in transaction[2] if end is not None]
+    for operation in transaction[3] + transaction[4]:
+        if operation[0] == TXN:
+            found += scans_of(operation)
+        elif operation[0] == RANGE and len(operation) > 6:
+            found.append((operation[2], operation[3], operation[6]))
+    return found
+
+
 def _lock_of(command: Command) -> bytes:
     inner = command[4] if command[0] == SESSION else command
     name: bytes = inner[2] if inner[0] in (FENCED, LOCK, UNLOCK) else b""

@@ -58,7 +58,7 @@ from raftkv.kvstore.commands import (
     Command,
     Operation,
     Result,
-    innermost,
+    scans_of,
 )
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.lease_commands import LeasesAndLocks
@@ -432,20 +432,6 @@ def check_scans(records: Records, command: Command) -> None:
                 f"txn: the ranges that it compares, sorts, filters or reads at a revision have more than "
                 f"{MAX_SCANNED_KEYS} keys together; use smaller ranges"
             )
-
-
-def scans_of(command: Command) -> list[tuple[bytes, bytes, int]]:
-    """Return start, end and revision of the ranges whose work is not limited by the size of the result."""
-    transaction = innermost(command)
-    if transaction[0] != TXN:
-        return []
-    found = [(start, end, 0) for _, _, start, end, _ in transaction[2] if end is not None]
-    for operation in transaction[3] + transaction[4]:
-        if operation[0] == TXN:
-            found += scans_of(operation)
-        elif operation[0] == RANGE and len(operation) > 6:
-            found.append((operation[2], operation[3], operation[6]))
-    return found
 
 
 def _compare(found: Any, operator: int, operand: Any) -> bool:

@@ -15,7 +15,7 @@ from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
-from raftkv.kvstore.transactions import scans_of
+from raftkv.kvstore.commands import scans_of
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response

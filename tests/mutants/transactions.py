@@ -109,7 +109,7 @@ MUTANTS = (
         name="transaction-range-without-a-limit",
         rule="The size of a range in a transaction is limited.",
         reference="B70",
-        edits=(Edit(TRANSACTIONS, "            max_bytes=MAX_RANGE_BYTES,\n", "            max_bytes=None,\n"),),
+        edits=(Edit(TRANSACTIONS, " or size_bytes >= MAX_RANGE_BYTES", ""),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(

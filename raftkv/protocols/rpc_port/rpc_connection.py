@@ -37,7 +37,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
-from raftkv.kvstore.transactions import scans_of
+from raftkv.kvstore.commands import scans_of
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
