@@ -186,20 +186,20 @@ class CommonHeaders:
 
     def pairs(self, status: int) -> Headers:
         """Return names and values. A client that has to log in learns nothing about the cluster from them."""
-        self._update()
+        self._update(self._node.leadership())
         if status == 401:
             return tuple((name, b"" if name.startswith(b"X-Raft-") else value) for name, value in self._pairs)
         return self._pairs
 
     def lines(self, status: int) -> bytes:
         """Return them in the form in which they are sent."""
-        if not 0.0 <= self._wall_seconds() - self._second < 1.0 or self._node.leadership() is not self._leadership:
-            self._update()
+        leadership = self._node.leadership()
+        if leadership is not self._leadership or not 0.0 <= self._wall_seconds() - self._second < 1.0:
+            self._update(leadership)
         return header_lines(self.pairs(status)) if status == 401 else self._lines
 
-    def _update(self) -> None:
+    def _update(self, leadership: Leadership) -> None:
         second = self._wall_seconds() // 1.0
-        leadership = self._node.leadership()
         if second == self._second and (leadership is self._leadership or leadership == self._leadership):
             return
         self._second = second
