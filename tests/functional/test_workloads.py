@@ -1,0 +1,36 @@
+"""The load generators of ``python -m benchmarks`` against a real node."""
+
+from __future__ import annotations
+
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from benchmarks.load import closed, fanout, wrk
+from benchmarks.peers.cluster import running
+from benchmarks.peers.raftkv import RaftKVCluster
+from raftkv.bench.load import Load
+
+
+class GeneratorTests(SynchronousTestCase):
+    """The node serves both its own protocols and etcd's."""
+
+    def test_answers_are_right(self) -> None:
+        """Ranges, transactions, keepalives and watches pass the generators' checks, and so does wrk if installed."""
+        self.patch(fanout, "WATCHERS", 20)
+        with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1)) as cluster:
+            native, http = (cluster.native_address(0),), (cluster.http_address(0),)
+            rpc = Load(generator="", protocol="rpc", addresses=native, keys=1000, warmup_seconds=0.0, seconds=0.2)
+            runs = [(closed, replace(rpc, operation=name, requests=1000, outstanding=100)) for name in ("put", "grant")]
+            for load, streams in ((rpc, 20), (replace(rpc, protocol="grpc", addresses=http), 2)):
+                runs += [(closed, replace(load, operation=name, requests=3)) for name in ("range", "txn", "keepalive")]
+                watch = replace(load, operation="watch", others=http, connections=streams, outstanding=10)
+                runs.append((fanout, watch))
+            if wrk.is_installed():
+                runs.append((wrk, replace(rpc, addresses=http, interface="PUT /v1/kv/", outstanding=4)))
+            for generator, load in runs:
+                figures = generator.run(load, lambda: None)
+                self.assertEqual(figures["errors"], 0, load)
+                self.assertGreater(figures["requests"], 0, load)
