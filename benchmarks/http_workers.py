@@ -1,6 +1,6 @@
 """What ``httpWorkers`` takes off the leader of three nodes, and what more cores would bring.
 
-``python -m benchmarks.http_workers [--baseline PYTHON] [--json]``. Clusters take turns under the load of 64 connections
+``python -m benchmarks.http_workers [--baseline PYTHON] [--json]``. Clusters take turns under the load of clients
 from one address; figures are medians of short rounds. The rates for four and eight cores are arithmetic: the leader has
 a machine of its own, with one core for the node and a worker on each of the others, and the times stay as measured.
 """
@@ -39,7 +39,7 @@ def _cpu_seconds(pids: list[int]) -> float:
     return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)  # see clock_getcpuclockid(3)
 
 
-def run_round(cluster: RaftKVCluster, operation: str, seconds: float) -> list[float]:
+def run_round(cluster: RaftKVCluster, operation: str, options: argparse.Namespace) -> list[float]:
     """Return the rate, and the microseconds of CPU time for a request in the leader, its workers and a follower."""
     leader = cluster.leader()
     pid = cluster.servers[leader].pid
@@ -50,11 +50,11 @@ def run_round(cluster: RaftKVCluster, operation: str, seconds: float) -> list[fl
         protocol="http",
         addresses=(cluster.http_address(leader),),
         operation=operation,
-        connections=64,
-        outstanding=64,
+        connections=options.clients,
+        outstanding=options.clients,
         keys=100,
-        warmup_seconds=seconds / 8,
-        seconds=seconds,
+        warmup_seconds=options.seconds / 8,
+        seconds=options.seconds,
         tls=bool(cluster.authority),
         ca_file=str(cluster.authority) if cluster.authority else None,
     )
@@ -84,7 +84,7 @@ def measure(folder: Path, options: argparse.Namespace, *, tls: bool) -> Iterator
             wait_until("the workers", partial(_has_workers, log, options.workers), clusters["on"].servers)
         for operation in ("put", "get", "get-stale"):
             rounds = [
-                {name: run_round(cluster, operation, options.seconds) for name, cluster in clusters.items()}
+                {name: run_round(cluster, operation, options) for name, cluster in clusters.items()}
                 for _ in range(options.rounds)
             ]
             for name in clusters:
@@ -101,6 +101,7 @@ def main() -> None:
     parser.add_argument("--json", action="store_true", help="print a line of JSON for each row")
     parser.add_argument("--baseline", metavar="PYTHON", help="also measure the raftkv of this interpreter")
     parser.add_argument("--workers", type=int, default=2, choices=range(1, 33), metavar="N", help="(default: 2)")
+    parser.add_argument("--clients", type=int, default=64, choices=range(1, 1001), metavar="N", help="(default: 64)")
     parser.add_argument("--rounds", type=int, default=5, choices=range(1, 100), metavar="N", help="(default: 5)")
     parser.add_argument("--seconds", type=float, default=0.3, help="of a round (default: 0.3)")
     options = parser.parse_args()

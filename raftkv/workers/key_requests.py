@@ -68,7 +68,7 @@ class KeyRequestParser(KeyRoutes):
         self._max_body_bytes = min(MAX_REQUEST_BYTES, limits.max_value_bytes, limits.max_body_bytes)
 
     def parse(self, data: bytes) -> KeyRequest | bool:
-        """Return the request if the data is exactly one; otherwise whether only a part of its body is missing."""
+        """Return the request if the data is exactly one; otherwise whether to wait for the rest of its body."""
         end = data.find(b"\r\n\r\n", 0, self._max_head_bytes) if data.startswith(_METHODS) else -1
         if end < 0:
             return False
@@ -87,7 +87,7 @@ class KeyRequestParser(KeyRoutes):
             length, headers, token = head
             body = data[end + 4 :]
             if len(body) != length:
-                return len(body) < length
+                return len(body) < length and len(data) <= _MAX_HEAD_BYTES
             request = KeyRequest(verb, path, headers, body)
             method.serve(request, query_parameters(query, method.query))
         except RaftKVError:

@@ -13,6 +13,7 @@ from twisted.internet.interfaces import IAddress, IPushProducer, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
+from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_connection import HttpConnection
 from raftkv.web.http.http_server import ApiSite
@@ -100,7 +101,8 @@ class Tunnel:
 
     def write(self, data: bytes) -> None:
         if data and not self.disconnecting:
-            self.send("output", data)
+            for start in range(0, len(data), TRANSPORT_BUFFER_BYTES):  # other clients get a turn between the pieces
+                self.send("output", data[start : start + TRANSPORT_BUFFER_BYTES])
             self._count_unsent(len(data))
 
     def on_unread(self, size_bytes: int) -> None:

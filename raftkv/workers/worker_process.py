@@ -83,7 +83,9 @@ def run_worker(reactor: Any, link_descriptor: int, sockets_descriptor: int) -> N
     use_monotonic_clock(reactor)
     tune_collector()
     worker = _Worker(reactor, socket.socket(fileno=sockets_descriptor))
-    worker.attach(socket.socket(fileno=link_descriptor))
+    link = socket.socket(fileno=link_descriptor)
+    worker.attach(link)
+    link.setblocking(True)  # input that the node cannot take yet stays in the clients' sockets; the node never blocks
     globalLogBeginner.beginLoggingTo([worker.forward_error], redirectStandardIO=False)  # type: ignore[list-item]  # a function will do
     freeze_long_lived()
     GarbageCollector(reactor).startService()

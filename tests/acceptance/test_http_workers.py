@@ -115,6 +115,22 @@ class ProcessTests(WorkerTestCase):
         self.workers(node, 2)
         self.assertFalse(is_alive(worker))
 
+    def test_frozen_node(self) -> None:
+        """A worker does not collect the input that its node cannot take, and passes all of it on later."""
+        node = self.make_node(httpWorkers=1)
+        node.start()
+        (worker,) = self.workers(node, 1)
+        connections = [self.connect(node) for _ in range(400)]
+        memory = Path(f"/proc/{worker}/statm")
+        before = int(memory.read_text().split()[1])
+        node.signal(signal.SIGSTOP)
+        for connection in connections:
+            connection.request("PUT", "/v1/kv/k", bytes(100_000))
+        self.wait_until(lambda: "State:\tS" in Path(f"/proc/{worker}/status").read_text(), "the worker to wait")
+        self.assertLess((int(memory.read_text().split()[1]) - before) * os.sysconf("SC_PAGE_SIZE"), 10 * 2**20)
+        node.signal(signal.SIGCONT)
+        self.assertEqual({connection.getresponse().status for connection in connections}, {200})
+
     def test_reset_connections(self) -> None:
         """Connections that are reset on their way to a worker, like health checks, leave nothing behind."""
         node = self.make_node(httpWorkers=1)
