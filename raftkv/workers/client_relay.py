@@ -157,7 +157,7 @@ class ClientRelay(Protocol):
         send_at_once(self.transport, data)
 
     def on_drain(self) -> None:
-        """Report when the socket has taken the output so far."""
+        """Report when the client has caught up with the output so far."""
         self._owes_drained = self._is_choked
         if not self._is_choked:
             self._link.send("drained", self._number)

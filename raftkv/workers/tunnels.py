@@ -25,7 +25,7 @@ _DRAINS_PER_BUFFER: Final = 4  # asks early, so that a client that keeps up is n
 class Tunnel:
     """The transport of one connection. Its counterpart is :class:`~raftkv.workers.client_relay.ClientRelay`.
 
-    :ivar bufferSize: how much output the worker may hold before the producer is paused.
+    :ivar bufferSize: of output beyond the buffer of the worker's transport, at which the producer is paused.
     :ivar backlog: messages that wait for room in the link. They are kept here, so that an abort frees them.
     :ivar connection_facts: known before the first input.
     """

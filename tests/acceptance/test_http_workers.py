@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import os
 import re
 import signal
@@ -27,8 +28,7 @@ for topic in (
     *("transaction_routes", "snapshot_routes", "cluster_routes", "dashboard_routes", "etcd_gateway"),
 ):
     repeat(globals(), f"tests.web.test_{topic}")
-# Those left out use the inside of a connection or its transport; tests.workers.test_tunnels has their subjects.
-repeat(globals(), "tests.web.test_watch_routes", "test_buffer", "test_server_stops")
+repeat(globals(), "tests.web.test_watch_routes", "test_buffer", "test_server_stops", "test_cut_off", "test_slow_reader")
 repeat(
     globals(),
     "tests.web.test_http_connection",
@@ -183,3 +183,10 @@ class ProcessTests(WorkerTestCase):
         command = [sys.executable, "-c", EMBEDDED, self.make_node(httpWorkers=2).path]
         done = subprocess.run(command, cwd=self.folder, env=environment(), capture_output=True, timeout=90, check=False)
         self.assertEqual((done.stdout, done.stderr), (b"children: []\n" * 2, b""))
+
+    def test_benchmark(self) -> None:
+        """The benchmark finds processor time in workers exactly if they are on."""
+        command = [sys.executable, "-m", "benchmarks.http_workers", "--json", "--rounds=1", "--workers=1"]
+        done = subprocess.run(command, env=environment(), capture_output=True, timeout=300, check=True)
+        rows = [json.loads(line) for line in done.stdout.splitlines()]
+        self.assertEqual([(row["workers"], row["workers_us"] > 0) for row in rows], [("off", False), ("on", True)] * 6)

@@ -129,11 +129,12 @@ class WorkerServer(ApiServer):
         """Deliver all messages."""
         while self.link_clock.getDelayedCalls():
             self.link_clock.advance(BODY_WAIT_SECONDS)
-            Clock.advance(self.clock, 0)
 
     def _advance(self, seconds: float) -> None:
         Clock.advance(self.clock, seconds)
-        self.settle()
+        while self.link_clock.getDelayedCalls():
+            self.settle()
+            Clock.advance(self.clock, 0)
 
     def open(self, worker: int = 0, **options: Any) -> ClientSocket:
         """Return a new connection to one of two workers."""

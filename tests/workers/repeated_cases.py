@@ -64,6 +64,10 @@ _CHANGES = {
 }
 
 
+def _skip(case: Any) -> None:
+    case.skipTest("depends on the node's own socket and its buffer; see tests.workers.test_tunnels")
+
+
 def repeat(namespace: dict[str, Any], module: str, *left_out: str) -> None:
     """Add the cases of a module to the globals of another.
 
@@ -73,5 +77,8 @@ def repeat(namespace: dict[str, Any], module: str, *left_out: str) -> None:
     for name, case in vars(import_module(module)).items():
         for base, change in _CHANGES.items():
             if isinstance(case, type) and issubclass(case, base) and case.__module__ == module:
-                members = {"__module__": namespace["__name__"], **dict.fromkeys(left_out)}
+                members = {
+                    "__module__": namespace["__name__"],
+                    **{test: _skip for test in left_out if hasattr(case, test)},
+                }
                 namespace[topic + name] = type(topic + name, (change, case), members)

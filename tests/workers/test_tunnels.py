@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import Limits
 from raftkv.errors import DiskFull, OutcomeUnknown
 from raftkv.kvstore import commands
-from tests.web.api_test_case import ApiServer, parse_responses, request
+from tests.web.api_test_case import ApiServer, WatchApiTestCase, parse_responses, request
 from tests.workers.memory_worker import ClientSocket, WorkerServer
 
 GET, PUT = request("GET", "/v1/kv/k"), request("PUT", "/v1/kv/k", body=b"value")
@@ -186,3 +186,33 @@ class TunnelTests(SynchronousTestCase):
         self.store.let_through()
         self.assertEqual((self.statuses(client), self.store.get(b"k")[0]), ([], b"value"))
         self.assertEqual((server.api.metrics.connections, self.store.store.ticket_count), (0, 1))
+
+
+class SlowWatchTests(WatchApiTestCase):
+    """A watch whose client stops reading. The worker's buffer adds to that of the node."""
+
+    def setUp(self) -> None:
+        self.server = WorkerServer(limits=self.limits)
+        self.servers = [self.server]
+        self.add_watches(self.server)
+        self.client = self.server.open(room_bytes=2**16)
+        self.client.send(request("GET", "/v1/watch?prev_kv=false"))
+        self.server.settle()
+        for _ in range(40):
+            self.write(commands.put(b"k", b"v" * 10_000))
+        self.assertLess(len(self.client.value()), 160_000)
+
+    def test_resumed(self) -> None:
+        """It gets all events when it reads again, and ends with its worker."""
+        self.client.bufferSize = 2**62
+        self.client.protocol.resumeProducing()
+        self.server.clock.advance(0)
+        self.assertEqual(self.client.value().count(b"event: put"), 40)
+        self.server.workers[0].kill()
+        self.assertEqual(len(self.server.key_value.watches), 0)
+
+    def test_overflow(self) -> None:
+        """After a long stall, it learns where its events end."""
+        self.server.clock.pump([1] * 40)
+        data = self.client.value()
+        self.assertIn(b'event: overflow\ndata: {"revision":%d}' % data.count(b"event: put"), data)
