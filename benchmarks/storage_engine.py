@@ -167,6 +167,7 @@ class EngineRun(StoreRun):
             await self._commit()
         self.figures["put with prefetch, CPU µs of the reactor"] = await self._put(self._some(), self._jobs)
         await self._measure_pauses()
+        self.figures["mapped pages read from the disk"] = resource.getrusage(resource.RUSAGE_SELF).ru_majflt
         self.figures["disk, MiB"] = self._engine.size_bytes() / MIB
         with self._timed("start"):
             commit, _ = await self._open()

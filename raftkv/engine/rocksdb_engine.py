@@ -6,6 +6,7 @@ The node opens databases only for reading. A child process writes and compacts t
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import shutil
 import time
@@ -32,6 +33,7 @@ _JOB_CACHE_BYTES: Final = 32 * _MIB
 _COMPACTION_SECONDS: Final = 1.0  # later compactions are left to the next commit, since the overlay grows meanwhile
 _MAX_UNSORTED_FILES: Final = 12  # with more files in level 0, compactions are not postponed
 _POLL_SECONDS: Final = 0.01
+_M_ARENA_MAX: Final = -8  # a parameter of glibc's mallopt
 
 
 def engine_error(operation: str, path: str, error: Exception) -> Exception:
@@ -98,6 +100,7 @@ class RocksEngine(TableFolders):
 
     def __init__(self, root: str, cache_bytes: int = _JOB_CACHE_BYTES, open_files: int = 64) -> None:
         super().__init__(root)
+        _use_one_heap()
         self._cache = rocksdict.Cache(cache_bytes)
         self._open_files = open_files
 
@@ -174,6 +177,13 @@ class RocksEngine(TableFolders):
         options.set_hard_pending_compaction_bytes_limit(0)
         # Without column_families, rocksdict silently uses saved options and a cache of 8 MiB.
         return rocksdict.Rdict(self._path(name), options, {"default": options}, access)
+
+
+def _use_one_heap() -> None:
+    """Make later threads share one heap. With glibc's heap for each thread, the cache takes up to twice its size."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "gnu_get_libc_version"):
+        library.mallopt(_M_ARENA_MAX, 1)
 
 
 def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
