@@ -12,6 +12,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import pairwise
 from typing import Any, Final, TypeVar
 
 import rocksdict
@@ -28,6 +29,7 @@ T = TypeVar("T")
 _MIB: Final = 1024 * 1024
 _INVENTORY: Final = "inventory"  # RocksDB takes a truncated manifest for a crash, and silently opens an older state
 _SHARED_SUFFIX: Final = ".sst"  # these files never change
+_SKIPPED_KEYS: Final = 4096  # an iterator passes so many deleted keys in about a millisecond
 _BATCH_BYTES: Final = _MIB
 _JOB_CACHE_BYTES: Final = 32 * _MIB
 _COMPACTION_SECONDS: Final = 1.0  # later compactions are left to the next commit, since the overlay grows meanwhile
@@ -192,9 +194,13 @@ def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> Non
     options.disable_wal = True  # type: ignore[method-assign, assignment]  # the stub takes it for a method
     database.set_write_options(options)
     batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
+    deleted, samples = 0, []
     for key, value in changes:
         if value is None:
             batch.delete(key)
+            if deleted % _SKIPPED_KEYS == 0:
+                samples.append(key)
+            deleted += 1
         else:
             batch.put(key, value)
             size_bytes += len(value)
@@ -203,8 +209,28 @@ def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> Non
             batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
     database.write(batch)
     database.flush(True)
+    for start, end in _emptied_ranges(database, samples):
+        database.compact_range(start, end)
     _wait_for_compactions(database)
     database.close()
+
+
+def _emptied_ranges(database: Any, samples: list[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return the ranges that consist mostly of tombstones. Until they are compacted, each read there passes them all.
+
+    :param samples: deleted keys in order, with ``_SKIPPED_KEYS`` deleted ones from each to the next.
+    """
+    found: list[tuple[bytes, bytes]] = []
+    cursor = database.iter()
+    for start, end in pairwise(samples):
+        if start is samples[0] or (cursor.valid() and cursor.key() < start):  # otherwise it has passed that key
+            cursor.seek(start)
+        for _ in range(_SKIPPED_KEYS // 16):
+            if not cursor.valid() or cursor.key() >= end:
+                found.append((found.pop()[0] if found and found[-1][1] == start else start, end))
+                break
+            cursor.next()
+    return found
 
 
 def _wait_for_compactions(database: Any) -> None:

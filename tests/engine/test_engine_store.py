@@ -8,12 +8,12 @@ from types import ModuleType
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine import lmdb_buckets, table_base
+from raftkv.engine import lmdb_buckets, rocksdb_engine, table_base
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.lmdb_engine import LmdbEngine
 from raftkv.engine.rocksdb_engine import RocksEngine
 from raftkv.kvstore import Store, commit_chunks
-from raftkv.kvstore.commands import Result, compact, expire
+from raftkv.kvstore.commands import Result, compact, delete_range, expire, put
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
 from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.snapshot.snapshot_format import SnapshotHead
@@ -88,6 +88,18 @@ class LmdbTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
         self.patch(lmdb_buckets, "BUCKET_BYTES", 30)
         return EngineLife(rng, LmdbEngine(self.mktemp()), 0.025)
+
+
+class TombstoneTests(SynchronousTestCase):
+    def test_emptied_range(self) -> None:
+        """RocksDB keeps no tombstones of a large range, which each read would have to pass."""
+        self.patch(rocksdb_engine, "_SKIPPED_KEYS", 32)
+        store, commits = Store(OverlayRecords), Commits(RocksEngine(self.mktemp()))
+        for batch in ([put(b"%03d" % number, b"") for number in range(500)], [delete_range(b"010", b"490")]):
+            apply(store, *batch)
+            commits.commit(store)
+        files = commits.engine.open(commits.newest.table)._database.live_files()
+        self.assertEqual((len(files), store.count(b"", None)), (1, 20), "the files of both commits are merged")
 
 
 class CommittingStore(Store):
