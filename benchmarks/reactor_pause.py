@@ -289,7 +289,6 @@ class Rounds:
 
     async def deleting_round(self, how: str) -> None:
         """Write all keys, delete them as a ``range`` or with their ``lease``, and free that revision."""
-        machine = self._replica.state_machine
         self.probe.enter("growing")
         lease = (await self._write(grant(3_600_000)))[1] if how == "lease" else 0
         for first in range(0, self._keys, 500):
@@ -304,8 +303,8 @@ class Rounds:
         self.probe.enter("its revision in a snapshot")
         info = await self._take("take_seconds")
         self.probe.enter("its revision restored")
-        machine.restore(info.meta)
-        await self._until(lambda: not machine.is_restoring and self._snapshotter._background_work.is_idle)
+        self._snapshotter.discard(await self._snapshotter.load(info.meta))
+        await self._until(lambda: self._snapshotter._background_work.is_idle)
         self.probe.enter("its revision freed")
         await self._free_history()
 
