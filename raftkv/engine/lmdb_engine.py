@@ -136,11 +136,9 @@ class LmdbEngine(TableFolders):
         steps, path = self._checked_steps(name), self._path(name)
         with _errors("open", path):
             database = _open_database(path)
-        if for_long:
-            # Each commit during a long transaction would grow the file for good. That is the fallback on a full disk.
-            with contextlib.suppress(NoRoom):
+            # Each commit during a long transaction grows the file for good. But the copy must leave enough space.
+            if for_long and shutil.disk_usage(path).free > 3 * _used_bytes(database, path):
                 database = _private_copy(database, path)
-        with _errors("open", path):
             return LmdbTable(database, steps, path)
 
     def write(self, name: str, previous: str, changes: Iterable[Change]) -> None:

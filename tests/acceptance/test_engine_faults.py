@@ -131,6 +131,21 @@ class EngineFaultTests(EngineNodesTestCase):
 class LmdbFaultTests(EngineFaultTests):
     engine = "lmdb"
 
+    def test_space_is_reused(self) -> None:
+        """A node keeps no old transaction open, which would let its file grow with each commit."""
+        node, sizes = self.make_node(engine="lmdb"), []
+        for commits in (1, 12):
+            node.start()
+            self.wait_ready(node)
+            for _ in range(commits):
+                for number in range(50):
+                    node.set(f"k{number}", "v" * 3000)
+                self.assertEqual(node.request("GET", "/v1/kv?limit=3").status, 200)
+                self.take_snapshot(node)
+                sizes.append(max(node.data_dir.glob("engine/*/data.mdb")).stat().st_size)
+            node.kill()
+        self.assertLess(sizes[-1], 1.2 * sizes[6], sizes)
+
     def test_fatal_page(self) -> None:
         """B113: after a page has killed the node, the next start replaces the database."""
         node = self.make_node(engine="lmdb")

@@ -72,12 +72,19 @@ class LmdbTableTests(SynchronousTestCase):
 
         def changes() -> Iterator[Change]:
             yield from ((key, b"lost") for key in self.values)
-            os.kill(os.getpid(), signal.SIGKILL)
+            os.kill(os.getpid(), signal.SIGSTOP)
 
-        self.assertEqual(status_in_child(partial(self.engine.write, "b", "a", changes())), -signal.SIGKILL)
+        child = multiprocessing.get_context("fork").Process(target=self.engine.write, args=("b", "a", changes()))
+        child.start()
+        self.addCleanup(child.kill)
+        os.waitpid(child.pid or 0, os.WUNTRACED)
+        table = self.engine.open("a")  # so LMDB does not reset the lock that the writer holds
+        child.kill()
+        child.join()
         self.assertIn(b"lost", self.data.read_bytes())
         self.assertRaises(CorruptData, self.engine.open, "b")
         self.engine.write("c", "a", [(b"0001", b"new")])
+        self.assertEqual(dict(table.items(b"", None)), self.values)
         self.assert_table("a", self.values)
         self.assert_table("c", self.values | {b"0001": b"new"})
 
