@@ -287,6 +287,8 @@ def _chosen_source(name: str | None, *, has_addresses: bool) -> str | None:
         raise click.UsageError("Expected either -a or --discover, not both.")
     if typed.get("discover") == "":
         raise click.UsageError("--discover is empty.")
+    if "addresses" in typed and not has_addresses:  # such as an unset variable of a script
+        raise click.UsageError("-a is empty; expected the address of a node, such as 127.0.0.1:8080.")
     return typed.get("discover") or (None if has_addresses else name)
 
 

@@ -6,11 +6,12 @@ import os
 from pathlib import Path
 from unittest import mock
 
-from click import UsageError
+from click import UsageError, command
+from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.bench.load import Load
-from raftkv.cli.client_calls import ClusterCalls, node_urls, take_calls
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, node_urls, take_calls
 from raftkv.cli.connection_settings import store_token, stored_token, take_settings
 from raftkv.client.discovered_route import client_source
 
@@ -26,6 +27,13 @@ class ConnectionSettingsTests(SynchronousTestCase):
         """With a CA, addresses without a scheme use TLS."""
         calls = take_calls({"addresses": ["a,unix:81", "http://c:1", "unix:///d"], "ca_file": "ca.crt", "timeout": 1})
         self.assertEqual(calls.urls, ("https://a:8080", "https://unix:81", "http://c:1", "unix:/d"))
+
+    def test_empty_address(self) -> None:
+        """An empty ``-a`` is an error, so that a script does not use the wrong cluster. An empty variable is unset."""
+        show = command("show")(cluster_command(lambda calls: print(calls.has_default_urls)))
+        for empty in ("", " ", ","):
+            self.assertIn("-a is empty", CliRunner().invoke(show, ["-a", empty]).output)
+        self.assertEqual(CliRunner().invoke(show, env={"RAFTKV_ADDRESSES": ""}).output, "True\n")
 
     def test_stored_login(self) -> None:
         """A login is private, and never used for another address, or without TLS."""
