@@ -15,10 +15,11 @@ from itertools import chain
 import click
 
 from raftkv.cli.argument_parsing import check_text
-from raftkv.cli.client_calls import ClusterCalls, cluster_command
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.printing import counted, json_line, progress_bar, replacing_file
+from raftkv.client import Fence
 from raftkv.errors import RaftKVError
 
 
@@ -55,8 +56,9 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) 
 
 @click.command("import")
 @click.argument("file", type=click.File("rb"), default="-")
+@lock_option
 @cluster_command
-def import_(calls: ClusterCalls, file: io.BufferedReader) -> None:
+def import_(calls: ClusterCalls, file: io.BufferedReader, lock: Fence | None) -> None:
     """Set the keys in FILE or standard input: the output of export, or of etcdctl get -w json.
 
     Existing keys are overwritten. The keys get new revisions and no leases. An import is not atomic; after an error, it
@@ -66,10 +68,11 @@ def import_(calls: ClusterCalls, file: io.BufferedReader) -> None:
         raise click.UsageError("Expected a FILE, or lines on standard input.")
     with calls.client() as client, progress_bar("importing", in_bytes=True) as progress:
         try:
-            count = client.import_lines(_records(_lines(file, progress)))
+            count = client.import_lines(_records(_lines(file, progress)), lock=lock)
         except RaftKVError as error:
-            message = f"{failure_of(error).message}. Some keys may have been imported"
-            raise Failure(message, error.code, outcome="unknown") from None
+            failure = failure_of(error)
+            message = f"{failure.message}. Some keys may have been imported"
+            raise Failure(message, error.code, outcome="unknown", exit_code=failure.exit_code) from None
     calls.show({"imported": count}, f"{counted(count, 'key')} imported")
 
 

@@ -358,24 +358,31 @@ class Calls(RangeIteration):
         :param timeout: seconds for each request; ``None``: the client's.
         """
         number = None if lease is None else lease_number(lease)
-        return await self._bulk_write(number, progress, timeout).collect(parts_of_items(items))
+        return await self._bulk_write(number, None, progress, timeout).collect(parts_of_items(items))
 
     async def import_lines(
-        self, lines: Iterable[str | bytes], *, progress: OnProgress | None = None, timeout: float | None = None
+        self,
+        lines: Iterable[str | bytes],
+        *,
+        lock: FenceLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Set the keys in lines of :meth:`export_lines`, without their revisions and leases; return their number.
 
         :param lines: such as an open file, which is read as needed.
+        :param lock: a lock that must still be held, for each request.
         :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
         :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
         """
-        return await self._bulk_write(None, progress, timeout).stream(parts_of_lines(lines))
+        return await self._bulk_write(None, lock, progress, timeout).stream(parts_of_lines(lines))
 
     def _bulk_write(
-        self, lease: int | None, progress: OnProgress | None, timeout: float | None
+        self, lease: int | None, lock: FenceLike | None, progress: OnProgress | None, timeout: float | None
     ) -> BulkProgram[Written]:
         def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
-            return self._engine.call(partial(operations.put_many, pairs, lease), timeout_seconds=timeout, stop=stop)
+            make = partial(operations.put_many, pairs, lease, lock)
+            return self._engine.call(make, timeout_seconds=timeout, stop=stop)
 
         return BulkProgram(self._runtime(), send, progress)
 

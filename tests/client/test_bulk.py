@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
 from raftkv import errors
-from raftkv.client import Counter, Increment, NativeClient
+from raftkv.client import Counter, Fence, Increment, NativeClient
 from tests.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
 from tests.client.test_native_model import AgreementTestCase
 
@@ -117,6 +117,14 @@ class BothPortsTests(AgreementTestCase):
                 reports.clear()
                 self.outcome_of(call(given, progress=lambda *both: reports.append(both)))
                 self.assertEqual(reports[-1], (600, None if given is LINES else 600))
+
+    def test_fenced_import(self) -> None:
+        """An import with a lock writes only while that lock is held."""
+        for client in (self.client, self.http):
+            self.error_of(client.import_lines(LINES, lock=Fence(name="l", token=1)), errors.LockNotHeld)
+        self.assertEqual(self.both(lambda client: client.count()), 0)
+        held = self.outcome_of(self.http.request("POST", "/v1/locks/l", {"ttl": 60}))
+        self.assertEqual(self.outcome_of(self.http.import_lines(LINES, lock=Fence(name="l", token=held["token"]))), 600)
 
     def test_edited_file(self) -> None:
         """A byte order mark, empty lines and the line ends of Windows are accepted."""

@@ -35,6 +35,8 @@ class LockCommandTests(CommandTestCase):
         self.assertEqual((first.wait(30), second.wait(30)), (0, 7))
         self.assertGreater(int(self.call("get k")), 1)
         self.call("set k late", RAFTKV_LOCK="elections/e=1", status=3)
+        (self.folder / "late").write_text('{"key": "k", "value": "late"}')
+        self.call(f"import {self.folder / 'late'}", RAFTKV_LOCK="elections/e=1", status=3)
         self.call("elect e --leader", status=1)
         self.assertIn("command not found", self.call("lock l -- no-such-program", status=127))
 

@@ -306,12 +306,19 @@ class NativeClient:
 
     @like(Calls.import_lines)
     def import_lines(
-        self, lines: Iterable[str | bytes], *, progress: OnProgress | None = None, timeout: float | None = None
+        self,
+        lines: Iterable[str | bytes],
+        *,
+        lock: FenceLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
     ) -> Deferred[int]:
         runtime = self._runtime()
 
         async def send(pairs: Sequence[Pair], stop: Flag) -> list[Written]:
-            write = partial(self._dispatcher.write, partial(encoding.puts, pairs), written, timeout)
+            write = partial(
+                self._dispatcher.write, lambda: encoding.fenced(encoding.puts(pairs), lock), written, timeout
+            )
             return [await runtime.interruptible(write, stop)] * len(pairs)
 
         return Deferred.fromCoroutine(BulkProgram(runtime, send, progress).stream(parts_of_lines(lines)))

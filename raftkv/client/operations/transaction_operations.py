@@ -47,7 +47,9 @@ def transaction(whole: Transaction, *, lock: FenceLike | None = None) -> Operati
     )
 
 
-def put_many(pairs: Sequence[tuple[bytes, bytes]], lease: int | None) -> Operation[list[Written]]:
+def put_many(
+    pairs: Sequence[tuple[bytes, bytes]], lease: int | None, lock: FenceLike | None = None
+) -> Operation[list[Written]]:
     """Set different keys, which have been checked, in one transaction."""
     tenure = {} if lease is None else {"lease": lease}
     try:
@@ -57,13 +59,14 @@ def put_many(pairs: Sequence[tuple[bytes, bytes]], lease: int | None) -> Operati
     return Operation(
         method="POST",
         target="/v1/txn",
-        headers=JSON_HEADERS,
+        headers={**JSON_HEADERS, **fence_headers(lock)},
         body=orjson.dumps({"success": puts}),
         read=lambda answer: [Written(revision=fields_of(answer).integer("revision"))] * len(pairs),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
         lease=lease or 0,
+        lock=fence_name(lock),
     )
 
 
