@@ -34,12 +34,13 @@ def make_reactor() -> EPollReactor:
 
 
 class NodeReactor(EPollReactor):
-    """Adds :meth:`call_soon` to Twisted's reactor."""
+    """Adds :meth:`call_soon` and :meth:`call_after_events` to Twisted's reactor."""
 
     _node_log = Logger()
 
     def __init__(self) -> None:
         self._soon: deque[Callable[[], object]] = deque()
+        self._after_events: deque[Callable[[], object]] = deque()
         self._is_waiting = False  # for events, or about to
         super().__init__()
         # Edge-triggered, so that each write ends a wait and nothing has to be read, unlike with Twisted's pipe.
@@ -54,6 +55,13 @@ class NodeReactor(EPollReactor):
         This costs a third of ``callLater(0, call)``. It cannot be cancelled, and only the reactor thread may use it.
         """
         self._soon.append(call)
+
+    def call_after_events(self, call: Callable[[], object]) -> None:
+        """Call a function as if it were the last of the current events; only for their handlers.
+
+        The functions that it passes to :meth:`call_soon` still run before the next events.
+        """
+        self._after_events.append(call)
 
     def callFromThread(self, f: Callable[..., Any], *args: object, **kwargs: object) -> None:
         """Call a function in the reactor thread; for other threads and for signal handlers."""
@@ -107,6 +115,11 @@ class NodeReactor(EPollReactor):
                     self._doReadOrWrite(selectable, descriptor, event)
             except Exception:  # an error in connectionLost must not affect other connections
                 self._node_log.failure("error in connectionLost")
+        while self._after_events:
+            try:
+                self._after_events.popleft()()
+            except Exception:
+                self._node_log.failure("error in a function passed to call_after_events")
 
     doIteration = doPoll
 

@@ -1,7 +1,7 @@
 """A short path for the two most frequent requests: GET and PUT of ``/v1/kv/{key}`` without any option.
 
 It makes the same calls of the store as :mod:`raftkv.web.key_routes`, and sends the same bytes, but creates no exchange.
-It leaves every request to that route which is invalid, has a header with a meaning, or comes from a new caller.
+That module serves requests that are invalid, have other headers than the usual ones, or come from a new caller.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from raftkv.web.http.exchange import JSON, STATUS_LINES, header_lines
 from raftkv.workers.key_requests import KeyRequest, KeyRequestParser
 from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, LinkEnd
 
-BODY_WAIT_SECONDS: Final = 0.02  #: many clients send headers and body separately; a later body is the node's matter
+BODY_WAIT_SECONDS: Final = 0.02  #: many clients send headers and body separately; a slower request is relayed
 
 _MAX_BATCH_REQUESTS: Final = 256
 _MAX_BATCH_BYTES: Final = 256 * 1024
@@ -40,7 +40,7 @@ class ClientRelay(Protocol):
     def __init__(self, link: LinkToNode, number: int) -> None:
         self._link = link
         self._number = number
-        self._peer = ""  # equal for connections with equal facts
+        self._peer = ""  # its address and certificate; only connections with equal ones share a batch
         self._input = b""
         self._body_timer: IDelayedCall | None = None
         self._offered: tuple[KeyRequest, bytes] | None = None
@@ -120,11 +120,12 @@ class ClientRelay(Protocol):
         self._unconfirmed_bytes -= size_bytes
         self._choose_to_read()
 
-    # -- the three ends of an offer -----------------------------------------------------------------------------------
+    # -- the node's reply to an offer ---------------------------------------------------------------------------------
 
     def on_answer(self, outcome: Any, common: bytes, staleness: bytes, closing: bytes, counted_bytes: int = 0) -> None:
         """Respond with a result or record, and with the node's header lines.
 
+        :param common: the lines that all responses have. ``staleness`` and ``closing`` are one line each, or empty.
         :param counted_bytes: how much of the response the node counts as unread.
         """
         assert self._offered is not None
@@ -146,7 +147,7 @@ class ClientRelay(Protocol):
             self._relay()
 
     def on_decline(self) -> None:
-        """The node has done nothing with the operation, and wants the bytes."""
+        """Relay the bytes of the request, since the node has not executed its operation."""
         assert self._offered is not None
         self._input = self._offered[1] + self._input
         self.on_answered()
@@ -178,6 +179,10 @@ class ClientRelay(Protocol):
     def on_close(self) -> None:
         self.transport.unregisterProducer()  # a paused one would keep the socket open
         self.transport.loseConnection()
+
+    def on_end(self) -> None:
+        """Close at once, but without a reset, which would discard the output that the kernel has not sent yet."""
+        self.transport.connectionLost(connectionDone)
 
     def on_abort(self) -> None:
         self.transport.abortConnection()

@@ -141,9 +141,12 @@ class Tunnel:
 
     def on_end(self) -> None:
         """The client has closed its side, which ends a connection as it does in Twisted."""
+        self._link.call_soon(self._end)  # after the driver's turn, which may answer the last request
+
+    def _end(self) -> None:
         if not self.disconnecting:
             self.disconnecting = True
-            self.send("abort")
+            self.send("end")
 
     def on_lost(self) -> None:
         self.disconnecting, self.backlog, self._producer = True, None, None

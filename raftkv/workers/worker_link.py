@@ -59,7 +59,7 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
         self.clock = clock
         self.connections: dict[int, ConnectionT] = {}
         self.is_full = False
-        self._call_soon: Callable[..., object] = getattr(clock, "call_soon", None) or partial(clock.callLater, 0)
+        self.call_soon: Callable[..., object] = getattr(clock, "call_soon", None) or partial(clock.callLater, 0)
         self._unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
         self._output: list[bytes] = []
         self._output_bytes = 0
@@ -105,7 +105,7 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
         """Have :meth:`flush` called before the reactor waits for events."""
         if not self._will_flush:
             self._will_flush = True
-            self._call_soon(self.flush)
+            self.call_soon(self.flush)
 
     def flush(self) -> None:
         """Send all messages."""

@@ -37,7 +37,7 @@ from raftkv.workers.key_batches import LinkToWorker
 TICK_SECONDS: Final = 0.5
 SILENT_TICKS: Final = 20  #: without an answer, after which a worker is killed; three times as many for its start
 MAX_RESTART_TICKS: Final = 64  #: the longest delay of a restart; a worker that has served for as long resets the delay
-FIRST_START_TICKS: Final = 10  #: for which connections wait in the backlog, rather than stay with the node for good
+FIRST_START_TICKS: Final = 10  #: the longest time for which the port waits for the first start of the workers
 
 _SUSPECT_TICKS: Final = 3  # without an answer, after which a worker gets no new connections
 _EXIT_CHECK_SECONDS: Final = 0.01
@@ -219,7 +219,7 @@ class HttpWorkerPool(Service, Collector):
                     port.startReading()
 
     def take(self, transport: Any, site: ApiSite) -> bool:
-        """Move a new connection to the worker with the fewest, and return whether any has taken it."""
+        """Move a new connection to the worker with the fewest connections; return whether a worker has taken it."""
         ready = [child for child in self._children() if child.is_ready and child.silent_ticks < _SUSPECT_TICKS]
         for child in sorted(ready, key=lambda each: len(each.connections)):
             try:

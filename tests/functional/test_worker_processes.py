@@ -78,3 +78,20 @@ class WorkerProcessTests(WorkerTestCase):
         socket.create_server(("127.0.0.1", node.http_port)).close()
         self.wait_until(lambda: not any(map(is_alive, workers)), "the end of the workers")
         self.assertNotIn("Traceback", node.log())
+
+    def test_half_close(self) -> None:
+        """With or without workers, a client that closes its side, like ``nc -N``, gets the response and no reset."""
+        for count in (0, 1):
+            node = self.make_node(f"n{count}", httpWorkers=count)
+            node.start()
+            self.wait_ready(node)
+            self.workers(node, count)
+            self.connect(node)
+            for header in (b"Accept: */*", b"Connection: close"):
+                node.signal(signal.SIGSTOP)  # so that the request and the end of the input arrive together
+                with socket.create_connection(("127.0.0.1", node.http_port), 30) as client:
+                    client.sendall(b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n" % header)
+                    client.shutdown(socket.SHUT_WR)
+                    node.signal(signal.SIGCONT)
+                    with client.makefile("rb") as response:
+                        self.assertRegex(response.read(), rb"(?s)^HTTP/1.1 200 .*}\n$")

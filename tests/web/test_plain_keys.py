@@ -92,7 +92,7 @@ class Socket(Transport, FileDescriptor):
 
 
 class BatchTests(ApiTestCase):
-    """Two connections of a port whose reactor has ``call_soon``."""
+    """Two connections of a port whose reactor has ``call_after_events``."""
 
     def setUp(self) -> None:
         super().setUp()

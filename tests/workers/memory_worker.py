@@ -59,6 +59,9 @@ class ClientSocket(Transport):
             data, self.unread = self.unread[: 2**16], self.unread[2**16 :]
             self.protocol.dataReceived(data)
 
+    def connectionLost(self, reason: object) -> None:
+        self.hang_up()
+
     def hang_up(self) -> None:
         protocol, self.protocol, self.disconnecting = self.protocol, None, True
         if protocol is not None:

@@ -173,7 +173,7 @@ class TunnelTests(SynchronousTestCase):
             client = self.server.open()
             client.send(data)
             client.protocol.readConnectionLost()
-            self.assertEqual((self.statuses(client), client.disconnecting), ([200], True))
+            self.assertEqual((self.statuses(client), client.disconnecting, client.aborted), ([200], True, False))
 
     def test_death(self) -> None:
         """The pending write of a dead worker gets no response, and its clients leave the queues of locks."""

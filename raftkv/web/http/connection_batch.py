@@ -28,16 +28,16 @@ _Step = tuple[BatchedConnection, Callable[[], None]]
 class ConnectionBatch:
     """Steps that are due before the reactor waits for events, and so before it can notice that a client has closed.
 
-    :param call_soon: calls a function after the events of this iteration.
+    :param after_events: calls a function after the events of this iteration, and before the driver's turn.
     :param at_turn_end: see :meth:`raftkv.interfaces.IKeyValue.at_turn_end`.
     """
 
     _log = Logger()
 
     def __init__(
-        self, call_soon: Callable[[Callable[[], None]], object], at_turn_end: Callable[[Callable[[], None]], bool]
+        self, after_events: Callable[[Callable[[], None]], object], at_turn_end: Callable[[Callable[[], None]], bool]
     ) -> None:
-        self._call_soon = call_soon
+        self._after_events = after_events
         self._at_turn_end = at_turn_end
         self._readers: list[_Step] = []
         self._writers: list[_Step] = []
@@ -46,7 +46,7 @@ class ConnectionBatch:
     def serve_later(self, connection: BatchedConnection, serve: Callable[[], None]) -> None:
         """Call ``serve`` when all connections have received their input."""
         if not self._readers:
-            self._call_soon(self._serve)
+            self._after_events(self._serve)
         self._readers.append((connection, serve))
 
     def send_later(self, connection: BatchedConnection, send: Callable[[], None]) -> None:

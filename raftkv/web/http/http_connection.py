@@ -113,7 +113,7 @@ class ConnectionSite(typing.Protocol):
     :ivar now_seconds: time of the last sweep. It is precise enough for deadlines, and cheaper than reading the clock.
     :ivar is_stopping: whether connections close after their next response.
     :ivar unread: bytes of responses that clients do not read.
-    :ivar batch: ``None`` if the reactor has no ``call_soon``.
+    :ivar batch: ``None`` if the reactor has no ``call_after_events``.
     """
 
     api: Api

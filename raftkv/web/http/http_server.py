@@ -61,8 +61,8 @@ class ApiSite(Factory):
         self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
         self._buffered_bytes = 0
         self.unread: BufferLimit[SiteConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
-        call_soon = getattr(reactor, "call_soon", None)
-        self.batch = ConnectionBatch(call_soon, api.authorizer.at_turn_end) if call_soon else None
+        after_events = getattr(reactor, "call_after_events", None)
+        self.batch = ConnectionBatch(after_events, api.authorizer.at_turn_end) if after_events else None
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)
