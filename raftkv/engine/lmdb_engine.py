@@ -49,7 +49,7 @@ _DATA: Final = "data.mdb"
 _LOCK: Final = "lock.mdb"
 _FAULT: Final = "fault"
 _NOTE: Final = "table"
-_MAX_BYTES: Final = 2**40  # of a database; it takes so much address space
+_MAX_BYTES: Final = 2**40  # of a database; LMDB reserves this much address space
 _SMALL_FILE_BYTES: Final = 8192  # of the lock and the fault, written in advance since they must work on a full disk
 _NEARLY_FULL_BYTES: Final = 256 * 1024 * 1024
 _OUR_FAULT: Final = re.compile(rb'first\):\n  File "[^\n]*/lmdb_(buckets|engine)\.py"')
@@ -136,7 +136,7 @@ class LmdbEngine(TableFolders):
         steps, path = self._checked_steps(name), self._path(name)
         with _errors("open", path):
             database = _open_database(path)
-            # Each commit during a long transaction grows the file for good. But the copy must leave enough space.
+            # Each commit during a long transaction grows the file permanently. But the copy must leave enough space.
             if for_long and shutil.disk_usage(path).free > 3 * _used_bytes(database, path):
                 database = _private_copy(database, path)
             return LmdbTable(database, steps, path)
@@ -146,7 +146,6 @@ class LmdbEngine(TableFolders):
         with _errors("write", path):
             self._make_folder(name, previous)
             database = _open_database(path)
-            database.reader_check()  # the transactions of killed processes would keep their pages
             if previous:
                 with database.begin(write=True) as transaction:  # waits for the child of a killed node
                     replaced, steps = replaced_since(transaction, steps), count_steps(transaction)
@@ -215,6 +214,8 @@ def _open_database(path: str) -> Any:
                 _record_faults(f"{path}/{_FAULT}")
             database = lmdb.open(path, _MAX_BYTES, readonly=not is_writable, lock=is_writable, readahead=False)
             _databases[status.st_dev, status.st_ino] = database
+    # Processes that failed or were killed leave their transactions. These keep pages, and LMDB allows only 126.
+    database.reader_check()
     return database
 
 

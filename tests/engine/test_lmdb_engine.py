@@ -7,6 +7,8 @@ import multiprocessing
 import os
 import random
 import signal
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -87,6 +89,16 @@ class LmdbTableTests(SynchronousTestCase):
         self.assertEqual(dict(table.items(b"", None)), self.values)
         self.assert_table("a", self.values)
         self.assert_table("c", self.values | {b"0001": b"new"})
+
+    def test_failed_readers(self) -> None:
+        """Processes that end while they read, like failed snapshots on a full disk, do not use up LMDB's readers."""
+        table, database = self.engine.open("a"), lmdb_engine._open_database(str(self.data.parent))
+        opening = f"{lmdb_engine.__name__}.LmdbEngine({self.engine.disk.root!r}).open('a')"
+        code = f"import os, {lmdb_engine.__name__}; table = {opening}; os._exit(0)"
+        for _ in range(2):
+            subprocess.run([sys.executable, "-c", code], check=True)
+        _heading, *readers = database.readers().splitlines()  # this process and the last child
+        self.assertEqual((len(readers), table.get(b"0001")), (2, self.values[b"0001"]))
 
     def test_space_is_reused(self) -> None:
         """The file stops growing under overwrites, also while a snapshot is written."""
