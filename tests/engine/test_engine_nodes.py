@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import CorruptData, RaftKVError
 from raftkv.kvstore.account_commands import set_user
-from raftkv.kvstore.commands import put
+from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots import engine_jobs
@@ -146,6 +146,16 @@ class FullDiskTests(EngineTestCase):
         began = self.cluster.clock.seconds()
         self.assertEqual(self.write(5), "")
         self.assertGreater(self.cluster.clock.seconds() - began, 1)
+
+    def test_long_delete(self) -> None:
+        """A delete that fills the overlay does not slow down for a commit, since that commit waits for the delete."""
+        self.begin(engine_overlay_bytes=10_000)
+        self.write(100)
+        self.patch(self.replica().state_machine, "_step_keys", 1)
+        self.patch(self.replica().state_machine, "_step_seconds", 0.01)
+        self.replica().write([delete_range(b"", b"")], lambda outcome: None)
+        self.advance(2)
+        self.assertEqual(self.replica().state().key_count, 0)
 
     def test_load_waits_for_space(self) -> None:
         """B112: a snapshot that does not fit into the engine is loaded when there is space."""

@@ -161,6 +161,8 @@ class EngineSnapshotter(Snapshotter):
         growth_bytes, self._free_bytes = max(self._free_bytes - free_bytes, 0), free_bytes
         if not self.is_busy or free_bytes > self._overlay_bytes // 4 or self._given_up or state_machine.is_restoring:
             return 0.0
+        if state_machine.store.is_applying:
+            return 0.0  # no commit can free the changes of a long entry before its end
         return round(min(_THROTTLE_SECONDS * growth_bytes / max(free_bytes, 1), _MAX_PAUSE_SECONDS), 3)
 
     def soft_state_changed(self, state: object) -> None:
