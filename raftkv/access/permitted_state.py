@@ -6,9 +6,11 @@ from bisect import bisect_right
 from typing import Any, Final
 
 from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
+from raftkv.config import Limits
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.authorization import lease_refusal
 from raftkv.kvstore.callers import ANONYMOUS_USER
+from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right, scans_of
 from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
@@ -73,11 +75,11 @@ class PermittedState:
     def _stored_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         return self._rights.require_range(READ, start, end).range(start, end)
 
-    def check_scans(self, command: Command) -> None:
+    def check_scans(self, command: Command, limits: CommandLimits | Limits) -> None:
         """Check only an allowed command, since the error reveals a number of keys. The leader refuses the others."""
         rights = self._rights
         if scans_of(command) and rights.command_refusal(command) is None:
-            self._store.check_scans(stored_command(rights.existing_namespace(), rights.caller.user, command))
+            self._store.check_scans(stored_command(rights.existing_namespace(), rights.caller.user, command), limits)
 
     def read_transaction(self, command: Command) -> Steps[Result]:
         rights = self._rights

@@ -579,6 +579,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         doc="Maximum size of the keys and values of a transaction; beyond it `413 too_large`.",
     ),
     Setting(
+        key="limits.maxTransactionScanKeys",
+        field="max_transaction_scan_keys",
+        kind=Integer(1, 10**12),
+        doc="Maximum number of keys in the ranges that a transaction compares, sorts, filters or reads at an old "
+        "revision, while other writes wait; beyond it `400 bad_request`.",
+    ),
+    Setting(
         key="limits.minLeaseTTL",
         field="min_lease_ttl_seconds",
         kind=Seconds(0.1, 3600),

@@ -53,7 +53,7 @@ async def delete_range(call: EtcdCall, request: Request) -> Response:
 async def transact(call: EtcdCall, request: Request) -> Response:
     translated = kv_translation.TranslatedTransaction(request, call.member.checker)
     if translated.writes:
-        call.store.state().check_scans(translated.command)
+        call.store.state().check_scans(translated.command, call.member.limits)
         result = await _write_transaction(call, translated.command)
     else:
         call.store.limit_read()

@@ -569,17 +569,20 @@ def leases_of(command: Command) -> list[int]:
     return [command[place]] if place < len(command) and command[place] > NO_LEASE else []
 
 
-def scans_of(command: Command) -> list[tuple[bytes, bytes, int]]:
-    """Return start, end and revision of the ranges whose work is not limited by the size of the result."""
+def scans_of(command: Command) -> list[tuple[bytes, bytes, int, bool]]:
+    """Return the ranges of a transaction whose work is not limited by the size of the result.
+
+    :return: for each one start, end, revision, and whether all its keys are compared, sorted or filtered.
+    """
     transaction = innermost(command)
     if transaction[0] != TXN:
         return []
-    found = [(start, end, 0) for _, _, start, end, _ in transaction[2] if end is not None]
+    found = [(start, end, 0, True) for _, _, start, end, _ in transaction[2] if end is not None]
     for operation in transaction[3] + transaction[4]:
         if operation[0] == TXN:
             found += scans_of(operation)
-        elif operation[0] == RANGE and len(operation) > 6:
-            found.append((operation[2], operation[3], operation[6]))
+        elif operation[0] == RANGE and operation[6:] not in ((), (0,)):
+            found.append((operation[2], operation[3], operation[6], len(operation) > 7))
     return found
 
 

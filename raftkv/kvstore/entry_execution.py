@@ -93,6 +93,7 @@ class EntryExecution:
 
     :ivar rest: the remaining steps of the current entry; ``None`` between two entries.
     :ivar is_ending_leases: whether the current command is one that may end leases and tickets.
+    :ivar last_number_before: the last number of a lease, ticket or user before the current entry.
     """
 
     def __init__(self, records: Records, leases_and_locks: LeasesAndLocks, sessions: Sessions) -> None:
@@ -110,6 +111,7 @@ class EntryExecution:
         # Not part of the state: the current entry with its index, size and results, and the digest before it.
         self.rest: Steps[None] | None = None
         self.is_ending_leases = False
+        self.last_number_before = 0
         self._entry: tuple[int, int, list[Result]] = (0, 0, [])
         self._digest_before: _Sums | str = ""
         # Likewise the time, author and quota of the current command, and a cache of the last two.
@@ -133,6 +135,7 @@ class EntryExecution:
             self.check_next(index)
         results: list[Result] = []
         self._digest_before = self._sums()
+        self.last_number_before = self._leases_and_locks.last_number
         try:
             cluster_time_ms, self._wall_ms, commands, authors = unpack_payload(payload)
             if cluster_time_ms > self.cluster_time_ms:

@@ -136,15 +136,14 @@ class History:
             slots = islice(slots_in(stored[start * _STRIDE :]) if type(stored) is tuple else stored.slots(start), limit)
         return [Change(key, record, before if type(before) is tuple else None) for key, record, before in slots]
 
-    def changed_keys(self, revision: int) -> Iterator[bytes]:
-        """Yield the keys that were changed after a revision. A key that was changed twice is returned twice."""
+    def slots_after(self, revision: int) -> Iterator[Slot]:
+        """Yield the changes after a revision, up to the one that is the last when the iteration begins."""
         for number in range(revision + 1, self.next_revision):
             segment, place = self._place(number)
             if type(segment[place]) is bytes:
-                yield segment[place]
+                yield segment[place], segment[place + 1], segment[place + 2]
             else:
-                for block in blocks_of(segment[place : place + _STRIDE]):
-                    yield from block[::_STRIDE]
+                yield from slots_in(chain.from_iterable(blocks_of(segment[place : place + _STRIDE])))
 
     def _place(self, revision: int) -> tuple[list[Any], int]:
         first, segment = self._tail_first, self._tail

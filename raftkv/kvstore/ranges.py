@@ -9,7 +9,7 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import accumulate, chain, islice
+from itertools import accumulate, islice
 from operator import add, itemgetter
 from typing import NamedTuple
 
@@ -18,6 +18,7 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import prefix_end
 from raftkv.kvstore.read_results import RangePage
 from raftkv.kvstore.records import Records
+from raftkv.kvstore.revision_slots import Slot
 
 Item = tuple[bytes, Record]
 
@@ -90,7 +91,7 @@ def page(
 def _current_page(
     records: Records, start: bytes, end: bytes | None, limit: int, reverse: bool, bytes_left: int | None
 ) -> RangePage:
-    """Return a page of the current state, without a line of Python for each record."""
+    """Return a page of the current state. For speed, built-in functions do the work for each record."""
     found: list[Item] = []
     for run in records.runs(start, end, reverse=reverse):
         keys = run[: limit - len(found)]
@@ -245,11 +246,14 @@ def quick_count(
         if max_looks is not None and looks > max_looks:
             return None
         return sum(1 for _ in items(records, start, end, revision, reverse=False))
-    behind = chain(records.open_keys(), records.history.changed_keys(revision))
-    changed = list(behind if max_looks is None else islice(behind, max_looks + 1))
+    later = records.slots_after(revision)
+    changed = list(later if max_looks is None else islice(later, max_looks + 1))
     if max_looks is not None and len(changed) > max_looks:
         return None
-    for key in set(changed):
-        if key >= start and (end is None or key < end):
-            present += (records.get_at(key, revision) is not None) - (records.get(key) is not None)
-    return present
+    return present - added_keys(changed, start, end)
+
+
+def added_keys(slots: list[Slot], start: bytes, end: bytes | None) -> int:
+    """Return how many keys some changes have created in a range, minus those that they have deleted."""
+    inside = [slot for slot in slots if start <= slot[0] and (end is None or slot[0] < end)]
+    return sum([(new is not None) - (type(old) is tuple) for _, new, old in inside])

@@ -91,8 +91,8 @@ class Records:
         self.weight = 0
         self.history = History()
         self.open_slots: list[Slot] = []
-        self._open_blocks = LargeRevision()  # the earlier ones, if there are many
-        self._open_growth = (0, 0)  # of these
+        self._open_blocks = LargeRevision()  # the earlier changes of the open revision, if there are many
+        self._open_growth = (0, 0)  # keys and bytes that these blocks add
         self._leases = leases
         self._usage: NamespaceUsage | None = None
         self._by_key = _ByKey()
@@ -323,12 +323,13 @@ class Records:
         """Whether there are changes after :attr:`revision`."""
         return bool(self.open_slots or self._open_blocks.blocks)
 
-    def open_keys(self) -> Iterator[bytes]:
-        """Yield the keys of these changes."""
-        return map(itemgetter(0), chain(self._open_blocks.slots(), self.open_slots))
+    def slots_after(self, revision: int) -> Iterator[Slot]:
+        """Yield the changes after a revision in order, including those of the open revision if there is one."""
+        complete = self.history.slots_after(revision)
+        return chain(complete, self._open_blocks.slots(), self.open_slots) if self.is_open else complete
 
     def open_growth(self) -> tuple[int, int]:
-        """Return how many keys they add, and how many bytes of stored keys and values."""
+        """Return how many keys the open revision adds, and how many bytes of stored keys and values."""
         keys, size_bytes = growth_of(self.open_slots)
         return keys + self._open_growth[0], size_bytes + self._open_growth[1]
 

@@ -7,15 +7,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Iterator
 from heapq import nsmallest
+from typing import TYPE_CHECKING
 
 from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeader
 from raftkv.kvstore import ranges
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
-from raftkv.kvstore.commands import (
-    Command,
-    Result,
-)
+from raftkv.kvstore.commands import Command, Result
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.entry_execution import EntryExecution
 from raftkv.kvstore.history import RevisionTimes
@@ -29,6 +27,10 @@ from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import SnapshotHeader, SnapshotView, account_tables
 from raftkv.kvstore.transactions import TransactionExecution, check_scans
 from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget
+
+if TYPE_CHECKING:
+    from raftkv.config import Limits
+    from raftkv.kvstore.command_checks import CommandLimits
 
 
 class Store:
@@ -173,7 +175,8 @@ class Store:
         records = self._records
         keys, size_bytes = records.count_usage().of(namespace)
         start, end = namespace.range(b"", b"")
-        if records.is_open and start <= next(records.open_keys()) < end:  # a revision changes one namespace
+        # A revision changes only one namespace, so its first key decides.
+        if records.is_open and start <= next(records.slots_after(records.revision))[0] < end:
             open_keys, open_bytes = records.open_growth()
             return keys - open_keys, size_bytes - open_bytes + open_keys * len(namespace.prefix)
         return keys, size_bytes
@@ -307,9 +310,9 @@ class Store:
             return records.revision if records.is_open else 0
         return revision
 
-    def check_scans(self, command: Command) -> None:
+    def check_scans(self, command: Command, limits: CommandLimits | Limits) -> None:
         """Raise :exc:`BadRequest` if a valid command is a transaction that would delay other writes for too long."""
-        check_scans(self._records, command)
+        check_scans(self._records, command, limits)
 
     def read_transaction(self, command: Command) -> Steps[Result]:
         """Return the result of a transaction that only reads, without an entry in the log, and without a size limit.
@@ -458,8 +461,8 @@ class Store:
 
     @property
     def last_number(self) -> int:
-        """The last number of a lease, ticket or user."""
-        return self._leases_and_locks.last_number
+        """The last number of a lease, ticket or user, at the applied index."""
+        return self._state.last_number_before if self.is_applying else self._leases_and_locks.last_number
 
     @property
     def ticket_count(self) -> int:

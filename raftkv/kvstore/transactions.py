@@ -13,7 +13,8 @@ Operations and conditions on ranges run in steps, see :mod:`raftkv.kvstore.work_
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore import ranges
@@ -67,7 +68,10 @@ from raftkv.kvstore.ranges import Item
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.work_steps import Steps, WorkBudget
 
-MAX_SCANNED_KEYS: Final = 2_000_000  #: in one transaction of the log: a few seconds, in which other writes wait
+if TYPE_CHECKING:
+    from raftkv.config import Limits
+    from raftkv.kvstore.command_checks import CommandLimits
+
 _PUT_RESULT: Final = (PUT,)
 _FIRST_PORTION_KEYS: Final = 8  # many reads end early
 _COUNT_KEYS: Final = 32  # counting a range takes as long as reading so many keys,
@@ -348,11 +352,28 @@ class TransactionExecution:
         looks = budget.portion_keys if 0 < revision < records.revision + records.is_open else 0
         count = ranges.quick_count(records, start, end or None, revision, max_looks=looks)
         yield from budget.spend(_COUNT_KEYS + looks + (count or 0) // _COUNTED_AS_KEY)
+        if count is None and (self._is_logged or not records.is_open):  # another command's open revision may change
+            count = yield from self._count_by_changes(start, end or None, revision)
         if count is None:
             count = 0
             for portion in self._portions(start, end, revision):
                 count += len(portion)
                 yield from budget.spend(1)
+        return count
+
+    def _count_by_changes(self, start: bytes, end: bytes | None, revision: int) -> Steps[int | None]:
+        """Count a range from the changes since a revision; return ``None`` if reading its keys is less work."""
+        records = self._records
+        count, slots = records.count(start, end), records.slots_after(revision)
+        keys_left = count + records.tombstones.count(start, end)
+        if records.revision - revision > keys_left:
+            return None
+        while portion := list(islice(slots, self._budget.portion_keys)):
+            count -= ranges.added_keys(portion, start, end)
+            keys_left -= len(portion)
+            if keys_left < 0:
+                return None
+            yield from self._budget.spend(len(portion))
         return count
 
     def _page(
@@ -416,21 +437,24 @@ class TransactionExecution:
         return (DELETE_RANGE, count, tuple(found)) if flags & PREVIOUS else (DELETE_RANGE, count)
 
 
-def check_scans(records: Records, command: Command) -> None:
+def check_scans(records: Records, command: Command, limits: CommandLimits | Limits) -> None:
     """Refuse a valid command that would visit too many keys. Only before it is proposed: all nodes apply any entry.
 
-    :raises BadRequest: it is a transaction whose scanned ranges have more than :data:`MAX_SCANNED_KEYS` together.
+    :raises BadRequest: it is a transaction above ``limits.maxTransactionScanKeys``.
     """
-    scans = scans_of(command)
-    if not scans or len(scans) * (len(records) + records.tombstones.size) <= MAX_SCANNED_KEYS:
+    scans, limit = scans_of(command), limits.max_transaction_scan_keys
+    if not scans or len(scans) * (len(records) + records.tombstones.size) <= limit:
         return
-    keys = 0
-    for start, end, revision in scans:
-        keys += records.count(start, end or None) + (records.tombstones.count(start, end or None) if revision else 0)
-        if keys > MAX_SCANNED_KEYS:
+    total = 0
+    for start, end, revision, visits_all in scans:
+        keys = records.count(start, end or None)
+        if not visits_all:  # only the changes since the revision; each revision may be a full transaction
+            keys = min(keys, max(records.revision - revision, 0) * limits.max_transaction_operations)
+        total += keys + (records.tombstones.count(start, end or None) if revision else 0)
+        if total > limit:
             raise BadRequest(
-                f"txn: the ranges that it compares, sorts, filters or reads at a revision have more than "
-                f"{MAX_SCANNED_KEYS} keys together; use smaller ranges"
+                f"txn: the ranges that it compares, sorts, filters or reads at an old revision have more than "
+                f"{limit} keys together (limits.maxTransactionScanKeys); use smaller ranges"
             )
 
 

@@ -100,7 +100,7 @@ class TransactionRoutes:
         command = self._transaction(json_object(exchange.body, _BRANCHES), "", 1)
         if scans_of(command):
             self._store.check(command)
-            exchange.access.state().check_scans(command)
+            exchange.access.state().check_scans(command, self._limits)
         self._store.write(exchange, command, partial(self._answer, command))
 
     def get_keys(self, exchange: Exchange, parameters: Parameters) -> None:

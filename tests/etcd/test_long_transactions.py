@@ -7,7 +7,7 @@ from dataclasses import replace
 from raftkv.etcd import sorted_ranges
 from raftkv.etcd.encoded_revision import EncodedRevision
 from raftkv.etcd.etcd_messages import MESSAGES
-from raftkv.kvstore import commands, transactions
+from raftkv.kvstore import commands
 from tests.etcd.simulated_etcd import EtcdTestCase
 
 ALL = {"key": b"k", "range_end": b"l"}
@@ -18,10 +18,10 @@ PUT = {"request_put": {"key": b"other"}}
 
 class LongTransactionTests(EtcdTestCase):
     settings = replace(EtcdTestCase.settings, step_keys=4)
+    limits = replace(EtcdTestCase.limits, max_transaction_scan_keys=100)
 
     def setUp(self) -> None:
         super().setUp()
-        self.patch(transactions, "MAX_SCANNED_KEYS", 100)
         self.patch(sorted_ranges, "_CONVERTED_IN_STEP", 2)
         self.native(*(commands.put(b"k%02d" % number, b"v") for number in range(50)))
 

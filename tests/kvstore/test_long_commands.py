@@ -7,9 +7,10 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.errors import Compacted, InvariantViolation, NoLeader
+from raftkv.errors import BadRequest, Compacted, InvariantViolation, NoLeader
 from raftkv.kvstore import Restorer, Store, history, ordered_keys, overlay
 from raftkv.kvstore import commands as c
+from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
 from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.kvstore.work_steps import complete
@@ -124,6 +125,29 @@ class StepTests(SynchronousTestCase):
             self.assertEqual(steps, [None] * 8, batch[0])
             self.assertRaises(InvariantViolation, self.store.capture)
             self.assertRaises(InvariantViolation, self.store.skip, 3)
+
+    def test_count_at_recent_revision(self) -> None:
+        """The work of a page at a revision depends on the changes since then, if they are fewer than the keys."""
+        apply(self.store, c.delete_range(b"", key_of(30)), c.put(key_of(5), b""), c.put(b"z", b""))
+        command = c.transaction([], [c.put(b"k", b""), c.range_of(b"k", b"l", 1, c.COUNT_ONLY, 990)])
+        results, steps = self.store.begin(3, c.pack_batch(0, 0, [command]), 10), 1
+        while results is None:
+            results, steps = self.store.resume(), steps + 1
+        self.assertEqual(results[0][3][1], (c.RANGE, (), 990, None))
+        self.assertLess(steps, 10)
+
+    def test_scan_limit_at_a_revision(self) -> None:
+        """A page of a range above the limit is refused only at an old revision, or if it is sorted."""
+        limits = CommandLimits(max_transaction_scan_keys=500)
+        self.store.check_scans(c.transaction([], [c.range_of(b"", b"", 1, 0, 998)]), limits)
+        for each in (c.range_of(b"", b"", 1, 0, 1), c.sorted_range(b"", b"", 1, 0, 998, sort_by=c.TARGET_VALUE)):
+            self.assertRaises(BadRequest, self.store.check_scans, c.transaction([], [each]), limits)
+
+    def test_number_of_a_failing_transaction(self) -> None:
+        """A number that may be taken back is hidden: a later ticket with this number would seem to have ended."""
+        failing = c.transaction([], [c.increment(b"a", 1, 1000), c.delete_range(b"k", b"l"), c.put(b"b", b"", lease=9)])
+        self.assertIsNone(self.store.begin(2, c.pack_batch(0, 0, [failing]), 100))
+        self.assertEqual(self.store.last_number, 1)
 
     def test_size_of_restored_history(self) -> None:
         """The values of transactions count against the limit of the history after a restore, too."""

@@ -72,8 +72,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RANGES,
-                "present += (records.get_at(key, revision) is not None) - (records.get(key) is not None)",
-                "present -= records.get(key) is not None",
+                "(new is not None) - (type(old) is tuple)",
+                "(new is not None)",
             ),
         ),
         hints=HISTORY_TESTS,

@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv import errors
-from raftkv.kvstore import Store, transactions
+from raftkv.kvstore import Store
+from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import EQUAL, TARGET_VERSION, compare, get, grant, in_session, pack_batch, put, transaction
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import MIB, FrameLimits
+from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_calls import MAX_RANGE_ANSWER_BYTES
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, MAX_STALE_MS
@@ -327,9 +329,10 @@ class SmallMessageTests(CallTestCase):
 
 
 class ScanLimitTests(CallTestCase):
+    settings = RpcSettings(rules=CommandRules(CommandLimits(max_transaction_scan_keys=3)))
+
     def test_refused(self) -> None:
         """A transaction that compares too many keys is refused, alone or with other commands."""
-        self.patch(transactions, "MAX_SCANNED_KEYS", 3)
         self.fill(4)
         command = transaction([compare(TARGET_VERSION, EQUAL, b"", 1, end=b"")], [])
         for batch in ([command], [put(b"k", b""), command]):

@@ -6,7 +6,7 @@ import base64
 import json
 from typing import Any
 
-from raftkv.kvstore import commands, transactions
+from raftkv.kvstore import commands
 from tests.web.api_test_case import ApiTestCase, Response
 
 
@@ -48,7 +48,8 @@ class ResultTests(TransactionTestCase):
 
     def test_scan_limit(self) -> None:
         """A transaction that compares too many keys is refused."""
-        self.patch(transactions, "MAX_SCANNED_KEYS", 3)
+        self.configure(max_transaction_scan_keys=3)
+        self.fill()
         compare = {"prefix": "", "target": "version", "op": "=", "value": 1}
         self.assertTrue(self.holds(compare))
         self.assert_bad({"compare": [compare] * 2}, "smaller ranges")

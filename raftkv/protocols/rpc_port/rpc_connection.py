@@ -262,7 +262,7 @@ class RpcServerProtocol(HandshakeProtocol):
         if not self._from_node:
             for command in commands:
                 if scans_of(command):
-                    self._login.access.state().check_scans(command)
+                    self._login.access.state().check_scans(command, self._settings.rules.limits)
         return size_bytes
 
     def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int) -> None:
