@@ -5,7 +5,7 @@ dictionary or set (B40). Limits are checked before a command is proposed, never 
 states of two nodes would differ forever.
 
 A command that may visit many keys is a generator. If it does not end within the current step, it raises ``_Paused``,
-and the entry continues in later steps. So all other commands are plain calls.
+and the entry continues in later steps. All other commands are plain calls, which are faster than generators.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ def _first_step(steps: Steps[Result]) -> Result:
 class EntryExecution:
     """Changes the state of one :class:`~raftkv.kvstore.store.Store`, which documents the methods and attributes.
 
-    :ivar rest: the remaining steps of the current entry; ``None`` between two entries.
+    :ivar remaining_steps: of the current entry; ``None`` between two entries.
     :ivar is_ending_leases: whether the current command is one that may end leases and tickets.
     :ivar last_number_before: the last number of a lease, ticket or user before the current entry.
     """
@@ -109,7 +109,7 @@ class EntryExecution:
         self.accounts = Accounts()
         self.authors = RevisionAuthors()
         # Not part of the state: the current entry with its index, size and results, and the digest before it.
-        self.rest: Steps[None] | None = None
+        self.remaining_steps: Steps[None] | None = None
         self.is_ending_leases = False
         self.last_number_before = 0
         self._entry: tuple[int, int, list[Result]] = (0, 0, [])
@@ -126,12 +126,12 @@ class EntryExecution:
         """Raise :exc:`InvariantViolation` unless an entry may be applied next."""
         if index <= self.applied_index:
             raise InvariantViolation(f"entry {index} was applied before: the state includes entry {self.applied_index}")
-        if self.rest is not None:
+        if self.remaining_steps is not None:
             raise InvariantViolation(f"entry {index} cannot be applied in the middle of another one")
 
     def begin(self, index: int, payload: bytes) -> list[Result] | None:
         """Run the first step of an entry; return its results if it is complete."""
-        if index <= self.applied_index or self.rest is not None:
+        if index <= self.applied_index or self.remaining_steps is not None:
             self.check_next(index)
         results: list[Result] = []
         self._digest_before = self._sums()
@@ -141,12 +141,12 @@ class EntryExecution:
             if cluster_time_ms > self.cluster_time_ms:
                 self.cluster_time_ms = cluster_time_ms
             if authors or self.feature_level >= ACCOUNTS_LEVEL:
-                self.rest = self._execute_authored(commands, authors, results)
+                self.remaining_steps = self._execute_authored(commands, authors, results)
             elif paused := self._execute_run(commands, results):
-                self.rest = self._finish_run(paused, commands, len(commands), results)
+                self.remaining_steps = self._finish_run(paused, commands, len(commands), results)
         except _MALFORMED as error:
             raise _cannot_apply(index, error) from error
-        if self.rest is not None:
+        if self.remaining_steps is not None:
             self._entry = (index, len(payload), results)
             return self.resume()
         self._end_entry(index, len(payload), len(results))
@@ -155,25 +155,25 @@ class EntryExecution:
     def resume(self) -> list[Result] | None:
         """Run the next step."""
         index, size_bytes, results = self._entry
-        if self.rest is None:
+        if self.remaining_steps is None:
             raise InvariantViolation("no entry is being applied")
         try:
-            for _ in self.rest:
+            for _ in self.remaining_steps:
                 if self._records.revision:  # readers cannot ask for revision 0, and an empty store has little work
                     return None
         except _MALFORMED as error:
-            self.rest = None
+            self.remaining_steps = None
             raise _cannot_apply(index, error) from error
-        self.rest, self._entry = None, (0, 0, [])
+        self.remaining_steps, self._entry = None, (0, 0, [])
         self._end_entry(index, size_bytes, len(results))
         return results
 
     def abandon(self) -> None:
         """Release the steps of the current entry, which form a reference cycle with this object."""
-        if self.rest is not None:
-            self.rest.close()
+        if self.remaining_steps is not None:
+            self.remaining_steps.close()
 
-    def apply_singly(self, index: int, payload: bytes, last_revision: float) -> Iterator[bool]:
+    def apply_by_command(self, index: int, payload: bytes, last_revision: float) -> Iterator[bool]:
         """Apply an entry command by command, up to a revision."""
         self.check_next(index)
         done = 0
@@ -229,7 +229,8 @@ class EntryExecution:
             start += count
             if paused := self._execute_run(run, results):
                 for _ in self._finish_run(paused, commands, start, results):
-                    # Only for readers: a compaction later in the run must find the same authors as without a pause.
+                    # Readers need the author during the pause. It is removed again, since a later compaction in this
+                    # run must find the same authors as on a node that did not pause.
                     is_noted = self._note_author(revision)
                     yield
                     if is_noted:
@@ -270,7 +271,7 @@ class EntryExecution:
 
     def digest(self) -> str:
         """Return the digest of the state at the applied index."""
-        return self._digest(self._sums() if self.rest is None else self._digest_before)
+        return self._digest(self._sums() if self.remaining_steps is None else self._digest_before)
 
     def _sums(self) -> _Sums:
         """Return the parts of the digest that ordinary commands change; quick enough for each entry."""

@@ -94,13 +94,13 @@ class Store:
     @property
     def is_applying(self) -> bool:
         """Whether an entry is between two steps."""
-        return self._state.rest is not None
+        return self._state.remaining_steps is not None
 
     @property
     def is_readable(self) -> bool:
         """Whether leases and locks match the revision. They have no history, so a step may leave them half changed."""
         state = self._state
-        return state.rest is None or not (state.is_ending_leases or self._leases_and_locks.leases.changing)
+        return state.remaining_steps is None or not (state.is_ending_leases or self._leases_and_locks.leases.changing)
 
     def skip(self, index: int) -> None:
         """Note an entry without commands: a new leader's first one, or a configuration.
@@ -121,7 +121,8 @@ class Store:
 
         This does not change the state. Applying entries frees some, too.
         """
-        return self.is_applying or self._records.tidy(limit)  # a revert would put back a forgotten tombstone
+        # Not during an entry: a failing transaction could put back a tombstone that would then never be freed.
+        return self.is_applying or self._records.tidy(limit)
 
     # -- status ------------------------------------------------------------------------------------------------------
 
@@ -219,7 +220,7 @@ class Store:
         :raises Compacted: the revision was compacted.
         :raises FutureRevision: the revision does not exist yet.
         """
-        if not revision and self._state.rest is None:
+        if not revision and self._state.remaining_steps is None:
             return self._records.get(key)
         return self._records.get_at(key, self._revision_to_read(revision) or self._records.revision)
 
@@ -615,8 +616,8 @@ class Store:
         :return: whether all commands were applied.
         :raises InvariantViolation: as :meth:`apply`.
         """
-        return all(list(self.apply_in_steps(index, payload, last_revision)))
+        return all(list(self.apply_by_command(index, payload, last_revision)))
 
-    def apply_in_steps(self, index: int, payload: bytes, last_revision: float = float("inf")) -> Iterator[bool]:
+    def apply_by_command(self, index: int, payload: bytes, last_revision: float = float("inf")) -> Iterator[bool]:
         """Do the same, and yield ``True`` after each command, or ``False`` in place of the first one that is left."""
-        return self._state.apply_singly(index, payload, last_revision)
+        return self._state.apply_by_command(index, payload, last_revision)

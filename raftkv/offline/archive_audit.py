@@ -43,7 +43,7 @@ def archived_entries(
         if entry.kind is EntryKind.COMMANDS:
             # Command by command, since a later one in the same entry may compact the history.
             position = _end_of(store)
-            for _ in store.apply_in_steps(entry.index, entry.payload):
+            for _ in store.apply_by_command(entry.index, entry.payload):
                 yield from filter(query.selects, entries_from(store, position))
                 position = _end_of(store)
         else:

@@ -56,7 +56,7 @@ class WatchHistory(ClusterObserver):
         if entry.kind is not EntryKind.COMMANDS:
             store.skip(entry.index)
             return
-        for _ in store.apply_in_steps(entry.index, entry.payload):
+        for _ in store.apply_by_command(entry.index, entry.payload):
             self._add_changes()  # after each command, since the next one may compact them
         self.compact_revision = store.compact_revision
 

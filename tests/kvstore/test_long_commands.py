@@ -54,7 +54,7 @@ class RandomLogTests(SynchronousTestCase):
         store = Store(OverlayRecords) if commits else Store()
         for index, payload in enumerate(payloads(seed, whole), 1):
             digest, chunks, head = whole.digest(), snapshot(whole), head_of(store)
-            states = [visible(single)] + [visible(single) for _ in single.apply_in_steps(index, payload)]
+            states = [visible(single)] + [visible(single) for _ in single.apply_by_command(index, payload)]
             view: Any = CommitView(store) if commits else store.capture()
             step_keys = rng.choice((1, 7, 60))
             results = store.begin(index, payload, step_keys)

@@ -20,7 +20,7 @@ MUTANTS = (
         name="entry-applied-twice",
         rule="An entry that the state includes is not applied again.",
         reference="B39",
-        edits=(Edit(STORE, "if index <= self.applied_index or self.rest", "if self.rest"),),
+        edits=(Edit(STORE, "if index <= self.applied_index or self.remaining_steps", "if self.remaining_steps"),),
         hints=STORE_TESTS,
     ),
     Mutant(
