@@ -118,6 +118,21 @@ class PowerCutTests(EngineTestCase):
             self.begin(disk=image.copy(), engine=("memory", "rocksdb", "lmdb")[number % 3])
             self.assert_has(keys)
 
+    def test_member_converts_alone(self) -> None:
+        """B111: a member whose log begins after its snapshot changes its engine without the others."""
+        self.begin(2, engine="memory")
+        self.write(10)
+        self.advance(1)
+        self.restart(engine="rocksdb")
+        self.until_ready("n1")
+        for _ in range(3):
+            self.assertEqual(self.write(10), "")
+            self.advance(1)
+        committed = self.replica().status()["engine"]["commit_index"]
+        self.cluster.crash("n2", power_loss=False)
+        self.restart(engine="lmdb")
+        self.until(lambda: self.replica().status()["engine"]["commit_index"] == committed)
+
 
 class FullDiskTests(EngineTestCase):
     def test_overlay_at_its_limit(self) -> None:
