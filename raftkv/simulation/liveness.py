@@ -78,6 +78,8 @@ class Liveness:
                 continue
             if raft is None or life is None or life.replica is None or raft.disk_lacks_room:
                 return False
+            if life.replica.quarantine.is_fenced:  # a start finds a damaged engine only after a while
+                return False
             if (raft.leader, raft.current_term, raft.last_index) != (leader, first.current_term, first.last_index):
                 return False
             if not raft.commit_index == life.replica.state_machine.store.applied_index == first.last_index:
