@@ -107,7 +107,7 @@ class Limits:
     session_ttl_seconds: float = 3600.0
     max_transaction_operations: int = 128
     max_transaction_bytes: int = 3 * MIB // 2
-    max_transaction_scan_keys: int = 2_000_000
+    max_transaction_scan_keys: int = 0
     min_lease_ttl_seconds: float = 1.0
     max_lease_ttl_seconds: float = 86_400 * 365.0
     max_leases: int = 100_000

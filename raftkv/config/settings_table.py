@@ -581,9 +581,9 @@ SETTINGS: Final[tuple[Setting, ...]] = (
     Setting(
         key="limits.maxTransactionScanKeys",
         field="max_transaction_scan_keys",
-        kind=Integer(1, 10**12),
+        kind=Integer(0, 10**12),
         doc="Maximum number of keys in the ranges that a transaction compares, sorts, filters or reads at an old "
-        "revision, while other writes wait; beyond it `400 bad_request`.",
+        "revision, while other writes wait; beyond it `400 bad_request`. 0: unlimited.",
     ),
     Setting(
         key="limits.minLeaseTTL",

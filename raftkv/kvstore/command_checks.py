@@ -39,7 +39,7 @@ class CommandLimits:
     max_value_bytes: int = 1024 * 1024
     max_transaction_operations: int = 128
     max_transaction_bytes: int = 3 * 512 * 1024
-    max_transaction_scan_keys: int = 2_000_000
+    max_transaction_scan_keys: int = 0
     min_lease_ttl_seconds: float = 1.0
     max_lease_ttl_seconds: float = 86_400 * 365.0
     max_lock_wait_seconds: float = 3600.0

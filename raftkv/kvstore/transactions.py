@@ -443,7 +443,7 @@ def check_scans(records: Records, command: Command, limits: CommandLimits | Limi
     :raises BadRequest: it is a transaction above ``limits.maxTransactionScanKeys``.
     """
     scans, limit = scans_of(command), limits.max_transaction_scan_keys
-    if not scans or len(scans) * (len(records) + records.tombstones.size) <= limit:
+    if not scans or not limit or len(scans) * (len(records) + records.tombstones.size) <= limit:
         return
     total = 0
     for start, end, revision, visits_all in scans:

@@ -142,6 +142,7 @@ class StepTests(SynchronousTestCase):
         self.store.check_scans(c.transaction([], [c.range_of(b"", b"", 1, 0, 998)]), limits)
         for each in (c.range_of(b"", b"", 1, 0, 1), c.sorted_range(b"", b"", 1, 0, 998, sort_by=c.TARGET_VALUE)):
             self.assertRaises(BadRequest, self.store.check_scans, c.transaction([], [each]), limits)
+            self.store.check_scans(c.transaction([], [each]), CommandLimits())  # unlimited by default
 
     def test_number_of_a_failing_transaction(self) -> None:
         """A number that may be taken back is hidden: a later ticket with this number would seem to have ended."""
