@@ -33,7 +33,7 @@ CONTRACT = {
     test_locks_and_leases: ("LeaseTests", "RegistrationTests", "LockTests", "ElectionTests"),
 }
 # Tests that observe or break the requests to the fake cluster.
-NEEDS_NETWORK = re.compile(r"cluster\.(plan|seen|close|break_streams|changed|contract\._key)")
+NEEDS_NETWORK = re.compile(r"cluster\.(plan|seen|close|break_streams|changed)|contract\._key")
 
 
 class MemoryControls:
