@@ -136,13 +136,17 @@ class ProcessTests(WorkerTestCase):
         node = self.make_node(httpWorkers=1)
         node.start()
         (worker,) = self.workers(node, 1)
-        before = len(os.listdir(f"/proc/{worker}/fd"))
+
+        def idle_descriptors() -> int:
+            self.connect(node).close()  # is accepted after all earlier connections
+            self.wait_until(lambda: self.metric(node, "connections") == 1, "the end of the connections")
+            return len(os.listdir(f"/proc/{worker}/fd"))
+
+        before = idle_descriptors()
         for _ in range(1000):
             with socket.create_connection(("127.0.0.1", node.http_port)) as client:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        self.connect(node).close()
-        self.wait_until(lambda: self.metric(node, "connections") == 1, "the end of the connections")
-        self.assertEqual(len(os.listdir(f"/proc/{worker}/fd")), before)
+        self.assertEqual(idle_descriptors(), before)
         self.assertNotIn("Traceback", node.log())
 
     def test_daemon(self) -> None:
