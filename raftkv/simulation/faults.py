@@ -11,13 +11,16 @@ import random
 from collections.abc import Callable, Container
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
-from raftkv.raft.messages import Message, RequestVoteResponse
+from raftkv.raft.messages import Entry, Message, RequestVoteResponse
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.disk_faults import damage_entry, fail_operations, fill_up, flip_bits, keeps_all
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
 from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.network import NetworkSettings
+
+_INTERRUPTIONS_FROM: Final = 900  # numbers of the faults in long entries
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +93,7 @@ class Faults(WeightedFaultSchedule, ClusterObserver):
         self._read_burst = read_burst
         self._normal_network = cluster.network.settings
         self._awaits_vote = False
+        self._interruptions = 0  # of long entries
         cluster.observers.append(self)
 
     def start(self) -> None:
@@ -127,6 +131,31 @@ class Faults(WeightedFaultSchedule, ClusterObserver):
 
     def _leader_or_any_node(self) -> str:
         return self._cluster.leader() or self._any_node()
+
+    # -- long entries --------------------------------------------------------------------------------------------
+
+    def entry_paused(self, name: str, entry: Entry) -> None:
+        """Sometimes delay the next step of a long entry, and inject a fault meanwhile; random times rarely hit one."""
+        life = self._cluster.nodes[name].life
+        if life is None or life.replica is None:
+            return
+        machine = life.replica.state_machine
+        machine.step_seconds = self._cluster.settings.step_seconds
+        rng = random.Random(f"{name} {self._cluster.clock.seconds()}")  # the other faults keep their times
+        if self._is_over or not machine.step_seconds or self._interruptions == 4 or rng.random() > 0.05:
+            return
+        self._interruptions += 1
+        number, self._random = _INTERRUPTIONS_FROM + self._interruptions, rng
+        if number not in self._without:
+            self._record(number, "interrupt_entry")
+            machine.step_seconds = self._random.uniform(0.5, 4.0)
+            faults = (self.crash_leader, partial(self._crash, name, power_loss=True), partial(self._outrun, name))
+            self._later(0.001, self._random.choice(faults))
+
+    def _outrun(self, name: str) -> None:
+        """Disconnect a node while the others write, so that it may need a snapshot."""
+        self._split_off({name})
+        self._write_burst(self._leader_or_any_node(), 20)
 
     # -- processes -----------------------------------------------------------------------------------------------
 

@@ -234,6 +234,8 @@ class Simulation:
         require(live.has_stable_members, "the members are running, and no change of them is in progress")
         require(lambda: self.corruption.is_undone, "every node has the state of the majority")
         require(live.is_in_sync, "all nodes have the same leader and the same log")
+        # Again, since a node that has just started may not have noticed its damaged engine the first time.
+        require(lambda: self.corruption.is_undone, "no node is in quarantine")
         self.watchers.calm_down()
         self.workload.stop()
         require(lambda: self.workload.is_idle, "the last operations of the clients return")

@@ -79,7 +79,7 @@ class LongEntryTests(TrioTestCase):
     def test_snapshot_arrives(self) -> None:
         """A received snapshot replaces the half-changed store, and cancels a snapshot that waits for the entry."""
         self.begin()
-        self.replica(self.follower).state_machine._step_seconds = 100
+        self.replica(self.follower).state_machine.step_seconds = 100
         taken = self.take_snapshot(self.follower)
         self.cluster.network.partition([self.follower], [name for name in NAMES if name != self.follower])
         for number in range(4):

@@ -113,6 +113,7 @@ class BrokenRuleTestCase(SynchronousTestCase):
     def setUp(self) -> None:
         # Watchers have separate tests.
         self.patch(simulation, "draw_watchers", lambda rng: WatcherSettings(watchers=0))
+        self.patch(simulation, "draw_steps", lambda rng: {})  # so have long entries
 
     def assert_caught(self, *rules: str, start: int = 0, within: int = 20, compose: Composition = assemble) -> None:
         """Check that one of some seeds fails, with one of these rules.

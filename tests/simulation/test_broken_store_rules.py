@@ -47,11 +47,19 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         self.mix(2)
         self.assert_caught("wrong read", "wrong result", "wrong state")
 
+    def test_half_a_command_is_read(self) -> None:
+        """A store that shows the changes of an incomplete command is detected."""
+        self.patch(simulation, "draw_steps", lambda rng: {"step_keys": 1, "step_seconds": 0.2})
+        honest = Store._revision_to_read
+        self.patch(Store, "_revision_to_read", lambda store, revision: revision and honest(store, revision))
+        self.mix(2)
+        self.assert_caught("wrong read", start=7, within=40)
+
     def test_compacted_and_read(self) -> None:
         """A store that reads compacted revisions is detected."""
         self.patch(Store, "_revision_to_read", lambda store, revision: revision)
         self.mix(2)
-        self.assert_caught("wrong read", "LookupError")
+        self.assert_caught("wrong read", "LookupError", "the receiver of a read barrier failed")
 
     def test_leases_end_early(self) -> None:
         """Leases that end after half of their time are detected, although all nodes agree (B34)."""

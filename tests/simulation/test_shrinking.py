@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.simulation import simulation
 from raftkv.simulation.churn import Churn
 from raftkv.simulation.corruption import Corruption
 from raftkv.simulation.disk_losses import DiskLosses
@@ -101,6 +102,7 @@ class ReductionTests(SynchronousTestCase):
 
     def test_other_faults_stay(self) -> None:
         """Without some of its faults, a run has the others at the same times."""
+        self.patch(simulation, "draw_steps", lambda rng: {})  # faults in long entries depend on the writes
         whole = run_seed(7)
         numbers = [number for number, _, _ in whole.injected]
         without = frozenset(numbers[::2])

@@ -73,7 +73,7 @@ class StateMachine:
         self._fatal = fatal
         self._digest_interval = digest_interval
         self._step_keys = step_keys
-        self._step_seconds = step_seconds
+        self.step_seconds = step_seconds
         self._is_paused = False  # in the middle of the first entry of the backlog
         self._pause_listeners: list[AppliedListener] = []
         self._long_entry_ended: Callable[[], None] = lambda: None
@@ -179,7 +179,7 @@ class StateMachine:
         if self.throttle is not None and self._next_slice is None and (pause_seconds := self.throttle()):
             self._next_slice = self._clock.callLater(pause_seconds, self._work_off)
         if self._backlog and self._next_slice is None and self._loading is None:
-            self._next_slice = self._clock.callLater(self._step_seconds if self._is_paused else 0, self._work_off)
+            self._next_slice = self._clock.callLater(self.step_seconds if self._is_paused else 0, self._work_off)
 
     def _work_off(self) -> None:
         self._next_slice = None
