@@ -8,6 +8,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from benchmarks.growth import run_load, time_restart
 from benchmarks.load import closed, fanout, wrk
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
@@ -34,3 +35,13 @@ class GeneratorTests(SynchronousTestCase):
                 figures = generator.run(load, lambda: None)
                 self.assertEqual(figures["errors"], 0, load)
                 self.assertGreater(figures["requests"], 0, load)
+
+    def test_growth(self) -> None:
+        """The costs of a load are measured, and a restart is over only when the keys can be read."""
+        puts = Load(generator="closed", protocol="rpc", addresses=(), outstanding=100, requests=10_000)
+        with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1)) as cluster:
+            cost = run_load(cluster, puts)
+            self.assertEqual((cost.errors, cost.follower_cpu), (0, 0))
+            self.assertGreater(cost.memory_mib, 10)
+            time_restart(cluster)
+            self.assertEqual(run_load(cluster, replace(puts, operation="get")).errors, 0)
