@@ -167,7 +167,7 @@ class FullDiskTests(EngineTestCase):
         self.begin(engine_overlay_bytes=10_000)
         self.write(100)
         self.patch(self.replica().state_machine, "_step_keys", 1)
-        self.patch(self.replica().state_machine, "_step_seconds", 0.01)
+        self.patch(self.replica().state_machine, "step_seconds", 0.01)
         self.replica().write([delete_range(b"", b"")], lambda outcome: None)
         self.advance(2)
         self.assertEqual(self.replica().state().key_count, 0)
