@@ -173,10 +173,11 @@ class BenchTests(FunctionalTestCase):
         self.assertIn(told["errors"]["connection_lost"], range(1, 33))
 
     def test_leader_dies_over_http_at_a_rate(self) -> None:
-        """At a fixed rate, requests without a leader are late but not lost."""
+        """At a fixed rate, the load continues, and each lost connection fails at most the outstanding requests."""
         told = self.load_over_a_change(Node.kill, "--via", "http", "--outstanding", "16", "--rate", "400")
         # The kernel may close the connections of a killed process before its port, so each can be lost twice.
-        self.assertLessEqual(told["errors"].get("connection_lost", 0), 32)
+        # After each loss, overdue requests go to the other connections, whose end may not have been noticed yet.
+        self.assertLessEqual(told["errors"].get("connection_lost", 0), 2 * 16 * 16)
         self.assertNotIn(0, told["errors"].values())
 
     def test_leader_stops_over_http(self) -> None:
