@@ -124,7 +124,9 @@ class ViewTests(DashboardTestCase):
         self.fill("Name", "alice")
         self.click("Save")
         self.see("This user exists already.")
-        self.click("Cancel", "Edit bob", "Disabled")
+        self.click("Cancel")
+        self.wait_for("!document.querySelector('dialog')")  # its close event comes later, and would end the next form
+        self.click("Edit bob", "Disabled")
         self.administer("PUT", "/v1/auth/users/bob", {"roles": []})
         self.click("Save")
         self.see("another client has changed this user")
