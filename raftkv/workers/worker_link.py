@@ -88,7 +88,7 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
                     self.abort(connection)
 
     def abort(self, connection: ConnectionT) -> None:
-        """Close a client's connection at once."""
+        """Close a client's connection at once; each end of the link implements this."""
         raise NotImplementedError
 
     def send(self, *message: object) -> None:
