@@ -31,8 +31,9 @@ from raftkv.kvstore.commands import (
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
-HIGHEST_LEVEL: Final = 3  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 3  #: the highest level that nodes announce: one that is complete
+STORAGE_LEVEL: Final = 4  #: the first one that revision ad3ab6f does not support
+HIGHEST_LEVEL: Final = 4  #: the highest level that this program implements
+ANNOUNCED_LEVEL: Final = 4  #: the highest level that nodes announce: one that is complete
 
 _LENGTHS: Final = {GRANT: 3, INCREMENT: 4, DELETE_RANGE: 4}  # of these commands at level 0
 
