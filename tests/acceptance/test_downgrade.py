@@ -3,23 +3,35 @@
 from __future__ import annotations
 
 from tests.functional.canaries import PASSWORD
-from tests.functional.processes import Node, free_port
+from tests.functional.processes import free_port
 from tests.functional.test_closing import LoadTestCase
-from tests.functional.test_released import unpack_released
+from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, MixedClusterTestCase, released_program
 
 
-class DowngradeTests(LoadTestCase):
+class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     """Three nodes."""
 
-    def restart(self, node: Node, program: str | None) -> None:
-        """Restart a node with the program in a folder, or with this one."""
-        self.assertEqual(node.stop(), 0, node.log())
-        node.start(first_path=program)
-        self.wait_ready(node, limit_seconds=60)
+    async def test_newest_release(self) -> None:
+        """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
+        nodes = self.make_mixed_cluster(released=3)
+        for node, engine in zip(nodes, ("rocksdb", "lmdb"), strict=False):
+            node.configure(raft={**node.settings["raft"], "engine": engine})
+            self.restart_with(node, NEWEST_RELEASE)
+        level = nodes[0].status()["feature_level"]
+        await self.switch_load()
+        for revision in (None, NEWEST_RELEASE):
+            for position, node in enumerate(nodes):
+                await self.control(node, "POST", "/v1/snapshots")
+                await self.step(self.restart_with, node, revision)
+                for leader in (node, nodes[(position + 1) % 3]):
+                    await self.step(self.make_leader, leader)
+            self.assertEqual([node.status()["feature_level"] for node in nodes], [level] * 3)
+        await self.finish()
+        self.assert_same_state(nodes)
 
     async def test_b101_upgrade_and_downgrade(self) -> None:
         """Released nodes are replaced one by one, use TLS, accounts and keys, and are downgraded, under load (B101)."""
-        old, peers = str(unpack_released(self)), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        old, peers = released_program(FIRST_RELEASE), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
         nodes = first, _, last = [self.make_node(name, peers=peers) for name in peers]
         for node in nodes:
             node.start(first_path=old)
@@ -29,7 +41,7 @@ class DowngradeTests(LoadTestCase):
         for node in nodes:
             self.use_tls(node, mode="migrating")
             node.tls = None
-            await self.step(self.restart, node, None)
+            await self.step(self.restart_with, node, None)
             if node is not last:
                 await self.control(first, "PUT", "/v1/auth/users/alice", alice, status=409)
         await self.control(first, "PUT", "/v1/auth/users/alice", alice)
@@ -60,6 +72,6 @@ class DowngradeTests(LoadTestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         for node in nodes:
             node.configure(tls=None, encryption=None)
-            await self.step(self.restart, node, old)
+            await self.step(self.restart_with, node, FIRST_RELEASE)
             self.assertNotIn("feature_level", node.status())
         await self.finish()

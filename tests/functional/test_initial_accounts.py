@@ -9,7 +9,7 @@ from raftkv.access.passwords import hash_password
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import ROOT
 from tests.functional.test_cluster import ClusterTestCase
-from tests.functional.test_released import unpack_released
+from tests.released.programs import FIRST_RELEASE, released_program
 
 
 class InitialAccountsTests(ClusterTestCase):
@@ -42,7 +42,7 @@ class InitialAccountsTests(ClusterTestCase):
         self.assertEqual(follower.control("POST", "/v1/snapshots").status, 200)
         follower.stop()
         follower.configure(auth=None)
-        follower.start(first_path=str(unpack_released(self)))
+        follower.start(first_path=released_program(FIRST_RELEASE))
         self.wait_ready(follower, limit_seconds=120)
         self.assertEqual(follower.request("GET", "/get?key=kept").json["value"], "yes")
         self.assertEqual(follower.request("DELETE", "/v1/kv/kept").status, 200)

@@ -1,26 +1,26 @@
 """Data of a released revision can be opened, and a cluster of that revision can be upgraded node by node.
 
 ``tests/released/REVISION`` has the data directories of three nodes, an archive and a backup, and everything that must
-be readable from them.
+be readable from them. ``features.*`` has the same for single nodes with optional features.
 """
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
-import shutil
+import re
 import socket
 import subprocess
 import tarfile
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from tests.functional.processes import RAFTKV, ROOT, Node, environment
-from tests.functional.test_cluster import ClusterTestCase
+from tests.functional.test_cluster import ClusterTestCase, metrics_of
+from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, released_program
 
-REVISION = "61d546c"
-RELEASED = ROOT / "tests" / "released" / REVISION
+RELEASED = ROOT / "tests" / "released"
 
 
 def without_clocks(value: Any) -> Any:
@@ -30,27 +30,32 @@ def without_clocks(value: Any) -> Any:
     return [without_clocks(one) for one in value] if isinstance(value, list) else value
 
 
-def unpack_released(case: ClusterTestCase) -> Path:
-    """Return a folder with the source of the released revision, taken from the history of the repository."""
-    folder = case.folder / REVISION
-    folder.mkdir()
-    archive = subprocess.run(
-        ["git", "archive", REVISION, "raftkv", "twisted"], cwd=ROOT, capture_output=True, check=False
+def start_restored(case: ClusterTestCase, node: Node, backup: str) -> None:
+    """Restore a backup for a node, and start it."""
+    done = subprocess.run(
+        [*RAFTKV, "snapshot", "restore", backup, "--config", node.path.name],
+        cwd=case.folder,
+        env=environment(),
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
     )
-    case.assertEqual(archive.returncode, 0, f"the history is needed: {archive.stderr.decode()}")
-    subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
-    case.addCleanup(shutil.rmtree, folder)
-    return folder
+    case.assertEqual(done.returncode, 0, done.stderr)
+    node.start()
+    case.wait_ready(node)
 
 
 class ReleasedTests(ClusterTestCase):
     """One cluster at a time, on the ports in the stored data."""
 
+    revision = FIRST_RELEASE
+
     def setUp(self) -> None:
         super().setUp()
-        self.expected: dict[str, Any] = json.loads((RELEASED / "expected.json").read_text())
+        self.expected: dict[str, Any] = json.loads((RELEASED / self.revision / "expected.json").read_text())
         self.addCleanup(self.wait_until(self._claim_ports, "the ports", 100).close)
-        with tarfile.open(RELEASED / "data.tar.gz") as stored:
+        with tarfile.open(RELEASED / self.revision / "data.tar.gz") as stored:
             stored.extractall(self.folder / "data", filter="data")
 
     def _claim_ports(self) -> socket.socket | None:
@@ -119,18 +124,7 @@ class ReleasedTests(ClusterTestCase):
     def test_backup(self) -> None:
         """A backup of the revision is restored into a new cluster."""
         node = self.make_node("m1")
-        done = subprocess.run(
-            [*RAFTKV, "snapshot", "restore", "data/backup.snapshot", "--config", node.path.name],
-            cwd=self.folder,
-            env=environment(),
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        self.assertEqual(done.returncode, 0, done.stderr)
-        node.start()
-        self.wait_ready(node)
+        start_restored(self, node, "data/backup.snapshot")
         wanted = {one["key"]: (one.get("value"), one.get("value_base64")) for one in self.expected["kvs"]["kvs"]}
         del wanted["last"]  # written after the backup
         found = {one["key"]: (one.get("value"), one.get("value_base64")) for one in self.read(node, "/v1/kv")["kvs"]}
@@ -138,10 +132,10 @@ class ReleasedTests(ClusterTestCase):
 
     def test_upgrade(self) -> None:
         """Nodes of the revision are replaced one by one, and each mixture takes writes through every node."""
-        old = unpack_released(self)
+        old = released_program(self.revision)
         nodes = self.released_nodes()
         for node in nodes:
-            node.start(first_path=str(old))
+            node.start(first_path=old)
         self.wait_ready(*nodes)
         written = []
         for upgraded in nodes:
@@ -163,3 +157,77 @@ class ReleasedTests(ClusterTestCase):
         """Write a key; ``None`` during the election after a node was stopped."""
         answer = node.request("PUT", f"/v1/kv/{quote(key, safe='')}", b"here")
         return None if answer.status == 503 else answer
+
+
+class NewestReleaseTests(ReleasedTests):
+    revision = NEWEST_RELEASE
+
+
+class ReleasedFeatureTests(ClusterTestCase):
+    """Closed nodes with accounts and a namespace, whose last write is only in the log."""
+
+    def node_with(self, feature: str, data_dir: str) -> Node:
+        """Return a node that is not started, and whose requests are those of the administrator."""
+        keys = self.folder / "test.keys"
+        keys.touch(0o600)
+        keys.write_text(f"k1 {bytes(range(32)).hex()}\n")
+        settings = {"encryption": {"keyFile": str(keys)}} if feature == "encrypted" else {"engine": feature}
+        node = self.make_node(dataDir=data_dir, logSegmentBytes=65536, diskReserve=0, **settings)
+        node.headers = self.login("operator")
+        return node
+
+    def login(self, user: str) -> dict[str, str]:
+        return {"Authorization": "Basic " + base64.b64encode(f"{user}:test password".encode()).decode()}
+
+    def check(self, feature: str) -> None:
+        """Check state, rights, routes and metrics of the stored node, and the keys of its backup."""
+        expected = json.loads((RELEASED / NEWEST_RELEASE / "features.json").read_text())[feature]
+        with tarfile.open(RELEASED / NEWEST_RELEASE / "features.tar.gz") as stored:
+            stored.extractall(self.folder / "data", filter="data")
+        node = self.node_with(feature, f"data/{feature}")
+        node.start()
+        self.wait_ready(node)
+        for path, document in expected["state"].items():
+            self.assert_includes(node.request("GET", path).json, without_clocks(document), path)
+        for path, status in (("/ns/shop/v1/kv/cart/1", 200), ("/v1/kv/last", 403)):
+            self.assertEqual(node.request("GET", path, headers=self.login("app")).status, status)
+        paths = node.request("GET", "/openapi.json").json["paths"]
+        offered = {f"{method} {path}" for path in paths for method in paths[path]}
+        offered.update(re.findall(r"^# TYPE (\S+)", metrics_of(node), re.MULTILINE))
+        self.assertEqual(set(expected["offered"]) - offered, set())
+        node.headers = {}
+        self.assertEqual(node.request("GET", "/v1/kv/last").status, 401)
+        self.assertEqual(node.stop(), 0, node.log())
+
+        node = self.node_with(feature, "data/restored")
+        start_restored(self, node, f"data/{feature}.snapshot")
+        for path in ("/v1/kv", "/ns/shop/v1/kv"):
+            found, wanted = (
+                {one["key"]: (one.get("value"), one.get("value_base64")) for one in document["kvs"]}
+                for document in (node.request("GET", path).json, expected["state"][path])
+            )
+            wanted.pop("last", None)  # written after the backup
+            self.assertEqual(found, wanted)
+
+    def assert_includes(self, found: Any, released: Any, path: str) -> None:
+        """Check that a document is the released one, except for fields that were added since."""
+        if isinstance(released, dict):
+            for name, value in released.items():
+                self.assert_includes(found[name], value, f"{path}.{name}")
+        elif isinstance(released, list):
+            for one, value in zip(found, released, strict=True):
+                self.assert_includes(one, value, path)
+        else:
+            self.assertEqual(found, released, path)
+
+    def test_rocksdb(self) -> None:
+        """The commits of RocksDB are opened."""
+        self.check("rocksdb")
+
+    def test_lmdb(self) -> None:
+        """The commits of LMDB are opened."""
+        self.check("lmdb")
+
+    def test_encrypted(self) -> None:
+        """Encrypted files are opened."""
+        self.check("encrypted")

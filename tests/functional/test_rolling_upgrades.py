@@ -12,7 +12,7 @@ from tests.functional.load import Load
 from tests.functional.processes import RAFTKV, ROOT, environment, free_port, sleep
 from tests.functional.test_cluster import ClusterTestCase
 from tests.functional.test_manual import commands_of
-from tests.functional.test_released import unpack_released
+from tests.released.programs import FIRST_RELEASE, released_program
 
 PAGE = ROOT / "docs" / "rolling-upgrades.md"
 
@@ -46,7 +46,9 @@ class RollingTests(ClusterTestCase):
 
     async def test_commands(self) -> None:
         """The nodes are restarted and upgraded from a released revision, and no acknowledged write is lost."""
-        self.program: dict[str, str | None] = dict.fromkeys(("node1", "node2", "node3"), str(unpack_released(self)))
+        self.program: dict[str, str | None] = dict.fromkeys(
+            ("node1", "node2", "node3"), released_program(FIRST_RELEASE)
+        )
         peers = {name: f"127.0.0.1:{free_port()}" for name in self.program}
         nodes = [self.make_node(name, peers=peers, electionTimeout=1.0, heartbeatInterval=0.1) for name in peers]
         for node in nodes:
