@@ -153,6 +153,7 @@ class LayeringTests(SynchronousTestCase):
             for name in (
                 "commands",
                 "command_checks",
+                "command_table",
                 "feature_levels",
                 "read_results",
                 "callers",

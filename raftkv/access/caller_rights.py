@@ -20,7 +20,8 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.authorization import refusal_of, required_rights
 from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
-from raftkv.kvstore.commands import error_of_result, leases_of, missing_right, range_fields
+from raftkv.kvstore.command_table import leases_of
+from raftkv.kvstore.commands import error_of_result, missing_right, range_fields
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.rights import RANGE_RIGHTS, Permissions
 from raftkv.transport.connection_facts import ConnectionFacts

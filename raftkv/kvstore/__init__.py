@@ -3,13 +3,14 @@
 ===================== ==============================================================================================
 ``store``             :class:`Store`, which applies entries and reads the state
 ``commands``          commands and results as tuples, and the payload of a log entry
+``command_table``     one row for each command: keys, rights, feature level, space
 ``command_checks``    checks commands before they are proposed
 ``feature_levels``    the versions of the replicated format, and the one that each command needs
 ``records``           the current records of the keys, and the effects of puts and deletes
 ``history``           the changes of each revision, deleted keys, and the times of revisions
 ``ordered_keys``      the keys in order
 ``ranges``            pages of a range, at the current revision or an earlier one
-``transactions``      transactions and counters
+``transactions``      transactions and increments; ``counters`` has the arithmetic
 ``leases``, ``locks`` the leases and locks, and their deadlines
 ``lease_commands``    the commands for leases and locks
 ``sessions``          the results of each client's last writes, so that a repeated write is not applied again

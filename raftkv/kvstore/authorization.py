@@ -6,11 +6,10 @@ an entry is applied, since a later version with a corrected rule would then reac
 
 from __future__ import annotations
 
-from typing import Final
-
 from raftkv.kvstore import commands
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
+from raftkv.kvstore.command_table import ROWS, leases_of
 from raftkv.kvstore.commands import (
     FORBIDDEN,
     FOREIGN_LEASE,
@@ -19,24 +18,11 @@ from raftkv.kvstore.commands import (
     UNAUTHENTICATED,
     Command,
     Result,
-    leases_of,
 )
-from raftkv.kvstore.rights import ADMIN, CLUSTER_RIGHTS, LOCK, OPERATE, RANGE_RIGHTS, READ, WRITE, Permissions
+from raftkv.kvstore.rights import CLUSTER_RIGHTS, LOCK, RANGE_RIGHTS, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
 
 RequiredRight = tuple[str, bytes, bytes]  #: a right, and the start and end of its range; both empty for the cluster
-
-_TO_KEY: Final = {
-    commands.PUT: (WRITE,),
-    commands.DELETE: (WRITE,),
-    commands.GET: (READ,),
-    commands.INCREMENT: (WRITE, READ),
-}
-_TO_CLUSTER: Final = {
-    **dict.fromkeys((commands.COMPACT, commands.SET_ALARM, commands.SET_FEATURE_LEVEL), OPERATE),
-    **dict.fromkeys((commands.EXPIRE, commands.EXPIRE_SESSIONS), OPERATE),
-    **dict.fromkeys(commands.ACCOUNT_CODES, ADMIN),
-}
 
 
 def required_rights(command: Command) -> list[RequiredRight]:
@@ -45,28 +31,26 @@ def required_rights(command: Command) -> list[RequiredRight]:
     :raises ValueError: the code of the command is unknown (B90).
     """
     code = command[0]
-    if code in _TO_KEY:
-        return [_to_key(right, command[2]) for right in _TO_KEY[code]]
     if code == commands.SESSION:
         return required_rights(command[4])
-    if code == commands.FENCED:
-        return [_to_key(LOCK, command[2]), *required_rights(command[4])]
-    if code == commands.RANGE:
-        return [(READ, command[2], command[3])]
-    if code == commands.DELETE_RANGE:
-        return [(right, command[2], command[3]) for right in ((WRITE, READ) if any(command[4:]) else (WRITE,))]
     if code == commands.TXN:
         compared = [_to_key(READ, key) if end is None else (READ, key, end) for _, _, key, end, _ in command[2]]
         return compared + [each for operation in (*command[3], *command[4]) for each in required_rights(operation)]
-    if code in (commands.LOCK, commands.UNLOCK):
+    row = ROWS[code]
+    required: list[RequiredRight] = [] if row.cluster_right is None else [(row.cluster_right, b"", b"")]
+    for place, is_range, rights in row.keys:
+        if place < len(command):
+            start = command[place]
+            end = command[place + 1] if is_range else start + b"\x00"
+            required += [(right, start, end) for right in rights]
+            if row.returns_records and READ not in rights and row.holds(row.returns_records, command):
+                required.append((READ, start, end))
+    if code == commands.FENCED:
+        return required + required_rights(command[4])
+    if required and required[0][0] == LOCK and required[0][1].startswith(commands.ELECTION_PREFIX):
         # Releasing the lock of an election deletes the leader's key.
-        keys = (*command[6:7], command[2]) if command[2].startswith(commands.ELECTION_PREFIX) else command[6:7]
-        return [_to_key(LOCK, command[2]), *(_to_key(WRITE, key) for key in dict.fromkeys(keys))]
-    if code in (commands.GRANT, commands.KEEPALIVE, commands.REVOKE):
-        return []  # the owner of the lease decides
-    if code in _TO_CLUSTER:
-        return [(_TO_CLUSTER[code], b"", b"")]
-    raise ValueError(f"no rights are defined for the command {code!r}")
+        return list(dict.fromkeys((*required, _to_key(WRITE, required[0][1]))))
+    return required
 
 
 def _to_key(right: str, key: bytes) -> RequiredRight:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.kvstore import commands
-from raftkv.kvstore.commands import ANY, DELETE, DELETE_RANGE, EXISTS, INCREMENT, PUT, TXN, Command, Operation
+from raftkv.kvstore.command_table import READ_CODES, SIMPLE_WRITE_CODES
+from raftkv.kvstore.commands import ANY, DELETE, DELETE_RANGE, EXISTS, INCREMENT, TXN, Command, Operation
 
 if TYPE_CHECKING:
     from raftkv.config import Limits
@@ -26,9 +27,6 @@ MAX_RANGE_RECORDS: Final = 1_000  #: in one range of a transaction
 MAX_DEPTH: Final = 8  #: of nested transactions; less than commands.MAX_DEPTH
 #: etcd limits each list of a transaction, and a write that returns the previous record takes two operations.
 ETCD_OPERATIONS_FACTOR: Final = 4
-
-_READS: Final = (commands.GET, commands.RANGE)
-_WRITES_OF_A_KEY: Final = (PUT, DELETE, INCREMENT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -387,7 +385,7 @@ def writes_of(operation: Operation, *, deletes_may_overlap: bool = False) -> Wri
     :raises BadRequest: a list of operations writes a key twice.
     """
     code = operation[0]
-    if code in _WRITES_OF_A_KEY:
+    if code in SIMPLE_WRITE_CODES:
         return [(operation[2], operation[2] + b"\x00", code == DELETE)]
     if code == DELETE_RANGE:
         start, end = operation[2:4]
@@ -399,8 +397,8 @@ def writes_of(operation: Operation, *, deletes_may_overlap: bool = False) -> Wri
 
 def _writes_of_list(operations: tuple[Command, ...], deletes_may_overlap: bool) -> Writes:
     """Return the ranges that a list of operations writes. Ranges of different operations do not overlap."""
-    writing = [operation for operation in operations if operation[0] not in _READS]
-    keys = {operation[2]: operation[0] == DELETE for operation in writing if operation[0] in _WRITES_OF_A_KEY}
+    writing = [operation for operation in operations if operation[0] not in READ_CODES]
+    keys = {operation[2]: operation[0] == DELETE for operation in writing if operation[0] in SIMPLE_WRITE_CODES}
     if len(keys) == len(writing):  # all write different single keys
         return [(key, key + b"\x00", is_delete) for key, is_delete in keys.items()]
     found: list[tuple[bytes, bytes, bool, int]] = []

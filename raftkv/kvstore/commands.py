@@ -33,44 +33,52 @@ FORMAT_VERSION: Final = 2  # a payload is (2, cluster time, wall time, commands)
 AUTHORS_VERSION: Final = 3  # [2] (3, cluster time, wall time, commands, ((author, number of its commands), ...))
 AUTHORS_HEAD: Final = b"\x95\x03"  # the first two bytes of such a payload
 
+CODES: Final[set[int]] = set()  #: of all commands; each needs a row in :mod:`raftkv.kvstore.command_table`
+
+
+def _code(number: int) -> int:
+    if number in CODES:
+        raise ValueError(f"two commands have the code {number}")
+    CODES.add(number)
+    return number
+
+
 # Codes of commands, with their elements and results. They are part of the format; ``ns`` is the namespace.
 # (PUT, ns, key, value[, expect[, lease[, ttl_ms]]]) -> (OK, revision), with a ttl (OK, revision, lease)
-PUT: Final = 1  # [1] A value of None keeps that of the key, which must exist; ``expect`` is then EXISTS.
-DELETE: Final = 2  # (DELETE, ns, key[, expect])               -> (OK, revision, deleted)
-SESSION: Final = 3  # (SESSION, client_id, sequence, fingerprint, command) -> the result of the command
-EXPIRE_SESSIONS: Final = 4  # (EXPIRE_SESSIONS, before_ms)     -> (OK, number of sessions)
-GET: Final = 5  # (GET, ns, key[, revision]), only in a transaction
+PUT: Final = _code(1)  # [1] A value of None keeps that of the key, which must exist; ``expect`` is then EXISTS.
+DELETE: Final = _code(2)  # (DELETE, ns, key[, expect])               -> (OK, revision, deleted)
+SESSION: Final = _code(3)  # (SESSION, client_id, sequence, fingerprint, command) -> the result of the command
+EXPIRE_SESSIONS: Final = _code(4)  # (EXPIRE_SESSIONS, before_ms)     -> (OK, number of sessions)
+GET: Final = _code(5)  # (GET, ns, key[, revision]), only in a transaction
 # (RANGE, ns, start, end, limit, flags[, revision[, sort_by, min_mod, max_mod, min_create, max_create]])
-RANGE: Final = 6  # Only in a transaction. [1] The elements after ``revision``, which need the flag COMPLETE.
-DELETE_RANGE: Final = 7  # (DELETE_RANGE, ns, start, end)      -> (OK, revision, number of keys)
+RANGE: Final = _code(6)  # Only in a transaction. [1] The elements after ``revision``, which need the flag COMPLETE.
+DELETE_RANGE: Final = _code(7)  # (DELETE_RANGE, ns, start, end)      -> (OK, revision, number of keys)
 # [1] (DELETE_RANGE, ns, start, end, PREVIOUS) -> (OK, revision, number of keys, ((key, record), ...))
-TXN: Final = 8  # (TXN, ns, compares, success, failure)        -> (OK, revision, succeeded, results)
+TXN: Final = _code(8)  # (TXN, ns, compares, success, failure)        -> (OK, revision, succeeded, results)
 # [1] (TXN, ns, compares, success, failure, ETCD_RULES)
-INCREMENT: Final = 9  # (INCREMENT, ns, key, by)               -> (OK, revision, value)
+INCREMENT: Final = _code(9)  # (INCREMENT, ns, key, by)               -> (OK, revision, value)
 # [1] (INCREMENT, ns, key, by, ttl_ms) -> (OK, revision, value, lease)
-COMPACT: Final = 10  # (COMPACT, ns, revision)                 -> (OK, compact_revision)
-GRANT: Final = 11  # (GRANT, ns, ttl_ms[, lease])              -> (OK, lease); [1] with a chosen lease
-KEEPALIVE: Final = 12  # (KEEPALIVE, ns, lease)                -> (OK, ttl_ms)
-REVOKE: Final = 13  # (REVOKE, ns, lease)                      -> (OK, revision, number of keys)
-EXPIRE: Final = 14  # (EXPIRE, limit)                          -> (OK, number, whether more are due)
-LOCK: Final = 15  # (LOCK, ns, name, lease, ttl_ms, wait_ms[, key, value]) -> (OK, token or 0 if waiting, lease, ticket)
-UNLOCK: Final = 16  # (UNLOCK, ns, name, token, ticket)        -> (OK, revision, released)
-FENCED: Final = 17  # (FENCED, ns, name, token, command)       -> the result of the command
-SET_FEATURE_LEVEL: Final = 22  # [1] (SET_FEATURE_LEVEL, level) -> (OK, level)
-SET_ALARM: Final = 23  # [1] (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
+COMPACT: Final = _code(10)  # (COMPACT, ns, revision)                 -> (OK, compact_revision)
+GRANT: Final = _code(11)  # (GRANT, ns, ttl_ms[, lease])              -> (OK, lease); [1] with a chosen lease
+KEEPALIVE: Final = _code(12)  # (KEEPALIVE, ns, lease)                -> (OK, ttl_ms)
+REVOKE: Final = _code(13)  # (REVOKE, ns, lease)                      -> (OK, revision, number of keys)
+EXPIRE: Final = _code(14)  # (EXPIRE, limit)                          -> (OK, number, whether more are due)
+# (LOCK, ns, name, lease, ttl_ms, wait_ms[, key, value]) -> (OK, token or 0 if waiting, lease, ticket)
+LOCK: Final = _code(15)
+UNLOCK: Final = _code(16)  # (UNLOCK, ns, name, token, ticket)        -> (OK, revision, released)
+FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the result of the command
+SET_FEATURE_LEVEL: Final = _code(22)  # [1] (SET_FEATURE_LEVEL, level) -> (OK, level)
+SET_ALARM: Final = _code(23)  # [1] (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
 
 # [2] See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
-SET_ROLE: Final = 18  # (SET_ROLE, name, (grants, cluster rights) or None)
-SET_USER: Final = 19  # (SET_USER, name, fields or None)
-ADD_TOKEN: Final = 20  # (ADD_TOKEN, hash, user, roles or None, expires_ms, note, password version or None)
-SET_NAMESPACE: Final = 21  # (SET_NAMESPACE, name, fields or None, force)
-SET_OPEN: Final = 24  # (SET_OPEN, whether the cluster is open)
-REVOKE_TOKEN: Final = 25  # (REVOKE_TOKEN, id)
-EXPIRE_TOKENS: Final = 26  # (EXPIRE_TOKENS, limit)            -> (OK, number of tokens)
-FREE_NAMESPACE: Final = 27  # (FREE_NAMESPACE, limit)          -> (OK, whether more is left)
-ACCOUNT_CODES: Final = frozenset(
-    (SET_ROLE, SET_USER, ADD_TOKEN, SET_NAMESPACE, SET_OPEN, REVOKE_TOKEN, EXPIRE_TOKENS, FREE_NAMESPACE)
-)
+SET_ROLE: Final = _code(18)  # (SET_ROLE, name, (grants, cluster rights) or None)
+SET_USER: Final = _code(19)  # (SET_USER, name, fields or None)
+ADD_TOKEN: Final = _code(20)  # (ADD_TOKEN, hash, user, roles or None, expires_ms, note, password version or None)
+SET_NAMESPACE: Final = _code(21)  # (SET_NAMESPACE, name, fields or None, force)
+SET_OPEN: Final = _code(24)  # (SET_OPEN, whether the cluster is open)
+REVOKE_TOKEN: Final = _code(25)  # (REVOKE_TOKEN, id)
+EXPIRE_TOKENS: Final = _code(26)  # (EXPIRE_TOKENS, limit)            -> (OK, number of tokens)
+FREE_NAMESPACE: Final = _code(27)  # (FREE_NAMESPACE, limit)          -> (OK, whether more is left)
 
 # ``expect``: a mod revision that the key must have, or one of these.
 ANY: Final = -1  # no condition
@@ -159,7 +167,6 @@ MAX_DEPTH: Final = 16  # of nested transactions; part of the format
 # is proposed, since different limits on the nodes would lead to different states.
 MAX_ARRAY_ELEMENTS: Final = 2**20  # commands of a batch, and elements of a command
 MAX_BIN_BYTES: Final = 2**30  # a key or a value
-_LEASE_PLACES: Final = {PUT: 5, KEEPALIVE: 2, REVOKE: 2, LOCK: 3}
 _BATCH_LENGTHS: Final = {FORMAT_VERSION: 4, AUTHORS_VERSION: 5}
 _ENVELOPE_BYTES: Final = 32  # the largest size of a batch before its commands
 
@@ -557,16 +564,6 @@ def range_text(start: bytes, end: bytes) -> str:
         for name, text in range_fields(start, end).items()
     ]
     return " ".join(parts) if start or end else "all keys"
-
-
-def leases_of(command: Command) -> list[int]:
-    """Return the existing leases that a command may renew, revoke or attach something to."""
-    command = innermost(command)
-    code = command[0]
-    if code == TXN:
-        return [lease for operation in (*command[3], *command[4]) for lease in leases_of(operation)]
-    place = _LEASE_PLACES.get(code, len(command))
-    return [command[place]] if place < len(command) and command[place] > NO_LEASE else []
 
 
 def scans_of(command: Command) -> list[tuple[bytes, bytes, int, bool]]:

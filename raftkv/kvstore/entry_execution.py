@@ -18,8 +18,8 @@ from raftkv.kvstore import digest
 from raftkv.kvstore.account_changes import FREED_REVISION, AccountExecution
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import NODE_AUTHOR, Author, AuthorRuns, RevisionAuthors, Signature
+from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
-    ACCOUNT_CODES,
     COMPACT,
     COMPACTED,
     DELETE,

@@ -10,19 +10,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.kvstore.command_table import ROWS
 from raftkv.kvstore.commands import (
-    ACCOUNT_CODES,
     ANY,
     COMPLETE,
-    DELETE_RANGE,
     FENCED,
-    GET,
-    GRANT,
     INCREMENT,
     PUT,
     RANGE,
     SESSION,
-    SET_ALARM,
     SET_FEATURE_LEVEL,
     TXN,
     Command,
@@ -35,31 +31,33 @@ STORAGE_LEVEL: Final = 4  #: the first one that revision ad3ab6f does not suppor
 HIGHEST_LEVEL: Final = 4  #: the highest level that this program implements
 ANNOUNCED_LEVEL: Final = 4  #: the highest level that nodes announce: one that is complete
 
-_LENGTHS: Final = {GRANT: 3, INCREMENT: 4, DELETE_RANGE: 4}  # of these commands at level 0
-
 
 def level_of(command: Command) -> int:
-    """Return the feature level that a well-formed command needs."""
+    """Return the feature level that a well-formed command needs: that of its row, or of the values that it has.
+
+    :raises ValueError: its code is unknown.
+    """
     code = command[0]
     if code in (SESSION, FENCED):
         return level_of(command[4])
-    if code == PUT:
-        return int(command[3] is None)
+    row = ROWS[code]
+    level = row.level
+    for place, field_level in row.field_levels:
+        if place < len(command) and field_level > level:
+            level = field_level
     if code == TXN:
-        return int(len(command) > 5 or any(map(_needs_level_1, (*command[3], *command[4]))))
-    if code in ACCOUNT_CODES:
-        return ACCOUNTS_LEVEL
-    if code == SET_FEATURE_LEVEL:
-        return max(int(command[1]), 1)
-    return int(code == SET_ALARM or len(command) > _LENGTHS.get(code, len(command)))
+        return max((level, *map(_level_of_operation, (*command[3], *command[4]))))
+    if code == PUT and command[3] is None:
+        return max(level, 1)
+    return max(level, int(command[1])) if code == SET_FEATURE_LEVEL else level
 
 
-def _needs_level_1(operation: Operation) -> bool:
+def _level_of_operation(operation: Operation) -> int:
     code = operation[0]
     if code == PUT:
-        return operation[3] is None or (len(operation) > 4 and operation[4] != ANY)
-    if code == GET:
-        return False
-    if code == RANGE:
-        return bool(operation[5] & COMPLETE)
-    return code == INCREMENT or level_of(operation) > 0
+        if len(operation) == 4 and operation[3] is not None:  # without options, as in bulk loads
+            return 0
+        needs_level_1 = len(operation) > 4 and operation[4] != ANY
+    else:
+        needs_level_1 = code == INCREMENT or (code == RANGE and bool(operation[5] & COMPLETE))
+    return level_of(operation) or int(needs_level_1)

@@ -10,6 +10,7 @@ key changes. So each holder has a greater token than the previous ones, and than
 from __future__ import annotations
 
 from raftkv.kvstore.callers import ANONYMOUS_USER, Author
+from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import (
     DELETE,
     LEASE_EXISTS,
@@ -21,7 +22,6 @@ from raftkv.kvstore.commands import (
     PRECONDITION_FAILED,
     Command,
     Result,
-    leases_of,
 )
 from raftkv.kvstore.leases import GRANTED, OF_KEY, OF_LOCK, Leases
 from raftkv.kvstore.locks import Locks, Ticket

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE_USER
+from raftkv.kvstore.command_table import ROWS, SINGLE_KEY_CODES
 from raftkv.kvstore.commands import DELETE_RANGE, FENCED, OK, RANGE, SESSION, TXN, Command, Compare, Result
 
 _MARK: Final = b"\xff"
@@ -21,7 +22,6 @@ PREFIX_BYTES: Final = 5
 OWNED_SESSION: Final = b"\xffowner\xff"
 
 _WITHOUT_ACCOUNT: Final = (ANONYMOUS_USER, NODE_USER)
-_WITH_KEY: Final = frozenset((commands.PUT, commands.DELETE, commands.GET, commands.INCREMENT, commands.UNLOCK))
 
 
 class Namespace(NamedTuple):
@@ -73,27 +73,34 @@ def number_of(stored: bytes) -> int:
 
 
 def stored_command(namespace: Namespace, user: int, command: Command) -> Command:
-    """Return a client's command or operation with stored keys and ranges, and in a session of this user."""
+    """Return a client's command or operation with stored keys and ranges, and in a session of this user.
+
+    :raises ValueError: its code is unknown.
+    """
     code = command[0]
-    if code in _WITH_KEY:
+    if code in SINGLE_KEY_CODES:
         key = namespace.key(command[2])
         return command if key is command[2] else (code, 0, key, *command[3:])
     if code == SESSION:
         _, client_id, sequence, fingerprint, inner = command
         client_id = stored_client_id(namespace.number, user, client_id)
         return (SESSION, client_id, sequence, fingerprint, stored_command(namespace, user, inner))
-    if code in (RANGE, DELETE_RANGE):
-        return (code, 0, *namespace.range(command[2], command[3]), *command[4:])
     if code == TXN:
         compares = tuple([_stored_compare(namespace, each) for each in command[2]])
         branches = [tuple([stored_command(namespace, user, each) for each in branch]) for branch in command[3:5]]
         return (TXN, 0, compares, *branches, *command[5:])
+    keys = ROWS[code].keys
+    if not keys:
+        return command
+    stored = list(command)
+    for place, is_range, _ in keys:
+        if is_range:
+            stored[place : place + 2] = namespace.range(command[place], command[place + 1])
+        elif place < len(command):
+            stored[place] = namespace.key(command[place])
     if code == FENCED:
-        return (FENCED, 0, namespace.key(command[2]), command[3], stored_command(namespace, user, command[4]))
-    if code == commands.LOCK:
-        shown = (namespace.key(command[6]), command[7]) if len(command) > 6 else ()
-        return (code, 0, namespace.key(command[2]), *command[3:6], *shown)
-    return command
+        stored[4] = stored_command(namespace, user, command[4])
+    return tuple(stored)
 
 
 def stored_client_id(namespace: int, user: int, client_id: bytes) -> bytes:

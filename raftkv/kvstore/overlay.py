@@ -12,7 +12,8 @@ from itertools import chain, filterfalse, islice
 from typing import Final, Protocol
 
 from raftkv.errors import Fenced
-from raftkv.kvstore.commands import DELETE, INCREMENT, PUT, SESSION, unpack_batch
+from raftkv.kvstore.command_table import SIMPLE_WRITE_CODES
+from raftkv.kvstore.commands import SESSION, unpack_batch
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import OrderedKeys
 
@@ -22,7 +23,6 @@ _LONGEST_RUN_KEYS: Final = 512
 _MAX_GAPS: Final = 16
 _LAYER_KEYS: Final = 340_000  # deletes of ranges do not make a layer larger: its dictionaries would grow at 349,526
 _SWEEP_KEYS: Final = 2048  # deleted keys between two checks whether their range has become sparse
-_SIMPLE_CODES: Final = (PUT, DELETE, INCREMENT)
 
 
 class BaseUnreadable(Fenced):
@@ -194,7 +194,7 @@ class Overlay:
         """Return the keys that the simple commands of an entry will read from the base."""
         try:
             commands = [each[4] if each[0] == SESSION else each for each in unpack_batch(payload)[1]]
-            keys = [each[2] for each in commands if each[0] in _SIMPLE_CODES and type(each[2]) is bytes]
+            keys = [each[2] for each in commands if each[0] in SIMPLE_WRITE_CODES and type(each[2]) is bytes]
         except (ValueError, TypeError, LookupError):
             return []  # a malformed entry is reported when it is applied
         for layer in self.layers:

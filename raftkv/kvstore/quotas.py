@@ -6,11 +6,11 @@ advance which branch a transaction takes, or whether a pending write creates its
 
 from __future__ import annotations
 
-from raftkv.kvstore.commands import INCREMENT, LOCK, PUT, QUOTA_EXCEEDED, Command, Result
+from raftkv.kvstore.command_table import ROWS
+from raftkv.kvstore.commands import LOCK, QUOTA_EXCEEDED, Command, Result
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.transactions import sum_of
 
 
 class Quota:
@@ -23,19 +23,15 @@ class Quota:
 
     def before(self, command: Command) -> Result | None:
         """Return the refusal of a command that is not a transaction, before it is executed."""
-        code = command[0]
-        if code == LOCK and len(command) > 6:
-            # A candidate sets its key when it is elected, which cannot be refused. So it needs the space now.
-            return self._growing(command[6], None, command[7])
-        if code not in (PUT, INCREMENT):
+        row = ROWS[command[0]]
+        if row.new_value is None or (key := row.field(command, "key")) is None:
             return None
-        key, value = command[2:4]
-        record = self._records.get(key)
-        if code == INCREMENT:
-            number = sum_of(record, value)
-            value = None if isinstance(number, tuple) else b"%d" % number
-        elif len(command) > 4 and self._records.mod_revision_against(key, command[4]) is not None:
+        expect = row.field(command, "expect")
+        if expect is not None and self._records.mod_revision_against(key, expect) is not None:
             return None
+        # A candidate sets its key when it is elected, which cannot be refused. So it needs the space now.
+        record = None if command[0] == LOCK else self._records.get(key)
+        value = row.new_value(command, record)
         return None if value is None else self._growing(key, record and record[0], value)
 
     def _growing(self, key: bytes, old: bytes | None, new: bytes) -> Result | None:

@@ -42,10 +42,8 @@ from raftkv.kvstore.commands import (
     MAX_RANGE_BYTES,
     MAX_READ_BYTES,
     NO_LEASE,
-    NOT_A_NUMBER,
     NOT_EQUAL,
     OK,
-    OUT_OF_RANGE,
     PRECONDITION_FAILED,
     PREVIOUS,
     PUT,
@@ -61,6 +59,7 @@ from raftkv.kvstore.commands import (
     Result,
     scans_of,
 )
+from raftkv.kvstore.counters import sum_of
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import OF_KEY
@@ -471,11 +470,6 @@ def _compare(found: Any, operator: int, operand: Any) -> bool:
     return bool(found < operand if operator == LESS else found > operand)
 
 
-_LOWEST: Final = -(2**63)
-_HIGHEST: Final = 2**63 - 1
-_MAX_DIGITS: Final = 19  # of a number of 64 bits
-
-
 def increment(records: Records, leases_and_locks: LeasesAndLocks, command: Command, now_ms: int) -> Result:
     """Execute an ``INCREMENT``. A missing key counts as 0, and a key keeps its lease.
 
@@ -494,20 +488,6 @@ def increment(records: Records, leases_and_locks: LeasesAndLocks, command: Comma
     return (OK, revision, number, lease) if ttl_ms else (OK, revision, number)
 
 
-def sum_of(record: Record | None, by: int) -> int | Result:
-    """Return the sum of a counter and a number, or the result if there is none.
-
-    :raises ValueError: ``by`` is not a number.
-    """
-    if type(by) is not int:
-        raise ValueError(f"not a number: {by!r}")
-    number = 0 if record is None else _number_of(record[0])
-    if number is None:
-        return (NOT_A_NUMBER,)
-    number += by
-    return number if _LOWEST <= number <= _HIGHEST else (OUT_OF_RANGE,)
-
-
 def _lease_of_counter(leases_and_locks: LeasesAndLocks, record: Record | None, ttl_ms: int, now_ms: int) -> int:
     """Return the lease of an incremented key: its present one, or a new one for a new key with a time to live."""
     if type(ttl_ms) is not int or ttl_ms < 0:
@@ -515,14 +495,3 @@ def _lease_of_counter(leases_and_locks: LeasesAndLocks, record: Record | None, t
     if record is not None:
         return record[4]
     return leases_and_locks.begin(ttl_ms, now_ms, OF_KEY) if ttl_ms else NO_LEASE
-
-
-def _number_of(value: bytes) -> int | None:
-    """Return the value as a decimal number; ``None`` for other notations that Python accepts, such as spaces and
-    underscores.
-    """
-    digits = value.removeprefix(b"-")
-    if not digits.isdigit() or len(digits) > _MAX_DIGITS:
-        return None
-    number = int(value)
-    return number if _LOWEST <= number <= _HIGHEST else None

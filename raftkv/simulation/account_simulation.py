@@ -16,6 +16,7 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store, account_commands, commands
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import CONTROL_USER, Caller
+from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, OK, UNAUTHENTICATED
 from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
@@ -177,7 +178,7 @@ class AccountWorkload(ClusterObserver):
         _, _, batch, authors = commands.unpack_payload(entry.payload)
         addresses = [author[2] for author, count in authors for _ in range(count)] or [""] * len(batch)
         for command, address, result in zip(batch, addresses, results, strict=True):
-            if command[0] in commands.ACCOUNT_CODES and result[0] == OK:
+            if command[0] in ACCOUNT_CODES and result[0] == OK:
                 self.counts["account_changes"] += 1
                 self._model.change(command)
             elif address:

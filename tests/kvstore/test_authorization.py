@@ -113,7 +113,7 @@ class RequiredRightsTests(AccountsTestCase):
         for command in samples:
             self.assertIn("forbidden", self.refused(command, nobody))
         for unknown in ((len(samples) + 1, 0, b"k"), transaction([], [], [(99, 0, b"k")])):
-            self.assertIn("forbidden", self.refused(unknown))
+            self.assertRaises(ValueError, self.result, unknown)
 
     def test_b73_old_values(self) -> None:
         """A write that returns an old value needs the right to read, and a fence the right to its lock (B73)."""

@@ -65,7 +65,7 @@ class NeedsRoomTests(SynchronousTestCase):
         self.assertFalse(needs_room([]))
 
     def test_every_command(self) -> None:
-        """Every command is classified, and an unknown one needs space."""
+        """Every command is classified."""
         codes = {
             value
             for name, value in vars(commands).items()
@@ -73,7 +73,6 @@ class NeedsRoomTests(SynchronousTestCase):
             or name in ("REVOKE", "EXPIRE", "EXPIRE_SESSIONS", "LOCK", "UNLOCK")
         }
         self.assertEqual({command[0] for command in (*FRUGAL, *WASTEFUL)}, codes)
-        self.assertTrue(needs_room([(99, 0)]))
 
 
 class LeaderTests(ProposalsTestCase):

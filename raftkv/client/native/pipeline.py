@@ -31,7 +31,8 @@ from raftkv.errors import (
     RequestTimeout,
     Unauthenticated,
 )
-from raftkv.kvstore.commands import DELETE, INCREMENT, OK, PUT, Command, in_session
+from raftkv.kvstore.command_table import SIMPLE_WRITE_CODES
+from raftkv.kvstore.commands import OK, PUT, Command, in_session
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import pack
 from raftkv.protocols.rpc_port.rpc_client import Done, RpcClientProtocol
@@ -41,7 +42,6 @@ _MAX_BYTES: Final = 64 * 1024
 # So many writes are sent before the reactor's turn ends, so that the servers can start. Smaller portions would become
 # smaller log entries, which cost more than the wait.
 _EARLY_WRITES: Final = 96
-_SHORT_RESPONSES: Final = frozenset({PUT, DELETE, INCREMENT})  # a transaction's may fill a message
 
 
 class NativeRequest:
@@ -155,7 +155,7 @@ class CallRequest(NativeRequest):
 
 def may_share(items: tuple[Command, ...]) -> bool:
     """Return whether a write can share a request with others: it is one command with a short response."""
-    return len(items) == 1 and items[0][0] in _SHORT_RESPONSES
+    return len(items) == 1 and items[0][0] in SIMPLE_WRITE_CODES
 
 
 class WriteBatch:

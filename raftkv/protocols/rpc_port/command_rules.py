@@ -14,8 +14,8 @@ from raftkv.errors import BadRequest
 from raftkv.kvstore.account_commands import check_account_command
 from raftkv.kvstore.callers import Caller, CallerRuns
 from raftkv.kvstore.command_checks import NUMBER_LIMIT, CommandChecker, CommandLimits, check_number
+from raftkv.kvstore.command_table import ACCOUNT_CODES, NODE_CODES
 from raftkv.kvstore.commands import (
-    ACCOUNT_CODES,
     EXPIRE,
     EXPIRE_SESSIONS,
     FINGERPRINT_BYTES,
@@ -28,7 +28,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 
 _SESSION_TYPES: Final = (int, bytes, int, bytes, tuple)
-#: Commands that only nodes may send, with the types of their elements.
+#: The types of the elements of commands that only nodes may send, except for changes of the accounts.
 _NODES_TYPES: Final = {
     EXPIRE: (int, int),
     EXPIRE_SESSIONS: (int, int),
@@ -118,7 +118,7 @@ class CommandRules:
         types = tuple(map(type, command))
         if types == _SESSION_TYPES and command[0] == SESSION:
             return self._check_session(command)
-        if types[:1] == (int,) and (types == _NODES_TYPES.get(command[0]) or command[0] in ACCOUNT_CODES):
+        if types[:1] == (int,) and command[0] in NODE_CODES:
             if not from_node:
                 raise BadRequest("clients may not use this command")
             _check_nodes_command(command)
@@ -154,6 +154,8 @@ def _check_nodes_command(command: tuple[Any, ...]) -> None:
     if command[0] in ACCOUNT_CODES:
         check_account_command(command)
         return
+    if tuple(map(type, command)) != _NODES_TYPES.get(command[0]):
+        raise BadRequest("unknown or malformed command")
     code, number = command[:2]
     if code == EXPIRE:
         check_number(number, "limit", lowest=1)

@@ -15,12 +15,11 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.authorization import refusal_of
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Author, Caller
+from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
-    ACCOUNT_CODES,
     ACCOUNT_CONFLICT,
     ADD_TOKEN,
     EXPIRE_TOKENS,
-    FORBIDDEN,
     FREE_NAMESPACE,
     PUT,
     SESSION,
@@ -195,10 +194,7 @@ def _is_mixed(write: PendingWrite) -> bool:
 def _refusal(store: Store, caller: Caller, command: Command, *, is_mixed: bool) -> Result | None:
     if is_mixed and command[0] in _CHANGING_RIGHTS:
         return (ACCOUNT_CONFLICT, "a change of the accounts or the feature level must be a write of its own")
-    try:
-        return refusal_of(store, caller, command)
-    except ValueError:
-        return (FORBIDDEN, f"for the unknown command {command[0]}", "", b"", b"")  # B90
+    return refusal_of(store, caller, command)
 
 
 def _client_results(

@@ -14,26 +14,14 @@ from typing import Final, TypeVar
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
+from raftkv.kvstore.command_table import ACCOUNT_CODES, ROWS
 from raftkv.kvstore.commands import (
-    ACCOUNT_CODES,
-    COMPACT,
-    DELETE,
-    DELETE_RANGE,
-    EXPIRE,
-    EXPIRE_SESSIONS,
-    GET,
-    GRANT,
-    INCREMENT,
     KEEPALIVE,
     LOCK,
     PUT,
-    RANGE,
-    REVOKE,
     SESSION,
-    SET_ALARM,
     SET_FEATURE_LEVEL,
     TXN,
-    UNLOCK,
     innermost,
 )
 from raftkv.kvstore.feature_levels import level_of
@@ -44,14 +32,6 @@ Done = Callable[[Sequence[Result] | RaftKVError], None]
 
 #: Maximum payload of an entry: it must fit into one message between nodes, with its envelope.
 MAX_ENTRY_BYTES: Final = FrameLimits().max_message_bytes - 64 * KIB
-#: Commands that do not make the state larger, besides transactions that consist of them.
-_FRUGAL: Final = frozenset(
-    (
-        *(GET, RANGE, DELETE, DELETE_RANGE, COMPACT, KEEPALIVE, REVOKE, EXPIRE, EXPIRE_SESSIONS, UNLOCK),
-        *(SET_ALARM, SET_FEATURE_LEVEL),
-        *ACCOUNT_CODES,  # small; and operators must be able to log in and to revoke rights (B74)
-    )
-)
 #: Memory of a command besides its keys and values, and of each operation and comparison of a transaction: the array
 #: with its Python objects, the place in a batch, and the response.
 COMMAND_BYTES: Final = 256
@@ -160,8 +140,8 @@ def makes_lease(command: Command) -> bool:
     code = inner[0]
     if code == TXN:
         return any(map(makes_lease, (*inner[3], *inner[4])))
-    with_ttl = {PUT: 7, INCREMENT: 5}
-    return code == GRANT or len(inner) == with_ttl.get(code) or (code == LOCK and not inner[3])
+    row = ROWS[code]
+    return row.holds(row.makes_lease, inner)
 
 
 def makes_ticket(command: Command) -> bool:
@@ -170,16 +150,12 @@ def makes_ticket(command: Command) -> bool:
 
 
 def needs_room(commands: Sequence[Command]) -> bool:
-    """Return whether any of the commands makes the state larger. On a full disk these are rejected (B50).
-
-    Commands that end or delete something are accepted, and so are keepalives: without them, the keys of leases would be
-    deleted.
-    """
+    """Return whether any of the commands makes the state larger. On a full disk these are rejected (B50)."""
     for command in map(innermost, commands):
         if command[0] == TXN:
             if needs_room(command[3]) or needs_room(command[4]):
                 return True
-        elif command[0] not in _FRUGAL:
+        elif ROWS[command[0]].needs_space:
             return True
     return False
 
@@ -198,4 +174,5 @@ def _reads(operation: Command) -> bool:
     code = operation[0]
     if code == TXN:
         return any(map(_reads, (*operation[3], *operation[4])))
-    return code in (GET, RANGE) or (code == DELETE_RANGE and len(operation) > 4)
+    row = ROWS[code]
+    return row.holds(row.returns_records, operation)

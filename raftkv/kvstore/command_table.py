@@ -1,0 +1,331 @@
+"""One row for each command, with all that is decided about it before it is executed.
+
+Rights, namespaces, quotas, feature levels and full disks read these rows, so they need no list of commands. A code
+without a row fails at import. Sessions, fences and transactions have the properties of the commands in them, which the
+readers of this table follow themselves. The simulator's reference store must not use the table, since it checks it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from enum import Enum, auto
+from typing import Any, Final
+
+from raftkv.kvstore import commands
+from raftkv.kvstore.commands import NO_LEASE, TXN, Command, innermost
+from raftkv.kvstore.counters import sum_of
+from raftkv.kvstore.digest import Record
+from raftkv.kvstore.rights import ADMIN, LOCK, OPERATE, READ, WRITE
+
+#: Returns the value that a command gives to its key, from the present record; ``None`` if the value stays.
+NewValue = Callable[[Command, Record | None], bytes | None]
+#: Always, never, or the name of a field: if a command has it, and it is not 0.
+Condition = bool | str
+
+
+class Use(Enum):
+    """Who may send a command."""
+
+    CLIENTS = auto()
+    TRANSACTIONS = auto()  #: only as an operation of a transaction
+    NODES = auto()
+    ACCOUNTS = auto()  #: only nodes, to change accounts and namespaces
+
+
+class Row:
+    """The properties of one command. None has a default, so that none can be forgotten.
+
+    :param fields: the names of the elements after the code. ``ttl_ms[1]``: with this field, it needs feature level 1.
+    :param level: the feature level that it needs without such fields.
+    :param keys: each field with a key or the name of a lock, and the rights that it needs. ``start`` stands for the
+        range from this field to the next one. These fields get the prefix of the caller's namespace.
+    :param cluster_right: the right to the cluster that it needs.
+    :param lease: the field with an existing lease, which the caller must be allowed to use.
+    :param makes_lease: whether it can create a lease, which ``limits.maxLeases`` may refuse.
+    :param returns_records: whether its result has records. It can then fill a message, and needs the right to read.
+    :param needs_space: whether it can make the state larger, so that a full disk refuses it.
+    :param new_value: of the field ``key``, for quotas; required if it writes a key and needs space.
+    :raises ValueError: the properties contradict each other.
+    :ivar keys: for each key or range its position, whether it is a range, and its rights.
+    """
+
+    def __init__(
+        self,
+        fields: str,
+        *,
+        use: Use,
+        level: int,
+        keys: Mapping[str, Sequence[str]],
+        cluster_right: str | None,
+        lease: str | None,
+        makes_lease: Condition,
+        returns_records: Condition,
+        needs_space: bool,
+        new_value: NewValue | None,
+    ) -> None:
+        marked = [field.removesuffix("]").partition("[") for field in fields.split()]
+        self.places: Final = {name: place for place, (name, _, _) in enumerate(marked, 1)}
+        if unknown := {*keys, lease, makes_lease, returns_records} - {*self.places, None, True, False}:
+            raise ValueError(f"({fields}) has no field {unknown.pop()}")
+        if "ns" in self.places and (unlisted := {"key", "name", "start"} & self.places.keys() - keys.keys()):
+            raise ValueError(f"({fields}): the field {unlisted.pop()} is missing in keys")
+        if needs_space and new_value is None and any(WRITE in rights for rights in keys.values()):
+            raise ValueError(f"({fields}) writes a key and needs space, so quotas need its new_value")
+        self.use: Final = use
+        self.level: Final = level
+        self.field_levels: Final = tuple((self.places[name], int(mark)) for name, _, mark in marked if mark)
+        self.keys: Final = tuple((self.places[name], name == "start", tuple(rights)) for name, rights in keys.items())
+        self.cluster_right: Final = cluster_right
+        self.lease: Final = lease
+        self.makes_lease: Final = makes_lease
+        self.returns_records: Final = returns_records
+        self.needs_space: Final = needs_space
+        self.new_value: Final = new_value
+
+    def field(self, command: Command, name: str) -> Any:
+        """Return a field of a command; ``None`` if it is left out, or if this command has no such field."""
+        place = self.places.get(name)
+        return command[place] if place is not None and place < len(command) else None
+
+    def holds(self, condition: Condition, command: Command) -> bool:
+        """Return whether one of this row's conditions holds for a command."""
+        return bool(self.field(command, condition) if type(condition) is str else condition)
+
+
+class Table(dict[int, Row]):
+    """The rows by code. A look-up of an unknown code raises :exc:`ValueError`, so no reader can assume a default (B90).
+
+    :raises ValueError: the rows are not those of the codes.
+    """
+
+    def __init__(self, codes: Collection[int], rows: Mapping[int, Row]) -> None:
+        if differing := set(codes) ^ rows.keys():
+            raise ValueError(f"each command needs a code and a row in the table; one is missing for {differing}")
+        super().__init__(rows)
+
+    def __missing__(self, code: int) -> Row:
+        raise ValueError(f"the table has no command {code!r}")
+
+    def codes(self, is_wanted: Callable[[Row], object]) -> frozenset[int]:
+        """Return the codes of the rows with a property."""
+        return frozenset(code for code, row in self.items() if is_wanted(row))
+
+
+def _around(fields: str, *, keys: Mapping[str, Sequence[str]]) -> Row:
+    """Return the row of a command that contains others."""
+    return Row(
+        fields,
+        use=Use.CLIENTS,
+        level=0,
+        keys=keys,
+        cluster_right=None,
+        lease=None,
+        makes_lease=False,
+        returns_records=False,
+        needs_space=False,
+        new_value=None,
+    )
+
+
+def _for_cluster(fields: str, *, use: Use, level: int, right: str) -> Row:
+    """Return the row of a command without keys and leases.
+
+    It is small, and a full disk accepts it: operators must be able to compact, log in and revoke rights (B74).
+    """
+    return Row(
+        fields,
+        use=use,
+        level=level,
+        keys={},
+        cluster_right=right,
+        lease=None,
+        makes_lease=False,
+        returns_records=False,
+        needs_space=False,
+        new_value=None,
+    )
+
+
+def _incremented(command: Command, record: Record | None) -> bytes | None:
+    number = sum_of(record, command[3])
+    return None if isinstance(number, tuple) else b"%d" % number
+
+
+_ROWS: Final = {
+    commands.PUT: Row(
+        "ns key value expect lease ttl_ms",
+        use=Use.CLIENTS,
+        level=0,
+        keys={"key": (WRITE,)},
+        cluster_right=None,
+        lease="lease",
+        makes_lease="ttl_ms",
+        returns_records=False,
+        needs_space=True,
+        new_value=lambda command, record: command[3],
+    ),
+    commands.DELETE: Row(
+        "ns key expect",
+        use=Use.CLIENTS,
+        level=0,
+        keys={"key": (WRITE,)},
+        cluster_right=None,
+        lease=None,
+        makes_lease=False,
+        returns_records=False,
+        needs_space=False,
+        new_value=None,
+    ),
+    commands.INCREMENT: Row(
+        "ns key by ttl_ms[1]",
+        use=Use.CLIENTS,
+        level=0,
+        keys={"key": (WRITE, READ)},
+        cluster_right=None,
+        lease=None,
+        makes_lease="ttl_ms",
+        returns_records=False,
+        needs_space=True,
+        new_value=_incremented,
+    ),
+    commands.DELETE_RANGE: Row(
+        "ns start end flags[1]",
+        use=Use.CLIENTS,
+        level=0,
+        keys={"start": (WRITE,)},
+        cluster_right=None,
+        lease=None,
+        makes_lease=False,
+        returns_records="flags",
+        needs_space=False,
+        new_value=None,
+    ),
+    commands.GET: Row(
+        "ns key revision",
+        use=Use.TRANSACTIONS,
+        level=0,
+        keys={"key": (READ,)},
+        cluster_right=None,
+        lease=None,
+        makes_lease=False,
+        returns_records=True,
+        needs_space=False,
+        new_value=None,
+    ),
+    commands.RANGE: Row(
+        "ns start end limit flags revision sort_by[1] min_mod max_mod min_create max_create",
+        use=Use.TRANSACTIONS,
+        level=0,
+        keys={"start": (READ,)},
+        cluster_right=None,
+        lease=None,
+        makes_lease=False,
+        returns_records=True,
+        needs_space=False,
+        new_value=None,
+    ),
+    commands.GRANT: Row(
+        "ns ttl_ms chosen_lease[1]",
+        use=Use.CLIENTS,
+        level=0,
+        keys={},
+        cluster_right=None,
+        lease=None,
+        makes_lease=True,
+        returns_records=False,
+        needs_space=True,
+        new_value=None,
+    ),
+    commands.KEEPALIVE: Row(
+        "ns lease",
+        use=Use.CLIENTS,
+        level=0,
+        keys={},
+        cluster_right=None,
+        lease="lease",
+        makes_lease=False,
+        returns_records=False,
+        needs_space=False,  # if a full disk refused it, the keys of the lease would be deleted
+        new_value=None,
+    ),
+    commands.REVOKE: Row(
+        "ns lease",
+        use=Use.CLIENTS,
+        level=0,
+        keys={},
+        cluster_right=None,
+        lease="lease",
+        makes_lease=False,
+        returns_records=False,
+        needs_space=False,
+        new_value=None,
+    ),
+    commands.LOCK: Row(
+        "ns name lease ttl_ms wait_ms key value",
+        use=Use.CLIENTS,
+        level=0,
+        keys={"name": (LOCK,), "key": (WRITE,)},
+        cluster_right=None,
+        lease="lease",
+        makes_lease="ttl_ms",
+        returns_records=False,
+        needs_space=True,
+        new_value=lambda command, record: command[7],
+    ),
+    commands.UNLOCK: Row(
+        "ns name token ticket",
+        use=Use.CLIENTS,
+        level=0,
+        keys={"name": (LOCK,)},
+        cluster_right=None,
+        lease=None,
+        makes_lease=False,
+        returns_records=False,
+        needs_space=False,
+        new_value=None,
+    ),
+    commands.SESSION: _around("client_id sequence fingerprint command", keys={}),
+    commands.FENCED: _around("ns name token command", keys={"name": (LOCK,)}),
+    commands.TXN: _around("ns compares success failure flags[1]", keys={}),
+    commands.COMPACT: _for_cluster("ns revision", use=Use.CLIENTS, level=0, right=OPERATE),
+    commands.EXPIRE: _for_cluster("limit", use=Use.NODES, level=0, right=OPERATE),
+    commands.EXPIRE_SESSIONS: _for_cluster("before_ms", use=Use.NODES, level=0, right=OPERATE),
+    commands.SET_FEATURE_LEVEL: _for_cluster("level", use=Use.NODES, level=1, right=OPERATE),
+    commands.SET_ALARM: _for_cluster("member type active", use=Use.NODES, level=1, right=OPERATE),
+    commands.SET_ROLE: _for_cluster("name rights", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.SET_USER: _for_cluster("name fields", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.ADD_TOKEN: _for_cluster(
+        "hash user roles expires_ms note password_version", use=Use.ACCOUNTS, level=2, right=ADMIN
+    ),
+    commands.SET_NAMESPACE: _for_cluster("name fields force", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.SET_OPEN: _for_cluster("is_open", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.REVOKE_TOKEN: _for_cluster("id", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.EXPIRE_TOKENS: _for_cluster("limit", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.FREE_NAMESPACE: _for_cluster("limit", use=Use.ACCOUNTS, level=2, right=ADMIN),
+}
+ROWS: Final = Table(commands.CODES, _ROWS)
+
+
+def _rights_to_only_key(row: Row) -> tuple[str, ...]:
+    """Return the rights of a command whose only key is its element 2; none for other commands."""
+    return row.keys[0][2] if len(row.keys) == 1 and row.places.get("key") == 2 else ()
+
+
+ACCOUNT_CODES: Final = ROWS.codes(lambda row: row.use is Use.ACCOUNTS)
+NODE_CODES: Final = ROWS.codes(lambda row: row.use in (Use.NODES, Use.ACCOUNTS))
+#: Commands with one key, their element 2.
+SINGLE_KEY_CODES: Final = ROWS.codes(_rights_to_only_key)
+#: Those of them that write the key, and have a short result.
+SIMPLE_WRITE_CODES: Final = ROWS.codes(lambda row: WRITE in _rights_to_only_key(row) and not row.returns_records)
+#: Operations that change nothing.
+READ_CODES: Final = ROWS.codes(lambda row: {rights for _, _, rights in row.keys} == {(READ,)})
+
+
+def leases_of(command: Command) -> list[int]:
+    """Return the existing leases that a command may renew, revoke or attach something to."""
+    command = innermost(command)
+    if command[0] == TXN:
+        return [lease for operation in (*command[3], *command[4]) for lease in leases_of(operation)]
+    row = ROWS[command[0]]
+    lease = row.lease and row.field(command, row.lease)
+    return [lease] if lease and lease > NO_LEASE else []
