@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
+from operator import length_hint
 from typing import Any, Final, cast
 
 import msgpack
@@ -111,15 +112,14 @@ class CommitView:
         while self.overlay.merge_frozen(CHUNK_RECORDS):
             yield b""
         for frozen in self.overlay.frozen_layers():
-            keys = iter(frozen)
-            for records in _portions(frozen.values(), CHUNK_RECORDS):
-                yield pack((CHANGES, list(islice(keys, len(records))), records))
+            for parts in _portions(chain.from_iterable(frozen.items()), 2, CHUNK_RECORDS):
+                yield pack((CHANGES, parts[::2], parts[1::2]))
             yield from mapping_chunks(SIGNS, frozen.signs)
         yield pack(self._sums)
         while self._segments:
             _, segment = self._segments.popleft()  # freeing all compacted ones at the end would be a pause
             is_flat = set(map(type, segment[::3])) == {bytes}
-            for parts in _portions(segment if is_flat else _flattened(segment), 3 * SEGMENT_REVISIONS):
+            for parts in _portions(segment if is_flat else _flattened(segment), 3, SEGMENT_REVISIONS):
                 yield pack((PAST, parts))
         yield from others
 
@@ -131,17 +131,18 @@ class CommitView:
 
 def mapping_chunks(kind: int, numbers: dict[bytes, int]) -> Iterator[bytes]:
     """Yield a mapping as chunks ``(kind, keys, numbers)``."""
-    keys, values = iter(numbers), iter(numbers.values())
-    while portion := list(islice(keys, CHUNK_RECORDS)):
-        yield msgpack.packb((kind, portion, list(islice(values, len(portion)))))
+    for parts in _portions(chain.from_iterable(numbers.items()), 2, CHUNK_RECORDS):
+        yield msgpack.packb((kind, parts[::2], parts[1::2]))
 
 
-def _portions(parts: Iterable[Any], length: int) -> Iterator[list[Any]]:
-    """Yield lists of ``length`` parts; shorter ones if records among the parts have large values."""
+def _portions(parts: Iterable[Any], width: int, rows: int) -> Iterator[list[Any]]:
+    """Yield flat lists of so many rows, each with ``width`` parts; fewer if their keys and values are large."""
     rest = iter(parts)
-    while portion := list(islice(rest, length)):
-        if len(portion) > 1 and sum([len(part[0]) for part in portion if type(part) is tuple]) > 4 * CHUNK_BYTES:
-            yield from _portions(portion, (len(portion) + 3) // 4)
+    while portion := list(islice(rest, rows * width)):
+        size_bytes = sum(map(length_hint, portion[::width]))
+        size_bytes += sum([length_hint(part[0]) for part in portion if type(part) is tuple])
+        if len(portion) > width and size_bytes > 4 * CHUNK_BYTES:
+            yield from _portions(portion, width, (len(portion) // width + 3) // 4)
         else:
             yield portion
 

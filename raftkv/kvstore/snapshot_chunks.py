@@ -61,6 +61,7 @@ CHUNK_BYTES: Final = 256 * 1024  # of keys and values; the record that reaches t
 CHUNK_CHANGES: Final = 1000
 CHUNK_NUMBERS: Final = 4096  # leases, tickets, marks
 CHUNK_ANSWERS: Final = 2048  # of sessions; the session that reaches this limit is the last one of its chunk
+LARGE_CHUNK_BYTES: Final = 4 * 1024 * 1024  # likewise of tickets and sessions; ordinary ones end by their number first
 
 
 def account_tables(accounts: Accounts, leases: Leases) -> list[tuple[DigestedTable[Any, Any], Callable[..., Any]]]:
@@ -213,8 +214,8 @@ class SnapshotView:
             [self.header.pack()],
             self._record_chunks(),
             self._history_chunks(),
-            _number_chunks(LEASES, self._leases),
-            _number_chunks(TICKETS, self._tickets),
+            self._lease_chunks(),
+            self._ticket_chunks(),
             self._mark_chunks(),
             self._session_chunks(),
             self._account_chunks(),
@@ -281,6 +282,22 @@ class SnapshotView:
         while authors := list(islice(self._authors, CHUNK_CHANGES)):
             yield pack((AUTHORS, authors))
 
+    def _lease_chunks(self) -> Iterator[bytes]:
+        while leases := list(islice(self._leases, CHUNK_NUMBERS)):
+            yield msgpack.packb((LEASES, 0, leases))
+
+    def _ticket_chunks(self) -> Iterator[bytes]:
+        tickets: list[PackedTicket] = []
+        chunk_bytes = 0
+        for ticket in self._tickets:
+            tickets.append(ticket)
+            chunk_bytes += len(ticket[1]) + len(ticket[6]) + len(ticket[7])
+            if chunk_bytes >= LARGE_CHUNK_BYTES or len(tickets) == CHUNK_NUMBERS:
+                yield msgpack.packb((TICKETS, 0, tickets))
+                tickets, chunk_bytes = [], 0
+        if tickets:
+            yield msgpack.packb((TICKETS, 0, tickets))
+
     def _mark_chunks(self) -> Iterator[bytes]:
         if self._marks:
             yield msgpack.packb((MARKS, self._marks))
@@ -288,17 +305,13 @@ class SnapshotView:
     def _session_chunks(self) -> Iterator[bytes]:
         pack = msgpack.Packer().pack
         sessions: list[PackedSession] = []
-        answers = 0
+        answers = chunk_bytes = 0
         for session in self._sessions:
             sessions.append(session)
             answers += 1 + len(session[2])
-            if answers >= CHUNK_ANSWERS:
+            chunk_bytes += sum([len(kept) for _, kept in session[2]])
+            if answers >= CHUNK_ANSWERS or chunk_bytes >= LARGE_CHUNK_BYTES:
                 yield pack((SESSIONS, sessions))
-                sessions, answers = [], 0
+                sessions, answers, chunk_bytes = [], 0, 0
         if sessions:
             yield pack((SESSIONS, sessions))
-
-
-def _number_chunks(kind: int, numbered: Iterator[tuple[Any, ...]]) -> Iterator[bytes]:
-    while portion := list(islice(numbered, CHUNK_NUMBERS)):
-        yield msgpack.packb((kind, 0, portion))
