@@ -79,7 +79,7 @@ class TicketsTests(SynchronousTestCase):
         for command, done in submitted:
             done(self.apply(command))
 
-    def fail(self, error: RaftKVError) -> None:  # type: ignore[override]
+    def reject(self, error: RaftKVError) -> None:
         """Answer what was submitted with an error."""
         submitted, self.submitted = self.submitted, []
         for _, done in submitted:
@@ -118,7 +118,7 @@ class TicketsTests(SynchronousTestCase):
     def test_error_of_the_write(self) -> None:
         """An error of the write is passed on unchanged."""
         answers, _ = self.acquire(lock(b"l", ttl_ms=5_000, wait_ms=10_000))
-        self.fail(OutcomeUnknown())
+        self.reject(OutcomeUnknown())
         self.assertIsInstance(answers[0], OutcomeUnknown)
 
     def test_node_that_lags_behind(self) -> None:
@@ -191,7 +191,7 @@ class TicketsTests(SynchronousTestCase):
         _, give_up = self.waiting()
         give_up()
         for _ in range(3):
-            self.fail(NoLeader())
+            self.reject(NoLeader())
             self.assertEqual(self.submitted, [])
             self.lock_waiters.tick()
         self.commit()
@@ -203,7 +203,7 @@ class TicketsTests(SynchronousTestCase):
         """There is nothing to give up if the wait has ended meanwhile."""
         _, give_up = self.waiting()
         give_up()
-        self.fail(NoLeader())
+        self.reject(NoLeader())
         self.now_ms = 10_000
         self.apply(expire(9))
         self.lock_waiters.tick()
@@ -216,6 +216,85 @@ class TicketsTests(SynchronousTestCase):
         self.confirm()
         give_up()
         self.assertEqual((len(answers), self.submitted), (1, []))
+
+    def shared_requests(self) -> list[Command]:
+        """Return requests whose ticket the client can reach through another node."""
+        ((_, lease),) = self.apply(grant(60_000))
+        return [lock(b"l", lease=lease, wait_ms=10_000), in_session(b"c", 1, lock(b"l", ttl_ms=5_000, wait_ms=10_000))]
+
+    def test_late_cancellation_keeps_the_lock(self) -> None:
+        """A cancellation that is applied after the lock was acquired does not release it, if another node may have
+        reported it."""
+        for command in self.shared_requests():
+            _, give_up = self.waiting(command)
+            give_up()
+            self.apply(unlock(b"l"))
+            held = self.store.lock(b"l")
+            for _ in range(2):
+                self.commit()
+                self.confirm()
+                self.lock_waiters.tick()
+            self.assertIsNotNone(held)
+            self.assertEqual((self.store.lock(b"l"), self.submitted, self.barriers), (held, [], []))
+
+    def test_late_cancellation_of_a_private_request(self) -> None:
+        """Without a session and a lease, only this node could report the lock, so it is released."""
+        _, give_up = self.waiting()
+        give_up()
+        self.apply(unlock(b"l"))
+        self.commit()
+        self.assertIsNone(self.store.lock(b"l"))
+
+    def test_cancellation_after_a_change_of_holder(self) -> None:
+        """A request that still waits leaves the queue, although the lock has changed hands meanwhile."""
+        for command in self.shared_requests():
+            self.apply(lock(b"l", ttl_ms=60_000, wait_ms=10_000))
+            _, give_up = self.waiting(command)
+            give_up()
+            self.apply(unlock(b"l"))
+            self.commit()
+            self.commit()
+            self.assertEqual(self.store.ticket_count, 1)
+
+    def test_cancellation_on_a_node_that_lags(self) -> None:
+        """A node that has not applied the request yet catches up before it cancels it."""
+        _, give_up = self.acquire(self.shared_requests()[0])
+        give_up()
+        command, done = self.submitted.pop()
+        done([(OK, 0, 2, 3)])
+        self.assertEqual(self.submitted, [])
+        self.apply(command)
+        self.confirm()
+        self.commit()
+        self.assertEqual(self.store.ticket_count, 1)
+
+    def test_cancelled_repeat_keeps_the_lock(self) -> None:
+        """A client that holds a lock, asks again with its lease and disconnects, still holds it."""
+        self.apply(grant(60_000), lock(b"m", lease=2))
+        _, give_up = self.acquire(lock(b"m", lease=2))
+        give_up()
+        self.commit()
+        self.commit()
+        self.assertIsNotNone(self.store.lock(b"m"))
+
+    def test_retried_cancellation_spares_a_repeat(self) -> None:
+        """A cancellation is not retried after the client has repeated its request on this node."""
+        command = self.shared_requests()[0]
+        _, give_up = self.waiting(command)
+        give_up()
+        self.reject(NoLeader())
+        self.waiting(command)
+        self.lock_waiters.tick()
+        self.assertEqual(self.submitted, [])
+
+    def test_timeout_after_the_lock_was_acquired(self) -> None:
+        """A wait that times out does not report that the lock was not acquired, if its lease holds it."""
+        answers, _ = self.waiting(self.shared_requests()[0])
+        self.now_seconds = 10 + PATIENCE_SECONDS
+        self.lock_waiters.tick()
+        self.apply(unlock(b"l"))
+        self.commit()
+        self.assertEqual((answers[0].outcome, self.store.ticket_count), ("unknown", 1))
 
     def test_own_clock(self) -> None:
         """A wait is ended some seconds after its deadline, regardless of the cluster's time."""
@@ -233,7 +312,7 @@ class TicketsTests(SynchronousTestCase):
         answers, _ = self.waiting()
         self.now_seconds = 10 + PATIENCE_SECONDS
         self.lock_waiters.tick()
-        self.fail(NoLeader())
+        self.reject(NoLeader())
         (error,) = answers
         self.assertIsInstance(error, RequestTimeout)
         self.assertEqual(error.outcome, "unknown")
@@ -267,7 +346,7 @@ class TicketsTests(SynchronousTestCase):
         self.submitted, rest = self.submitted[:1], self.submitted[1:]
         self.commit()
         self.submitted = rest
-        self.fail(NoLeader())
+        self.reject(NoLeader())
         self.assertIsInstance(first[0], ShuttingDown)
         self.assertIsInstance(second[0], OutcomeUnknown)
         late, _ = self.acquire(lock(b"l", ttl_ms=5_000))
@@ -389,6 +468,23 @@ class TrioTests(TrioTestCase):
         self.until(lambda: self.replica(self.leader).state().ticket_count == 2)
         give_up()
         self.until(lambda: self.replica(self.leader).state().ticket_count == 1)
+
+    def test_repeat_on_another_node(self) -> None:
+        """A node that was cut off does not release the lock that its client has acquired through another node."""
+        token, away = self.hold(), self.others[0]
+        granted = self.write(self.leader, grant(3_600_000))
+        self.until(lambda: granted)
+        command = lock(b"l", lease=granted[0][0][1], wait_ms=2_000)
+        first, _ = self.acquire(away, in_session(b"c", 1, command))
+        self.run_for(0.5)
+        self.cluster.network.partition([away], [self.leader, self.others[1]])
+        second, _ = self.acquire(self.leader, in_session(b"c", 2, command))
+        self.write(self.leader, unlock(b"l", token=token))
+        self.until(lambda: first and second)
+        self.cluster.network.heal()
+        self.run_for(5)
+        holder = self.replica(self.leader).state().lock(b"l")
+        self.assertEqual((first[0].outcome, holder and holder.token), ("unknown", second[0][1]))
 
     def test_holder_that_was_paused(self) -> None:
         """A client that was paused past its lease cannot write with its token, through any node (B62)."""

@@ -2,7 +2,8 @@
 
 The queue of a lock is part of the replicated state, so a wait continues after a change of leader. It ends when the
 local state says so. This module detects that, confirms with the leader that the lock has not been lost again (B62), and
-removes requests from the queue whose clients have gone.
+removes requests from the queue whose clients have gone. Such a removal may be late by any time, so it never releases a
+lock that another node may have reported.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from raftkv.errors import OutcomeUnknown, RaftKVError, RequestTimeout, ShuttingD
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller
-from raftkv.kvstore.commands import FENCED, LEASE_NOT_FOUND, LOCK_HELD, OK, SESSION, unlock
+from raftkv.kvstore.commands import FENCED, LEASE_NOT_FOUND, LOCK_HELD, LOCK_NOT_HELD, OK, SESSION, unlock
 from raftkv.raft.ready import SoftState
 
 Done = Callable[[Result | RaftKVError], None]
+Left = Callable[[RaftKVError | None], None]
 Submit = Callable[..., None]
 Barrier = Callable[[Consistency, Callable[[RaftKVError | None], None]], None]
 
@@ -49,6 +51,11 @@ class _Request:
         self.done: Done | None = done
         self.arrived = arrived
         self.ticket = 0
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether a request to another node can get the same ticket."""
+        return self.in_session or bool(self.lease)
 
 
 class LockWaiters:
@@ -108,8 +115,8 @@ class LockWaiters:
         if status == OK:
             request.ticket = result[3]
         if status != OK or token:
-            if status == OK and request.done is None and not request.in_session:
-                self._leave(request)  # the token is lost; in a session, a repeated request returns it
+            if status == OK and request.done is None and not request.is_repeatable:
+                self._leave(request)  # the token is lost
             self._finish(request, result)
         elif request.done is None:
             self._leave(request)
@@ -200,9 +207,8 @@ class LockWaiters:
             if not is_asking:
                 self._confirm(ticket)
         leaving, self._leaving = self._leaving, {}
-        for ticket, request in leaving.items():
-            if self._store().ticket(ticket) is not None:
-                self._unlock(request)
+        for request in leaving.values():
+            self._leave(request)
         now = self._seconds()
         while self._deadlines and (self._deadlines[0][0] <= now or self._deadlines[0][2].done is None):
             request = heapq.heappop(self._deadlines)[2]
@@ -242,27 +248,59 @@ class LockWaiters:
         else:
             self._unconfirmed.pop(request.ticket, None)
 
-    def _leave(self, request: _Request, left: Callable[[RaftKVError | None], None] = lambda _: None) -> None:
-        """Leave the queue, or release the lock, unless another request has the same ticket."""
-        if request.ticket in self._waiting:
-            left(None)
-        else:
-            self._unlock(request, left)
+    def _leave(self, request: _Request, left: Left = lambda _: None) -> None:
+        """Give up the ticket of a request, unless another request on this node has it too.
 
-    def _unlock(self, request: _Request, left: Callable[[RaftKVError | None], None] = lambda _: None) -> None:
-        """Give up a ticket in the name of the node, since the client may have lost its right."""
-        ticket = request.ticket
+        The client of a repeatable request may have acquired the lock through another node. So its ticket is removed
+        only while it waits: the command names the token of another holder, and is refused if the holder has changed.
+
+        :param left: called with an error if the ticket may remain.
+        """
+        store = self._store()
+        found = store.ticket(request.ticket)
+        if request.ticket in self._waiting or (found is None and store.last_number >= request.ticket):
+            left(None)
+        elif not request.is_repeatable:
+            self._unlock(request, 0, left)
+        elif found is not None and found.token:
+            left(OutcomeUnknown("the request has acquired the lock in the meantime; a repeat returns it"))
+        elif found is not None and (token := self._holder(request)):
+            self._unlock(request, token, left)
+        else:
+            self._catch_up_and_leave(request, left)
+
+    def _catch_up_and_leave(self, request: _Request, left: Left) -> None:
+        def readable(error: RaftKVError | None) -> None:
+            if error is None:
+                self._leave(request, left)
+            else:
+                self._leave_later(request, left, error)
+
+        self._barrier("linearizable", readable)
+
+    def _unlock(self, request: _Request, token: int, left: Left) -> None:
+        """Remove a ticket in the name of the node, since the client may have lost its right.
+
+        :param token: that must hold the lock; 0 for no condition.
+        """
 
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
-            error = outcome if isinstance(outcome, RaftKVError) else None
-            if error is not None:
-                self._leaving[ticket] = request  # the next tick tries again
-                self._log.debug("ticket {index} for a lock is given up later: {reason}", index=ticket, reason=error)
-            left(error)
+            if isinstance(outcome, RaftKVError):
+                self._leave_later(request, left, outcome)
+            elif not token or outcome[0][0] != LOCK_NOT_HELD:
+                left(None)
+            elif self._holder(request) != token:
+                self._leave(request, left)  # at once: a busy lock changes hands within milliseconds
+            else:
+                self._catch_up_and_leave(request, left)
 
-        self._submit(
-            (unlock(request.name, ticket=ticket),), answered, caller=NODE._replace(namespace=request.namespace)
-        )
+        command = unlock(request.name, token=token, ticket=request.ticket)
+        self._submit((command,), answered, caller=NODE._replace(namespace=request.namespace))
+
+    def _leave_later(self, request: _Request, left: Left, error: RaftKVError) -> None:
+        self._leaving[request.ticket] = request  # the next tick tries again
+        self._log.debug("ticket {index} for a lock is given up later: {reason}", index=request.ticket, reason=error)
+        left(error)
 
     # -- stopping ------------------------------------------------------------------------------------------------
 
