@@ -46,7 +46,7 @@ from raftkv.persistence.worker import ThreadWorker
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.server.snapshots import snapshotter
+from raftkv.server.snapshots import state_store
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 
@@ -129,7 +129,7 @@ LIMITS: Final = Limits(max_batch_commands=COMMANDS_PER_ENTRY, request_timeout_se
 
 def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica, LocalDisk]:
     """Create a node in a folder, as :mod:`raftkv.composition` does, and read its data."""
-    snapshotter.Restorer = WatchedRestorer  # type: ignore[attr-defined]
+    state_store.Restorer = WatchedRestorer  # type: ignore[attr-defined]
     config = NodeConfig(
         node_id="alone",
         data_dir=str(folder),

@@ -46,6 +46,7 @@ from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft import RaftNode, RaftSettings
 from raftkv.raft.log import SPARE_CACHE_DIVISOR
 from raftkv.raft.messages import SnapshotMeta
+from raftkv.server.background_work import BackgroundWork
 from raftkv.server.disk_space import DiskSpaceMonitor, look
 from raftkv.server.driver import Driver
 from raftkv.server.environment import Environment
@@ -63,11 +64,13 @@ from raftkv.server.requests.level_changes import LevelChanges
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.server.requests.proposals import ClusterClock, Proposals
 from raftkv.server.requests.read_barriers import Reads, StateAge
-from raftkv.server.snapshots.engine_snapshotter import EngineSnapshotter
+from raftkv.server.snapshots.engine_state_store import EngineStateStore
+from raftkv.server.snapshots.engine_upkeep import EngineUpkeep
 from raftkv.server.snapshots.log_archiver import Archiver, ArchiveSettings
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink, SnapshotSource
 from raftkv.server.snapshots.snapshotter import SnapshotSettings, Snapshotter
+from raftkv.server.snapshots.state_store import FileStateStore
 from raftkv.server.state.encryption_level import EncryptionLevel
 from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.leader_tasks import AccountCleanup, Compaction, LeaseExpiry, SessionExpiry
@@ -123,21 +126,13 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     snapshots = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=environment.unreadable, keyring=keyring)
     snapshots.clean()
     saved = SavedStates(disk, snapshots)
-    make_snapshotter: Callable[..., Snapshotter] = partial(Snapshotter, directory=snapshots)
     if meta.engine not in ("memory", config.engine):
         _log.info("{setting} has changed: a snapshot replaces {what}'s files", setting="raft.engine", what=meta.engine)
         saved.end_engine(meta, environment.engine(meta.engine).engine, environment.make_id())
         keyring.report(COMMIT_FOLDER, ())
+    engine_environment = None
     if config.engine != "memory":
-        make_snapshotter = partial(
-            EngineSnapshotter,
-            environment.engine(config.engine),
-            saved=saved,
-            cluster_id=meta.cluster_id,
-            overlay_bytes=config.engine_overlay_bytes,
-            make_id=environment.make_id,
-            quarantine=lambda: quarantine.state_lost(),
-        )
+        engine_environment = environment.engine(config.engine)  # fails before the directory changes
         saved.begin_engine(meta, config.engine)
     segment_bytes = environment.log_settings.segment_bytes
     reserve = DiskReserve(disk, size_bytes=config.disk_reserve_bytes, segment_bytes=segment_bytes)
@@ -188,24 +183,41 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         joined=joined is not None and not joined.is_founder,
         lost_term=recovered.lost_term,
     )
-    snapshotter = make_snapshotter(
+    background_work = BackgroundWork(clock)
+    snapshot_settings = SnapshotSettings(
+        interval_seconds=config.snapshot_interval_seconds,
+        threshold_bytes=config.snapshot_threshold_bytes,
+        trailing_entries=environment.trailing_entries,
+        relief_bytes=segment_bytes // 8,
+    )
+    engine = None
+    if engine_environment is not None:
+        engine = EngineStateStore(
+            engine_environment,
+            saved=saved,
+            node_id=config.node_id,
+            cluster_id=meta.cluster_id,
+            calls=calls,
+            clock=clock,
+            background_work=background_work,
+            make_id=environment.make_id,
+            retry_seconds=snapshot_settings.retry_seconds,
+            fatal=fail,
+        )
+    snapshotter = Snapshotter(
         node=raft,
         state_machine=lambda: state_machine,
         storage=storage,
+        states=engine or FileStateStore(snapshots, calls=calls, clock=clock, max_kept=config.max_snapshots),
         calls=calls,
         clock=clock,
-        settings=SnapshotSettings(
-            interval_seconds=config.snapshot_interval_seconds,
-            threshold_bytes=config.snapshot_threshold_bytes,
-            max_snapshots=config.max_snapshots,
-            trailing_entries=environment.trailing_entries,
-            relief_bytes=segment_bytes // 8,
-        ),
+        background_work=background_work,
+        settings=snapshot_settings,
         fatal=fail,
         is_trusted=is_trusted,
         compaction_limit=lambda index: index if archiver is None else archiver.compaction_limit(index),
     )
-    export = snapshotter.export if isinstance(snapshotter, EngineSnapshotter) else None
+    export = snapshotter.export if engine else None
     archiver = None
     if environment.archive is not None:
         archiver = Archiver(
@@ -397,6 +409,14 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         fatal=fail,
         election_ticks=election_ticks,
     )
+    upkeep = engine and EngineUpkeep(
+        node=raft,
+        state_machine=state_machine,
+        snapshotter=snapshotter,
+        engine=engine,
+        overlay_bytes=config.engine_overlay_bytes,
+        quarantine=quarantine.state_lost,
+    )
     space = DiskSpaceMonitor(
         node=raft,
         calls=calls,
@@ -406,7 +426,7 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         segment_bytes=segment_bytes,
         batch_bytes=environment.log_settings.max_batch_bytes,
         snapshot_in_progress=lambda: snapshotter.is_writing,
-        is_overlay_full=snapshotter.is_overlay_full,
+        is_overlay_full=upkeep.is_overlay_full if upkeep else bool,
         snapshot_bytes=lambda: snapshotter.expected_bytes,
         snapshot_lacks_room=lambda: snapshotter.lacked_room,
         free_disk_space=snapshotter.free_disk_space,
@@ -505,9 +525,8 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         EncryptionLevel(node=raft, store=store, proposals=proposals, keyring=keyring, election_ticks=election_ticks),
     ):
         driver.add_participant(participant)
-    if isinstance(snapshotter, EngineSnapshotter):
-        driver.add_participant(snapshotter)
-        state_machine.on_unreadable(snapshotter.apply_failed)
+    if upkeep:
+        driver.add_participant(upkeep)
     driver.in_each_turn(space.check_log_room)
     driver.on_configuration(removal.check_configuration)
     driver.deliver_reads_to(reads.resolved)

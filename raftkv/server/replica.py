@@ -362,7 +362,7 @@ class Replica(Service):
             **tls,
             "alarms": [*self._alarms(raft), *tls.get("alarms", ())],
             "unreachable": self._parts.reachability.problems(),
-            "engine": {"name": self._config.engine, **self.snapshotter.engine_status()},
+            "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }
@@ -374,7 +374,7 @@ class Replica(Service):
             "disk_full": raft.disk_is_full,
             "cluster_full": raft.cluster_lacks_room,
             "snapshot_failed": self.snapshotter.has_failed,
-            "engine_damaged": self.snapshotter.is_engine_damaged,
+            "engine_damaged": self.snapshotter.states.is_damaged,
             "log_incomplete": raft.may_lack_entries,
             "encryption_key": self._parts.keyring.lacks_key,
             "encryption_delayed": self._parts.keyring.is_delayed,
@@ -547,7 +547,7 @@ class Replica(Service):
             return False, "the node was removed from the cluster"
         if not self.running or self.driver.failure is not None:
             return False, "the node is not running"
-        if self.snapshotter.is_engine_damaged:
+        if self.snapshotter.states.is_damaged:
             return False, "the storage engine is damaged, and the state is being replaced"
         if reason_not_ready := self.quarantine.reason_not_ready():
             return False, reason_not_ready

@@ -110,7 +110,7 @@ class _Checks(ClusterObserver):
         self._cluster.coverage.stopped(name)
 
     def event_processed(self, name: str, replica: Replica) -> None:
-        is_lost = replica.snapshotter.is_engine_damaged and replica.quarantine.is_fenced
+        is_lost = replica.snapshotter.states.is_damaged and replica.quarantine.is_fenced
         self._cluster.safety_checker.states.is_lost[name] = is_lost
         if self._cluster.safety_checker.look(name, replica.state_machine.store):
             self._cluster.coverage.look(name, replica.driver.node)

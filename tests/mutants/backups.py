@@ -11,7 +11,7 @@ BACKUP_FILE = "raftkv/offline/backup_file.py"
 FILES = "raftkv/snapshot/snapshot_directory.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
-ROTA = "raftkv/server/snapshots/snapshotter.py"
+ROTA = "raftkv/server/snapshots/snapshot_schedule.py"
 STORE = "raftkv/kvstore/store.py"
 
 ARCHIVING_TESTS = ("tests.server.test_archiver",)

@@ -84,9 +84,9 @@ MUTANTS = (
         edits=(
             Edit(STORE, "        store._state.applied_index = header.applied_index\n", ""),
             Edit(
-                SNAPSHOTTER,
-                "        if store.applied_index != meta.index:\n",
-                "        if False:\n",
+                "raftkv/server/snapshots/state_store.py",
+                "    if store.applied_index != meta.index:\n",
+                "    if False:\n",
             ),
         ),
         hints=VIEW_TESTS,

@@ -8,7 +8,7 @@ BUCKETS = "raftkv/engine/lmdb_buckets.py"
 DIRECTORY = "raftkv/engine/engine_directory.py"
 LMDB = "raftkv/engine/lmdb_engine.py"
 ROCKSDB = "raftkv/engine/rocksdb_engine.py"
-SNAPSHOTTER = "raftkv/server/snapshots/engine_snapshotter.py"
+SNAPSHOTTER = "raftkv/server/snapshots/snapshotter.py"
 
 LMDB_TABLES = ("tests.engine.test_lmdb_engine",)
 NODES = ("tests.engine.test_engine_nodes",)
@@ -60,7 +60,7 @@ MUTANTS = (
         name="engine-of-only-voter-cuts-log",
         rule="The only voter keeps the log after its snapshot.",
         reference="B113",
-        edits=(Edit(SNAPSHOTTER, "index = min(index, self._snapshot.meta.index if self._snapshot else 0)", "pass"),),
+        edits=(Edit(SNAPSHOTTER, "index = min(index, self.states.fallback_index)", "pass"),),
         hints=NODES,
     ),
 )

@@ -10,7 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore.commands import put
 from raftkv.raft.configuration import Configuration, Member
-from raftkv.server.snapshots.snapshotter import SnapshotSchedule, Snapshotter
+from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
+from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.testing.cluster import ClusterSettings
 from tests.server.trio import NAMES, TrioTestCase
 

@@ -83,7 +83,8 @@ class SnapshotSource:
         return self._calls.run(self._directory.open_newest).addCallbacks(self._opened, self._not_opened)
 
     def _opened(self, reader: SnapshotReader | None) -> ISnapshotFile | None:
-        self._found(0 if reader is None else reader.info.meta.index)
+        if self._export is None:  # an export has replaced a damaged file already
+            self._found(0 if reader is None else reader.info.meta.index)
         return None if reader is None else OpenSnapshot(reader, self._calls)
 
     def _not_opened(self, failure: Failure) -> Failure:

@@ -1,4 +1,4 @@
-"""Takes, restores and removes snapshots, and compacts the log after them.
+"""Decides when the state is saved, and compacts the log after that; a state store does the saving.
 
 The order keeps the data safe: a snapshot is complete on disk before the log is compacted, and the log is compacted
 before older snapshots are removed. :mod:`raftkv.snapshot` has the policy and the files.
@@ -9,101 +9,40 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, ensureDeferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.errors import Conflict, CorruptData, Fenced, InvariantViolation, ShuttingDown, SnapshotFailed
+from raftkv.errors import Conflict, Fenced, InvariantViolation, RaftKVError, ShuttingDown, SnapshotFailed
 from raftkv.interfaces import IStorage
-from raftkv.kvstore import Restorer, Store
+from raftkv.kvstore import Store
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
-from raftkv.server.background_work import BackgroundWork, ProgressLog
+from raftkv.server.background_work import BackgroundWork
+from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
+from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.state.state_machine import StateMachine
-from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
-from raftkv.snapshot.snapshot_policy import SnapshotTurn, compaction_index, snapshot_is_due, turn_of
-from raftkv.snapshot.snapshot_restorer import SnapshotRestorer
-from raftkv.snapshot.snapshot_taker import ChunkSource, SliceSettings, SnapshotTaker
+from raftkv.snapshot.snapshot_policy import compaction_index, snapshot_is_due
 
 DISCARDED_AT_ONCE = 5_000  # records of a replaced store that are freed in one turn: a few milliseconds of work
 _STABLE_LOOK_SECONDS = 0.005  # between two checks whether the log on disk has reached a snapshot's index
 _FORGOTTEN_AT_ONCE = 10_000  # entries of the log in memory that are freed in one turn
 _LAST_SNAPSHOT_SECONDS = 5.0  # maximum time for a snapshot during a stop: some supervisors kill a process after 10 s
-_LAST_SNAPSHOT_KEYS = 1_500_000  # more keys are rarely written in that time; 200,000 take half a second
-
-
-_SHORTEST_WAIT = 0.01  # share of an interval; cluster time may lag slightly behind the clock of the timer
-
-
-class SnapshotSchedule:
-    """Decides when this node may take a snapshot: the members take turns, and the leader is last.
-
-    All members have the same log, so a snapshot would be due on all of them at once, and it costs processor time and
-    disk bandwidth. The schedule needs no messages. Cluster time, which is the same on all nodes, is divided into
-    intervals, and each interval into one turn for each member. While there are no writes, time continues by the local
-    clock. The leader waits until a snapshot has been due for a whole interval, when every other member has had its
-    turn.
-
-    :param seconds: a monotonic clock.
-    :param interval_seconds: in which each member has one turn.
-    """
-
-    def __init__(self, *, node: RaftNode, seconds: Callable[[], float], interval_seconds: float) -> None:
-        self._node = node
-        self._seconds = seconds
-        self._interval_seconds = interval_seconds
-        self._cluster_ms = 0
-        self._seen = seconds()
-        self._was_due = False  # at this node's previous turn
-
-    def seconds_until_turn(self, cluster_time_ms: int) -> float:
-        """Return the time until our next turn.
-
-        :param cluster_time_ms: of the state.
-        """
-        turn, interval = self._turn(), self._interval_seconds
-        if turn.count == 1:
-            return interval
-        wait = turn.seconds_until(now_seconds=self._now(cluster_time_ms), interval_seconds=interval)
-        return max(wait, _SHORTEST_WAIT * interval)
-
-    def may_take(self, cluster_time_ms: int, *, is_due: bool) -> bool:
-        """Return whether to take a snapshot now.
-
-        :param is_due: whether the policy wants one.
-        """
-        turn = self._turn()
-        if turn.count == 1:
-            return is_due
-        if not turn.is_now(now_seconds=self._now(cluster_time_ms), interval_seconds=self._interval_seconds):
-            return False
-        was_due, self._was_due = self._was_due, is_due
-        return is_due and (was_due or self._node.leader != self._node.node_id)
-
-    def _turn(self) -> SnapshotTurn:
-        node = self._node
-        return turn_of(node.node_id, members=node.configuration.members.keys(), leader=node.leader)
-
-    def _now(self, cluster_time_ms: int) -> float:
-        now = self._seconds()
-        if cluster_time_ms != self._cluster_ms:
-            self._cluster_ms, self._seen = cluster_time_ms, now
-        return self._cluster_ms / 1000 + now - self._seen
+_RETRY_SECONDS = 5.0  # after an attempt that lacked space
+_CATCH_UP_SECONDS = 3600.0  # for how long the log after an exported snapshot is kept for followers that need it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotSettings:
-    """When snapshots are taken, and how many are kept.
+    """When snapshots are taken, and how much log is kept.
 
     :ivar interval_seconds: between two checks whether a snapshot is due.
     :ivar threshold_bytes: size of the log since the last snapshot that makes the next one due.
-    :ivar max_snapshots: number of snapshots that are kept.
     :ivar trailing_entries: entries before a snapshot's index that stay in the log, for followers that lag slightly
         behind.
     :ivar relief_bytes: like ``threshold_bytes``, if the disk is full or the node stops.
@@ -111,25 +50,31 @@ class SnapshotSettings:
 
     interval_seconds: float
     threshold_bytes: int
-    max_snapshots: int
     trailing_entries: int = 1024
     relief_bytes: int = 1024 * 1024
 
+    @property
+    def retry_seconds(self) -> float:
+        """The pause after an attempt that lacked space."""
+        return min(_RETRY_SECONDS, self.interval_seconds)
+
 
 class Snapshotter(Service):
-    """The snapshots of one node.
+    """The snapshots of one node. With a storage engine, each of them is a commit.
 
+    :param background_work: frees replaced states and compacted entries; stopped here.
     :param calls: runs blocking functions on the snapshot folder; started and stopped here.
     :param fatal: called with an error after which the node must stop.
     :param is_trusted: returns whether the state is known to be correct. If it is not, no snapshot is taken and the log
         is not compacted.
     :param compaction_limit: returns up to which index the log can be compacted, at most the given one.
+    :ivar states: saves and loads the states.
     :ivar taken: number of snapshots since the start; ``failed`` is the number of failed attempts.
     :ivar has_failed: whether the last attempt failed.
+    :ivar has_given_up: whether it takes no more snapshots, because the node stops.
     """
 
     _log = Logger()
-    _WHAT = "snapshot"
 
     def __init__(
         self,
@@ -137,29 +82,29 @@ class Snapshotter(Service):
         node: RaftNode,
         state_machine: Callable[[], StateMachine],
         storage: IStorage,
-        directory: SnapshotDirectory,
+        states: StateStore,
         calls: BlockingCalls,
         clock: IReactorTime,
+        background_work: BackgroundWork,
         settings: SnapshotSettings,
         fatal: Callable[[BaseException], None],
         is_trusted: Callable[[], bool] = lambda: True,
         compaction_limit: Callable[[int], int] = lambda index: index,
-        slices: SliceSettings | None = None,
     ) -> None:
+        self.states = states
         self.taken = 0
         self.failed = 0
         self.has_failed = False
-        self._covered_apply_seconds = (
-            0.0  # time that the state machine took to apply the entries in the newest snapshot
-        )
-        self._newest_bytes: int | None = None  # size of the newest snapshot; None if unknown
+        self.has_given_up = False
+        self.was_overlay_full = False
+        self._covered_apply_seconds = 0.0  # time that it took to apply the entries in the newest snapshot
         self._lacked_room = False  # for the last snapshot
         self._is_lean = False  # only one snapshot and the log after it are left
         self._relief_seconds = 0.0  # earliest time of the next snapshot because of a full disk
         self._node = node
         self._state_machine = state_machine
         self._storage = storage
-        self._directory = directory
+        self._directory = states.states
         self._calls = calls
         self._clock = clock
         self._settings = settings
@@ -167,20 +112,16 @@ class Snapshotter(Service):
         self._is_trusted = is_trusted
         self._may_forget = compaction_limit
         self._compacted_index = 0  # of the log on disk; the log in memory may follow later
-        self._taker = SnapshotTaker(clock, calls, directory, slices or SliceSettings())
-        slices = slices or SliceSettings()
-        self._restorer = SnapshotRestorer(clock, calls, directory, slices)
-        # Without a state no request can be served, so the first restore needs no pauses.
-        self._first_restorer = SnapshotRestorer(clock, calls, directory, slices.without_pauses())
         self._schedule = SnapshotSchedule(node=node, seconds=clock.seconds, interval_seconds=settings.interval_seconds)
         self._next_look: IDelayedCall | None = None
-        self._background_work = BackgroundWork(clock)
-        self._given_up = False
-        self._waiting: tuple[Deferred[None], IDelayedCall] | None = (
-            None  # a captured state that waits for the log on disk
-        )
+        self._background_work = background_work
+        self._waiting: tuple[Deferred[None], IDelayedCall] | None = None  # a captured state waits for the log on disk
         self._postponed: Deferred[None] | None = None  # a snapshot that waits for the end of a long entry
         self._idle: list[Deferred[None]] = []
+        self._exporting = DeferredLock()
+        self._min_sent_index = 0
+        self._held_index, self._held_until = 0, 0.0
+        self._next_take = self._next_export = 0.0  # the earliest times after a lack of space
 
     # -- life ----------------------------------------------------------------------------------------------------
 
@@ -189,6 +130,7 @@ class Snapshotter(Service):
         super().startService()
         self._calls.start()
         self._look_later()
+        self.states.start()
 
     def _look_later(self) -> None:
         wait = self._schedule.seconds_until_turn(self._state_machine().store.cluster_time_ms)
@@ -214,12 +156,12 @@ class Snapshotter(Service):
         It is cancelled if it takes too long, since the log contains everything. Call it when no more requests are
         served.
         """
-        if self._given_up:
+        if self.has_given_up:
             return
-        self._taker.hurry()
+        self.states.hurry()
         if not self.is_busy:
             is_short = self._storage.log_bytes() < self._settings.relief_bytes
-            if is_short or self._takes_long:
+            if is_short or not self.states.is_quick(self._state_machine().store):
                 return
             self._take_quietly()
         limit = self._clock.callLater(_LAST_SNAPSHOT_SECONDS, self.cancel)
@@ -227,12 +169,9 @@ class Snapshotter(Service):
         if limit.active():
             limit.cancel()
 
-    @property
-    def _takes_long(self) -> bool:
-        return self._state_machine().store.key_count > _LAST_SNAPSHOT_KEYS
-
     async def _stop(self) -> None:
         await self.give_up()
+        await self.states.stop()
         await self._calls.stop()
 
     def give_up(self) -> Deferred[None]:
@@ -241,21 +180,22 @@ class Snapshotter(Service):
         Used for a stop, and at once when the node has failed: its state may then contain entries that are in no log,
         and must not be kept.
         """
-        self._given_up = True
+        self.has_given_up = True
         if self._next_look is not None:
             self._next_look.cancel()
             self._next_look = None
         self._background_work.stop()
         self._stop_waiting()
-        return self._taker.cancel()
+        self.states.give_up()
+        return self.when_idle()
 
     # -- taking --------------------------------------------------------------------------------------------------
 
     def look(self) -> None:
         """Take a snapshot if one is due and it is this node's turn."""
-        state_machine = self._state_machine()
-        if self._given_up or self.is_busy or state_machine.is_restoring or not self._is_trusted():
+        if not self.can_take:
             return
+        state_machine = self._state_machine()
         due = snapshot_is_due(
             log_bytes=self._storage.log_bytes(),
             # Only a successful snapshot ends the alarm, so retry as soon as the disk has space.
@@ -267,17 +207,33 @@ class Snapshotter(Service):
         if self._schedule.may_take(state_machine.store.cluster_time_ms, is_due=due):
             self._take_quietly()
 
+    def take_out_of_turn(self) -> None:
+        """Take a snapshot now, unless one has just failed for lack of space."""
+        if self._clock.seconds() >= self._next_take:
+            self._take_quietly()
+
+    @property
+    def can_take(self) -> bool:
+        """Whether a snapshot could begin now."""
+        return not (self.has_given_up or self.is_busy or self._state_machine().is_restoring) and self._is_trusted()
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether files are being written that compete with the log for space."""
+        return self.is_busy or self.states.is_writing
+
     @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being taken."""
-        return self._taker.is_busy or self._waiting is not None or self._postponed is not None
+        return self.states.is_busy or self._waiting is not None or self._postponed is not None
 
     @property
     def expected_bytes(self) -> int | None:
         """Approximate maximum size of a snapshot of the current state: that of the newest one and of the log since;
         ``None`` if unknown.
         """
-        return None if self._newest_bytes is None else self._newest_bytes + self._storage.log_bytes()
+        size_bytes = self.states.size_bytes
+        return None if size_bytes is None else size_bytes + self._storage.log_bytes()
 
     @property
     def lacked_room(self) -> bool:
@@ -318,7 +274,7 @@ class Snapshotter(Service):
         Called repeatedly while the disk is full. Older snapshots are kept only in case the newest is damaged, and that
         one is verified first.
         """
-        if self._given_up or self.is_busy or not self._is_trusted():
+        if self.has_given_up or self.is_busy or not self._is_trusted():
             return
         if not self._is_lean:
             self.tidy()
@@ -348,7 +304,7 @@ class Snapshotter(Service):
         index = store.applied_index
         term = self._node.term_at(index)
         refused: Deferred[SnapshotInfo] = Deferred()
-        if self._given_up:
+        if self.has_given_up:
             refused.errback(ShuttingDown())
             return refused
         if not self._is_trusted():
@@ -368,11 +324,11 @@ class Snapshotter(Service):
         meta = SnapshotMeta(
             index=index, term=term, configuration=configuration, configuration_index=configuration_index
         )
-        view, revision = self._capture(store), store.revision
+        view, revision = self.states.capture(store), store.revision
         apply_seconds = self._state_machine().apply_seconds
 
         def write(_: None) -> Deferred[SnapshotInfo]:
-            return self._write(view, meta, revision)
+            return self.states.write(view, meta, revision)
 
         def give_up(failure: Failure) -> Failure:
             view.close()
@@ -380,7 +336,7 @@ class Snapshotter(Service):
 
         taking: Deferred[SnapshotInfo] = self._when_stable(index).addCallbacks(write, give_up)
         taking.addCallback(self._took, apply_seconds)
-        return taking.addErrback(self._did_not_take).addBoth(self._ended)
+        return taking.addErrback(self._not_taken).addBoth(self._ended)
 
     def take_postponed(self) -> None:
         """A long entry has ended: take the snapshot that was requested in its middle, if any."""
@@ -390,13 +346,6 @@ class Snapshotter(Service):
 
     def _postponed_ended(self, result: SnapshotInfo | Failure) -> SnapshotInfo | Failure:
         return result if self.is_busy else self._ended(result)
-
-    def _capture(self, store: Store) -> ChunkSource:
-        return store.capture()
-
-    def _write(self, view: Any, meta: SnapshotMeta, revision: int) -> Deferred[SnapshotInfo]:
-        """Write the result of :meth:`_capture`."""
-        return self._taker.take(view, meta, revision)
 
     def _when_stable(self, index: int) -> Deferred[None]:
         stable: Deferred[None] = Deferred()
@@ -423,11 +372,10 @@ class Snapshotter(Service):
     def _took(self, info: SnapshotInfo, apply_seconds: float) -> SnapshotInfo:
         self.taken += 1
         self._covered_apply_seconds = apply_seconds
-        self._newest_bytes = info.size_bytes
         index = info.meta.index
         self._log.info(
             "{node_id}: {what} at index {index}, revision {revision}, {size_bytes} bytes",
-            what=self._WHAT,
+            what=self.states.noun,
             node_id=self._node.node_id,
             index=index,
             revision=info.revision,
@@ -439,6 +387,11 @@ class Snapshotter(Service):
         self.has_failed = self._lacked_room = False
         self.tidy()
         return info
+
+    def _not_taken(self, failure: Failure) -> Failure:
+        if failure.check(SnapshotFailed):
+            self._next_take = self._clock.seconds() + self._settings.retry_seconds
+        return self._did_not_take(failure)
 
     def _did_not_take(self, failure: Failure) -> Failure:
         self.failed += 1
@@ -458,6 +411,73 @@ class Snapshotter(Service):
             return  # the node is stopping, or the state was replaced
         assert failure.value is not None  # for mypy: a failure always holds an exception
         self._fatal(failure.value)
+
+    # -- snapshot files for members, backups and the archive -----------------------------------------------------
+
+    @property
+    def is_only_voter(self) -> bool:
+        """Whether no other member is sure to have the state."""
+        configuration = self._node.configuration
+        return configuration.voters | configuration.outgoing_voters == {self._node.node_id}
+
+    def is_export_due(self, newest: SnapshotInfo | None) -> bool:
+        """Return whether the log after the newest snapshot file is incomplete, or long compared with that file."""
+        index, size_bytes = (newest.meta.index, newest.raw_bytes) if newest else (0, 0)
+        if index >= self._node.snapshot_index or self._exporting.locked or self._clock.seconds() < self._next_export:
+            return False
+        is_long = self._storage.log_bytes_behind(index) >= max(self._settings.threshold_bytes, size_bytes // 4)
+        return is_long or self._is_short or index < self.min_snapshot_index
+
+    def send_at_least(self, index: int) -> None:
+        """Note that a member needs a snapshot with this index or a later one."""
+        self._min_sent_index = index
+
+    def export(self, index: int = 0) -> Deferred[SnapshotInfo]:
+        """Provide a valid snapshot file that the log continues; fails with a :exc:`raftkv.errors.RaftKVError`.
+
+        :param index: an applied entry that it must include.
+        """
+        return self._exporting.run(lambda: ensureDeferred(self._export(index))).addErrback(self._not_exported)
+
+    async def _export(self, index: int) -> SnapshotInfo:
+        index = max(index, self.min_snapshot_index, self._min_sent_index)
+        self._held_index, self._held_until = self.min_snapshot_index, self._clock.seconds() + _CATCH_UP_SECONDS
+        while (info := await self._export_saved(index)) is None:
+            await (self.when_idle() if self.is_busy else self.take(renews=True))
+        self._held_index = info.meta.index
+        return info
+
+    async def _export_saved(self, index: int) -> SnapshotInfo | None:
+        is_written = False
+
+        def may_write() -> None:
+            nonlocal is_written
+            if not self._is_trusted():
+                raise CancelledError("the state is being replaced")
+            if self._clock.seconds() < self._next_export:
+                raise SnapshotFailed("the last snapshot of the engine has failed a moment ago")
+            is_written = True
+
+        try:
+            info = await self.states.export(index, before_writing=may_write)
+        except SnapshotFailed:
+            if is_written:
+                self._next_export = self._clock.seconds() + self._settings.retry_seconds
+                self._did_not_take(Failure())
+            raise
+        if is_written:
+            if self._next_export > self._next_take:  # the last failure was that of an export
+                self.has_failed = self._lacked_room = False
+            self.tidy()
+        return info
+
+    def _not_exported(self, failure: Failure) -> Failure:
+        if failure.check(RaftKVError):
+            return failure
+        self._disk_failed(failure)
+        return Failure(ShuttingDown() if self.has_given_up else Fenced())
+
+    # -- compacting the log --------------------------------------------------------------------------------------
 
     def tidy(self) -> None:
         """Compact the log, then remove superfluous snapshots."""
@@ -481,7 +501,7 @@ class Snapshotter(Service):
             snapshots, only_newest=bool(snapshots) and snapshots[0].key_id == self._directory.keyring.keys.active
         )
         await self._calls.run(self._directory.finish_rotation)
-        if not self._given_up:
+        if not self.has_given_up:
             # Also without entries to remove: an idle log changes its key only now, and removes its empty segment.
             compacted: Deferred[None] = Deferred()
             self._storage.compact(0, partial(compacted.callback, None))
@@ -489,10 +509,12 @@ class Snapshotter(Service):
 
     @property
     def _is_short(self) -> bool:
-        return self._node.disk_is_full or self._lacked_room
+        return self._lacked_room or (self._node.disk_is_full and not self.was_overlay_full)
 
     def _cut_log(self, snapshots: Sequence[SnapshotInfo]) -> None:
-        self._keep(snapshots, only_newest=False)
+        if not self.states.is_replacing:
+            self._keep(snapshots, only_newest=False)
+        self.states.remove_unused(is_trusted=self._is_trusted())
 
     def _keep(self, snapshots: Sequence[SnapshotInfo], *, only_newest: bool) -> None:
         if not self.running or not self._is_trusted():
@@ -501,7 +523,7 @@ class Snapshotter(Service):
         is_short = self._is_short or only_newest
         if not snapshots:
             return
-        kept = 1 if is_short else self._settings.max_snapshots
+        kept = 1 if is_short else self.states.max_kept
         keeps_several = kept > 1
         previous = (snapshots[1].meta.index if len(snapshots) > 1 else 0) if keeps_several else None
         index = compaction_index(
@@ -518,6 +540,13 @@ class Snapshotter(Service):
         self._calls.run(partial(self._directory.prune, kept)).addErrback(self._disk_failed)
 
     def _limit_compaction(self, index: int) -> int:
+        """Return up to which index the log can be compacted, at most ``index``."""
+        if self.is_only_voter and self.states.fallback_index is not None:
+            index = min(index, self.states.fallback_index)
+        if self._clock.seconds() < self._held_until and not self._is_short:
+            # Export and transfer last for several commits. Without this, the follower would need the next snapshot.
+            slowest = min([peer.match_index for peer in self._node.progress().values()], default=index)
+            index = min(index, self._held_index if self._exporting.locked else max(self._held_index, slowest))
         return self._may_forget(index)
 
     def _forget_some(self, index: int) -> bool:
@@ -530,7 +559,7 @@ class Snapshotter(Service):
     def cancel(self) -> None:
         """Give up a snapshot that is being taken."""
         self._stop_waiting()
-        self._taker.cancel()
+        self.states.cancel()
 
     @property
     def min_snapshot_index(self) -> int:
@@ -543,38 +572,8 @@ class Snapshotter(Service):
             raise InvariantViolation(
                 f"the log begins after {self.min_snapshot_index}, the snapshot ends at {meta.index}"
             )
-        return self._calls.run(partial(self._remove_others, meta))
-
-    def _remove_others(self, meta: SnapshotMeta) -> None:
-        self._directory.keep_only(meta)
-
-    # -- overridden for a storage engine -------------------------------------------------------------------------
-
-    @property
-    def is_writing(self) -> bool:
-        """Whether files are being written that compete with the log for space."""
-        return self.is_busy
-
-    @property
-    def is_loading_engine(self) -> bool:
-        """Whether the content of the engine is being replaced, which may take minutes."""
-        return False
-
-    @property
-    def is_engine_damaged(self) -> bool:
-        """Whether the state is lost until it is replaced."""
-        return False
-
-    def is_overlay_full(self) -> bool:
-        """Return whether writes must be refused until a commit succeeds."""
-        return False
-
-    def engine_status(self) -> dict[str, int]:
-        """Return the figures of the engine."""
-        return {}
-
-    def send_at_least(self, index: int) -> None:
-        """Note that a member needs a snapshot with this index or a later one. The newest one has it."""
+        self.cancel()
+        return self.states.keep_only(meta)
 
     # -- restoring -----------------------------------------------------------------------------------------------
 
@@ -582,27 +581,15 @@ class Snapshotter(Service):
         """Read a snapshot into a new store; can be cancelled."""
         # A running snapshot is older than the installed one, and would keep the old state in memory.
         self.cancel()
+        self._min_sent_index = 0
+        is_first = self._state_machine().store.applied_index == 0
+        return self.states.load(meta, is_first=is_first, attempted=self._load_attempted)
 
-        def found(info: SnapshotInfo) -> Deferred[Store]:
-            what = f"restored {{percent}} % of the snapshot at index {meta.index}"
-            self._newest_bytes = info.size_bytes
-            is_first = self._state_machine().store.applied_index == 0
-            restorer = self._first_restorer if is_first else self._restorer
-            return restorer.restore(info, Restorer(), ProgressLog(what, seconds=self._clock.seconds))
-
-        finding: Deferred[SnapshotInfo] = self._calls.run(partial(self._find, meta))
-        return finding.addCallback(found).addCallback(self._check, meta)
-
-    def _find(self, meta: SnapshotMeta) -> SnapshotInfo:
-        for info in self._directory.list():
-            if (info.meta.index, info.meta.term) == (meta.index, meta.term):
-                return info
-        raise CorruptData(f"snapshots at index {meta.index}", 0, "the snapshot that was installed is gone")
-
-    def _check(self, store: Store, meta: SnapshotMeta) -> Store:
-        if store.applied_index != meta.index:
-            raise InvariantViolation(f"the snapshot at index {meta.index} holds the state of {store.applied_index}")
-        return store
+    def _load_attempted(self, failure: Failure | None) -> None:
+        if failure is None:
+            self.has_failed = self._lacked_room = False
+        else:
+            self._did_not_take(failure)
 
     def discard(self, store: Store) -> None:
         """Free a replaced store in steps: a million records at once would block the reactor."""

@@ -100,7 +100,7 @@ class Resync:
             # The cause of the difference persists, so wait longer before each further attempt.
             self._differences = quarantine.repeated_differences
             self._wait_ticks = self._election_ticks * min(_PATIENCE * 2 ** (self._differences - 1), _MAX_BACKOFF)
-        if self._snapshotter.is_loading_engine:
+        if self._snapshotter.states.is_replacing:
             self._wait_ticks = self._election_ticks
         if self._wait_ticks:
             self._wait_ticks -= 1
@@ -121,7 +121,7 @@ class Resync:
             # cluster.
             "compare": self._quarantine.was_replaced,
         }
-        if self._snapshotter.is_engine_damaged:
+        if self._snapshotter.states.is_damaged:
             document["lost"] = True
         self._asking = True
         self._wait_ticks = self._election_ticks
@@ -151,7 +151,7 @@ class Resync:
             and self._snapshotter.min_snapshot_index <= snapshot.index <= self._node.last_applied
             and snapshot.index < self._trusted_index
             and not self._quarantine.was_replaced
-            and not self._snapshotter.is_loading_engine
+            and not self._snapshotter.states.is_replacing
         )
 
     def received(self, snapshot: SnapshotMeta) -> None:

@@ -1,0 +1,146 @@
+"""Keeps a storage engine in order while the node runs: bounds the overlay, prefetches records, and repairs damage.
+
+The only voter of a cluster has no other member to repair its engine from, so it exports snapshots for that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+
+from raftkv.errors import CorruptData, RaftKVError
+from raftkv.kvstore.commit_chunks import overlay_of
+from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
+from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
+from raftkv.raft.node import RaftNode
+from raftkv.server.snapshots.engine_state_store import EngineStateStore
+from raftkv.server.snapshots.snapshotter import Snapshotter
+from raftkv.server.state.state_machine import StateMachine
+
+_PREFETCHED_ENTRIES: Final = 32
+_THROTTLE_SECONDS: Final = 4.0  # the free part of a nearly full overlay would last so long at the allowed rate
+_MAX_PAUSE_SECONDS: Final = 0.25
+
+
+class EngineUpkeep:
+    """A participant of the driver, on a node with an engine.
+
+    :param overlay_bytes: the limit of the overlay.
+    :param quarantine: stops serving the state, and fetches that of another member.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        *,
+        node: RaftNode,
+        state_machine: StateMachine,
+        snapshotter: Snapshotter,
+        engine: EngineStateStore,
+        overlay_bytes: int,
+        quarantine: Callable[[], None],
+    ) -> None:
+        self._node = node
+        self._state_machine = state_machine
+        self._snapshotter = snapshotter
+        self._engine = engine
+        self._overlay_bytes = overlay_bytes
+        self._quarantine = quarantine
+        self._feature_level = 0  # at the last tick
+        self._free_bytes = overlay_bytes  # of the overlay, after the last slice of entries
+        state_machine.throttle = self._throttle
+        # The entry was partly applied, so no request may see the state.
+        state_machine.on_unreadable(lambda error: engine.read_failed(error.__context__ or error))
+        engine.on_damage(self._damaged)
+
+    def soft_state_changed(self, state: object) -> None:
+        """Nothing to do."""
+
+    def appended(self, entries: Sequence[Entry]) -> None:
+        """Prefetch the records of entries that are applied soon."""
+        store = self._state_machine.store
+        for entry in entries:
+            if entry.kind is EntryKind.COMMANDS and entry.index <= store.applied_index + _PREFETCHED_ENTRIES:
+                self._engine.jobs.prefetch(overlay_of(store), entry.payload)
+
+    def tick(self) -> None:
+        """Commit a large overlay, and take care of the snapshot of the only voter."""
+        engine, snapshotter = self._engine, self._snapshotter
+        self._note_level(self._state_machine.store.feature_level)
+        if engine.damage is not None and snapshotter.is_only_voter and not engine.is_replacing:
+            ensureDeferred(self._rebuild(engine.damage)).addErrback(engine.disk_failed)
+        if not snapshotter.can_take:
+            return
+        if snapshotter.is_only_voter and snapshotter.is_export_due(engine.snapshot):
+            # Its failures are logged, and a later tick repeats it.
+            snapshotter.export(self._node.snapshot_index).addErrback(lambda failure: failure.trap(RaftKVError))
+        if overlay_of(self._state_machine.store).size_bytes >= self._overlay_bytes // 2:
+            snapshotter.take_out_of_turn()
+
+    def _note_level(self, level: int) -> None:
+        if self._feature_level < level == ENCRYPTION_LEVEL:
+            self._log.warn(
+                "{node_id}: a member has turned encryption on; while it encrypts, this node cannot catch up from its "
+                "snapshots, because {setting} is not memory",
+                node_id=self._node.node_id,
+                setting="raft.engine",
+            )
+        self._feature_level = level
+
+    # -- the overlay ---------------------------------------------------------------------------------------------
+
+    def is_overlay_full(self) -> bool:
+        """Return whether writes must be refused until a commit succeeds."""
+        is_full = overlay_of(self._state_machine.store).size_bytes >= self._overlay_bytes
+        if is_full and not self._snapshotter.was_overlay_full:
+            self._log.warn(
+                "{node_id}: the changes since the last commit have reached {setting}; the disk counts as full",
+                node_id=self._node.node_id,
+                setting="raft.engineOverlayBytes",
+            )
+        self._snapshotter.was_overlay_full = is_full
+        return is_full
+
+    def _throttle(self) -> float:
+        """Slow down writes that outrun a commit, so that a bulk load is not refused."""
+        state_machine, snapshotter = self._state_machine, self._snapshotter
+        free_bytes = self._overlay_bytes - overlay_of(state_machine.store).size_bytes
+        growth_bytes, self._free_bytes = max(self._free_bytes - free_bytes, 0), free_bytes
+        if not snapshotter.is_busy or free_bytes > self._overlay_bytes // 4:
+            return 0.0
+        if snapshotter.has_given_up or state_machine.is_restoring:
+            return 0.0
+        if state_machine.store.is_applying:
+            return 0.0  # no commit can free the changes of a long entry before its end
+        return round(min(_THROTTLE_SECONDS * growth_bytes / max(free_bytes, 1), _MAX_PAUSE_SECONDS), 3)
+
+    # -- damage --------------------------------------------------------------------------------------------------
+
+    def _damaged(self, error: CorruptData) -> None:
+        self._state_machine.suspend()
+        if self._snapshotter.has_given_up:
+            return
+        self._log.error(
+            "{node_id}: the engine is damaged: {reason}; the state is {what}",
+            node_id=self._node.node_id,
+            reason=error,
+            what="rebuilt from snapshot and log" if self._snapshotter.is_only_voter else "fetched from the leader",
+            alarm="engine_damaged",
+        )
+        self._quarantine()
+
+    async def _rebuild(self, damage: CorruptData) -> None:
+        """Replace the state by that of our own snapshot, or by an empty one, and apply the log again."""
+        found = await self._engine.find_fallback()
+        empty = SnapshotMeta(index=0, term=0, configuration=self._node.configuration, configuration_index=0)
+        meta = found.meta if found else empty
+        if meta.index < self._snapshotter.min_snapshot_index:
+            raise CorruptData(damage.path, 0, "the engine is damaged, and no snapshot replaces it; restore a backup")
+        await self._snapshotter.keep_only(meta)
+        if not self._snapshotter.has_given_up:
+            self._state_machine.rebuild(meta)
+            self._node.apply_again(meta.index)
