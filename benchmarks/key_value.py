@@ -28,13 +28,12 @@ from twisted.internet.task import deferLater
 
 from benchmarks.pauses import Probe
 from benchmarks.reactor_pause import STATUS, Writer, build, dictionary_sizes, key_of, resident_bytes, run, settle
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
+from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.config import NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete_range, grant, lock, pack_batch, prefix_range, put
-from raftkv.web import Api, ApiSite
 
 VALUE_BYTES: Final = 100
 PUTS_PER_SECOND: Final = 2000
@@ -209,14 +208,9 @@ class Ranges:
 async def serve(reactor: Any, folder: Path, keys: int) -> dict[str, Any]:
     """Run a node with its HTTP server through the phases; return the figures."""
     replica, disk = build(reactor, folder)
-    api = Api(
-        authorizer=Authorizer(replica, replica, clock=reactor, wall_seconds=time.time),
-        node=replica,
-        limits=Limits(),
-        clock=reactor,
-        wall_seconds=time.time,
-    )
-    listening = reactor.listenTCP(0, ApiSite(reactor=reactor, api=api), interface="127.0.0.1")
+    config = NodeConfig(node_id="n1", data_dir=str(folder))
+    site = client_ports(replica, config, PortEnvironment(clock=reactor, wall_seconds=time.time)).site
+    listening = reactor.listenTCP(0, site, interface="127.0.0.1")
     freeze_long_lived()
     collector = GarbageCollector(reactor)
     collector.startService()

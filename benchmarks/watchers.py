@@ -31,13 +31,12 @@ from twisted.internet.task import deferLater
 
 from benchmarks.pauses import Probe
 from benchmarks.reactor_pause import STATUS, build, resident_bytes, run, settle
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
+from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.config import Limits, NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.daemon.node_process import raise_descriptor_limit
 from raftkv.kvstore.commands import put
 from raftkv.server.replica import Replica
-from raftkv.web import Api, ApiSite
 
 MAX_CONNECTIONS: Final = 20_000
 PUTS: Final = 5_000  # to keys that no watch covers
@@ -239,15 +238,9 @@ async def measure(reactor: Any, folder: Path, counts: tuple[int, ...]) -> list[d
     limits = Limits(max_watchers=MAX_CONNECTIONS, max_connections=MAX_CONNECTIONS, max_pending_writes=MAX_CONNECTIONS)
     raise_descriptor_limit(MAX_CONNECTIONS)
     replica, disk = build(reactor, folder, limits)
-    limits = Limits(max_connections=MAX_CONNECTIONS)
-    api = Api(
-        authorizer=Authorizer(replica, replica, clock=reactor, wall_seconds=time.time),
-        node=replica,
-        limits=limits,
-        clock=reactor,
-        wall_seconds=time.time,
-    )
-    port = reactor.listenTCP(0, ApiSite(reactor=reactor, api=api), backlog=1024, interface="127.0.0.1")
+    config = NodeConfig(node_id="n1", data_dir=str(folder), limits=Limits(max_connections=MAX_CONNECTIONS))
+    site = client_ports(replica, config, PortEnvironment(clock=reactor, wall_seconds=time.time)).site
+    port = reactor.listenTCP(0, site, backlog=1024, interface="127.0.0.1")
     freeze_long_lived()
     collector = GarbageCollector(reactor)
     collector.startService()

@@ -9,8 +9,7 @@ from __future__ import annotations
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -23,6 +22,7 @@ from twisted.python.failure import Failure
 
 from raftkv import checksums
 from raftkv.access.authorizer import Authorizer
+from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import GarbageCollector
@@ -38,7 +38,6 @@ from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
 from raftkv.engine.engine_directory import load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
-from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import Identity, INode, IPeerTransport
 from raftkv.membership import Founding, Joining, join_request
 from raftkv.membership.discovered_founding import DiscoveredFounding
@@ -63,10 +62,6 @@ from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.persistence.worker import SyncLatency, ThreadWorker
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.protocols.rpc_port.command_rules import CommandRules
-from raftkv.protocols.rpc_port.rpc_calls import node_calls
-from raftkv.protocols.rpc_port.rpc_limits import RpcSettings, frame_limits
-from raftkv.protocols.rpc_port.rpc_service import RpcService
 from raftkv.server.background_work import ProgressLog
 from raftkv.server.bootstrap import Bootstrap, OrderedServices, add_parts
 from raftkv.server.environment import Environment
@@ -89,12 +84,9 @@ from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.transport.control_socket import ControlSocket
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
-from raftkv.web import Api, ApiSite, HttpService
-from raftkv.web.host_check import HostCheck
+from raftkv.web import HttpService
 from raftkv.web.prometheus_metrics import DurationMetric
 from raftkv.workers.worker_pool import HttpWorkerPool, WorkerEndpoint
-
-Calls = Mapping[str, Callable[[Mapping[str, Any]], object]]
 
 _log = Logger()
 _ENGINE_FILES: Final = 2048
@@ -218,7 +210,7 @@ def _add_node(
     raft_port = TlsListener(tls, raft_socket, "raft")
     rpc_port = TlsListener(tls, rpc_socket, "rpc")
     workers = HttpWorkerPool(lambda: live.current, tls, reactor)
-    quota, rpc_settings = _connection_quota(live, open_files), _rpc_settings(live)
+    quota = _connection_quota(live, open_files)
     network = PeerNetwork(
         live, reactor, raft_port, max_connections=peer_connections(open_files()), secure=partial(MemberDialer, tls)
     )
@@ -270,52 +262,26 @@ def _add_node(
             keyring=keyring,
         )
 
-    def client_ports(identity: Identity, node: Replica | UnavailableNode, calls: Calls) -> list[Any]:
+    def port_services(node: Replica | UnavailableNode) -> list[Any]:
         nonlocal authorizer
         node_changed(node)
-        authorizer = Authorizer(
+        ports = client_ports(
             node,
-            node,
-            clock=reactor,
-            wall_seconds=time.time,
-            config=live.current,
-            run_blocking=run_blocking,
+            live,
+            PortEnvironment(
+                clock=reactor,
+                wall_seconds=time.time,
+                run_blocking=run_blocking,
+                rpc_endpoint=rpc_port,
+                quota=quota,
+                collectors=(ProcessCollector(registry=None), log_writes, workers),
+            ),
         )
-        live.subscribe(authorizer.configure)
-        etcd = EtcdApi(
-            authorizer=authorizer, node=node, limits=config.limits, clock=reactor, random=random.SystemRandom()
-        )
-        hosts = HostCheck(
-            lambda: live.current, is_open=partial(getattr, authorizer, "is_open"), seconds=reactor.seconds
-        )
-        api = Api(
-            authorizer=authorizer,
-            node=node,
-            limits=config.limits,
-            access_log=config.http_access_log,
-            clock=reactor,
-            wall_seconds=time.time,
-            collectors=(ProcessCollector(registry=None), log_writes, workers),
-            backups=node.backups,
-            etcd=etcd if config.etcd_api else None,
-            hosts=hosts if config.http_addr.is_loopback else None,
-            reload=partial(logged_reload, live),
-        )
-        site, control = ApiSite(reactor=reactor, api=api, quota=quota), config.control_socket_path
+        authorizer, site, control = ports.authorizer, ports.site, config.control_socket_path
         http_port = WorkerEndpoint(workers, http_socket, site) if config.http_workers else http_socket
-        rpc = RpcService(
-            identity=identity,
-            endpoint=rpc_port,
-            clock=reactor,
-            authorizer=authorizer,
-            calls={**node_calls(node), **calls},
-            settings=rpc_settings,
-            quota=quota,
-        )
-        live.subscribe(lambda _: rpc.limits_changed())
         return [
             authorizer,
-            rpc,
+            ports.rpc,
             HttpService(endpoint=TlsListener(tls, http_port, "http"), site=site),
             *([ControlSocket(control, site=site, reactor=reactor)] if control else []),
         ]
@@ -328,7 +294,7 @@ def _add_node(
         return [
             *peer_services(node.identity, node.transport),
             node,
-            *client_ports(node.identity, node, node.calls()),
+            *port_services(node),
             OpenClusterWarning(config, node, reactor),
             StopStep(node.hand_over),
         ]
@@ -338,7 +304,7 @@ def _add_node(
         repair = assemble_repair(
             config, environment(), damage, repaired=lambda: reactor.callLater(0, replace_repair, parts)
         )
-        ports = client_ports(repair.identity, repair.waiting, repair.calls())
+        ports = port_services(repair.waiting)
         add_parts(parts, (*peer_services(repair.identity, repair.transport), repair, *ports))
         return parts
 
@@ -367,12 +333,12 @@ def _add_node(
         )
         identity = identity_of_new_node(config, disk, make_id=_make_id)
         unavailable = UnavailableNode(
-            node_id=config.node_id,
+            identity=identity,
             reason=lambda: bootstrap.reason,
             seconds=reactor.seconds,
             may_have_accounts=bool(config.auth_initial),
         )
-        bootstrap.run_until_start(*client_ports(identity, unavailable, unavailable.calls()))
+        bootstrap.run_until_start(*port_services(unavailable))
         port = partial(EmptyNodePort, identity=identity, endpoint=raft_port, clock=reactor, limits=network.frame_limits)
         search: Callable[..., ClusterSearch] | None = None  # with raft.join: no other node asks for its state
         if discovery and config.discovers_cluster:
@@ -470,18 +436,6 @@ def _connection_quota(live: LiveConfig, open_files: Callable[[], int]) -> Connec
 
     live.subscribe(reloaded)
     return quota
-
-
-def _rpc_settings(live: LiveConfig) -> RpcSettings:
-    limits = live.current.limits
-    frames = frame_limits(max_transaction_operations=limits.max_transaction_operations)
-    # The unpackers of open connections keep their limit, and a longer array would close these.
-    live.require_restart("limits.maxTransactionOperations", lambda count: count > frames.max_array_length)
-    return RpcSettings(
-        limits=limits,
-        frames=live.derive(lambda limits: replace(frames, hello_seconds=limits.header_timeout_seconds)),
-        rules=CommandRules(limits),
-    )
 
 
 def _log_unreadable_snapshot(error: CorruptData) -> None:

@@ -130,7 +130,7 @@ class LayeringTests(SynchronousTestCase):
     IMPURE: ClassVar[set[str]] = {"time", "random", "os", "socket", "threading", "asyncio", "datetime", "secrets"}
 
     # Top level: they may import every part, and no part imports them.
-    TOP: ClassVar[set[str]] = {"tap", "composition", "embedding", "testing", "simulation"}
+    TOP: ClassVar[set[str]] = {"tap", "composition", "client_ports", "embedding", "testing", "simulation"}
 
     def test_parts(self) -> None:
         """Each part of the package imports only the parts that the table allows."""

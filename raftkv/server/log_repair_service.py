@@ -152,11 +152,12 @@ class LogRepairService(Service):
         self._fatal = fatal
         self._asking: Deferred[None] | None = None
         self.waiting = UnavailableNode(
-            node_id=identity.node_id,
+            identity=identity,
             role="repairing",
             reason=self._reason,
             seconds=clock.seconds,
             may_have_accounts=may_have_accounts,
+            answered_calls={LOG_ENTRIES: self._answer},
         )
 
     def _reason(self) -> str:
@@ -177,7 +178,7 @@ class LogRepairService(Service):
 
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make: requests for log entries are answered, all others fail."""
-        return {**self.waiting.calls(), LOG_ENTRIES: self._answer}
+        return self.waiting.calls()
 
     def _answer(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         request = decode_request(arguments)

@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from raftkv import __version__
 from raftkv.errors import NoLeader, RaftKVError
-from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Leadership, Record, Result
+from raftkv.interfaces import Command, Consistency, Identity, IKeyValue, INode, Leadership, Record, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
@@ -73,19 +73,23 @@ class UnavailableNode:
     :param seconds: a monotonic clock.
     :param may_have_accounts: whether the cluster may be closed. The node cannot check credentials, so only the control
         socket then gets the status.
+    :param answered_calls: the calls of other nodes that it can answer.
     """
 
     def __init__(
         self,
         *,
-        node_id: str,
+        identity: Identity,
         reason: Callable[[], str],
         seconds: Callable[[], float],
         role: str = "joining",
         may_have_accounts: bool = False,
+        answered_calls: Mapping[str, Callable[[Mapping[str, Any]], object]] | None = None,
     ) -> None:
         self._may_have_accounts = may_have_accounts
-        self._node_id = node_id
+        self.identity = identity
+        self._node_id = identity.node_id
+        self._answered_calls = answered_calls or {}
         self._role = role
         self._reason = reason
         self._seconds = seconds
@@ -204,9 +208,9 @@ class UnavailableNode:
     def lower_feature_level(self, level: int) -> Deferred[dict[str, Any]]:
         return fail(self._refusal())
 
-    def calls(self) -> dict[str, Callable[[Mapping[str, Any]], Deferred[dict[str, Any]]]]:
-        """Return the calls that other nodes make to a member. They fail, and the caller tries another node."""
-        return {name: lambda _: fail(self._refusal()) for name in _CALLS}
+    def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
+        """Return the calls that other nodes make to a member. Most fail, and the caller tries another node."""
+        return {**dict.fromkeys(_CALLS, lambda _: fail(self._refusal())), **self._answered_calls}
 
     def is_ready(self) -> tuple[bool, str]:
         return False, self._reason()

@@ -18,17 +18,16 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 
-from raftkv.access.authorizer import Authorizer
 from raftkv.client import sync
 from raftkv.client.answers import Answer
 from raftkv.client.handles import CallsHandle
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped
+from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
-from raftkv.web import Api, ApiSite
 
 Client = TypeVar("Client", bound=CallsHandle)
 
@@ -50,15 +49,7 @@ class MemoryStore:
         assert life is not None  # for mypy
         assert life.replica is not None
         self._clock, self._replica = life.clock, life.replica
-        node = life.replica
-        api = Api(
-            authorizer=Authorizer(node, node, clock=life.clock, wall_seconds=time.time),
-            node=node,
-            limits=config.limits,
-            clock=life.clock,
-            wall_seconds=time.time,
-        )
-        self._site = ApiSite(reactor=life.clock, api=api)
+        self._site = client_ports(life.replica, config, PortEnvironment(clock=life.clock, wall_seconds=time.time)).site
         self._lock = threading.Lock()
         self._inbox: deque[Callable[[], object]] = deque()  # from clients; also the garbage collector can append
         self._outbox: list[_Link] = []  # whose clients have to be woken

@@ -12,16 +12,12 @@ from typing import Any
 import msgpack
 from argon2 import PasswordHasher
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.access.authorizer import Authorizer
+from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
-from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
-from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL
 from raftkv.server.environment import Environment
@@ -31,7 +27,6 @@ from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
 from raftkv.transport.connection_facts import ConnectionFacts
-from raftkv.web import Api, ApiSite
 from tests.web.api_test_case import Response, Transport, request
 
 CONTROL = ConnectionFacts(host="unix", is_control=True)
@@ -64,21 +59,19 @@ class ServedNode:
     def __init__(self, config: NodeConfig, environment: Environment) -> None:
         self.config, self.clock, self.audit = config, environment.clock, bytearray()
         self.replica = node = assemble(config, environment)
-        time: dict[str, Any] = {"clock": self.clock, "wall_seconds": environment.wall_seconds}
-        self.authorizer = Authorizer(
+        self.ports = client_ports(
             node,
-            node,
-            config=config,
-            run_blocking=lambda work: deferLater(self.clock, HASH_SECONDS, work),
-            random_bytes=Random(environment.random.random()).randbytes,
-            append=lambda path, data: self.audit.extend(data),
-            **time,
+            replace(config, http_access_log=True),
+            PortEnvironment(
+                clock=self.clock,
+                wall_seconds=environment.wall_seconds,
+                random=Random(environment.random.random()),
+                run_blocking=lambda work: deferLater(self.clock, HASH_SECONDS, work),
+                append=lambda path, data: self.audit.extend(data),
+            ),
         )
+        self.authorizer, self.api, self.site = self.ports.authorizer, self.ports.api, self.ports.site
         self.authorizer.startService()
-        shared: dict[str, Any] = {"authorizer": self.authorizer, "node": node, "limits": config.limits}
-        etcd = EtcdApi(clock=self.clock, random=Random(1), **shared)
-        self.api = Api(backups=node.backups, etcd=etcd, access_log=True, **shared, **time)
-        self.site = ApiSite(reactor=self.clock, api=self.api)
         self.calls = {**node_calls(node), **node.calls()}
         self.reads = StoreCalls(cluster_id="c", rules=RpcSettings().rules, clock=self.clock).table()
 
@@ -95,15 +88,7 @@ class RpcPeer:
         node, self._wait = case.node, case.wait
         self._transport = Transport()
         self._transport.connection_facts = peer
-        self._server = RpcServerProtocol(
-            authorizer=node.authorizer,
-            calls=node.calls,
-            reads=node.reads,
-            settings=RpcSettings(),
-            identity=node.replica.identity,
-            clock=node.clock,
-            warnings=RateLimitedLog(Logger(), clock=node.clock),
-        )
+        self._server = node.ports.rpc.build_connection()
         self._server.makeConnection(self._transport)
         identity = replace(node.replica.identity, node_id=member) if member else client_identity()
         self.send(encode_hello(Hello(identity=identity, purpose=Purpose.NODE if member else Purpose.CLIENT)))

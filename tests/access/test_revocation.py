@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 
-from raftkv.access.authorizer import Authorizer
+from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import UnavailableNode
-from raftkv.web import Api, ApiSite
 from tests.access.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
 
 STALE = "GET /v1/kv?prefix=app/&consistency=stale"
@@ -151,10 +151,8 @@ class LaggingNodeTests(ServedClusterTestCase):
     def test_reload_of_joining_node(self) -> None:
         """A node without a state cannot know whether its cluster is open, so only its control socket can reload it."""
         clock = self.node.clock
-        node = UnavailableNode(node_id="n9", reason=str, seconds=clock.seconds)
-        authorizer = Authorizer(node, node, clock=clock, wall_seconds=clock.seconds)
-        api = Api(authorizer=authorizer, node=node, limits=self.node.config.limits, clock=clock, wall_seconds=float)
-        self.node.site = ApiSite(reactor=clock, api=api)
+        node = UnavailableNode(identity=client_identity(), reason=str, seconds=clock.seconds)
+        self.node.site = client_ports(node, self.node.config, PortEnvironment(clock=clock, wall_seconds=float)).site
         self.expect(503, "POST /v1/reload")
         self.expect(200, "POST /v1/reload", peer=CONTROL)
 

@@ -13,6 +13,7 @@ from raftkv.interfaces import IKeyValue, INode, Joined
 from raftkv.kvstore.commands import put
 from raftkv.offline.cluster_recovery import read_survivor
 from raftkv.persistence.data_directory import RemovedNode, load_meta, open_directory, store_joined, store_removed
+from raftkv.protocols.handshake import client_identity
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.unavailable_node import UnavailableNode
 from tests.offline.test_cluster_recovery import PEERS, SETTINGS, SurvivorTestCase, recover
@@ -147,7 +148,7 @@ class WaitingTests(SynchronousTestCase):
 
     def test_says_why(self) -> None:
         """It refuses everything with the reason, and with the certainty that nothing happened."""
-        waiting = UnavailableNode(node_id="n1", reason=lambda: "waiting for n2", seconds=lambda: 5.0)
+        waiting = UnavailableNode(identity=client_identity(), reason=lambda: "waiting for n2", seconds=lambda: 5.0)
         verifyObject(IKeyValue, waiting)
         verifyObject(INode, waiting)
         self.assertEqual(waiting.is_ready(), (False, "waiting for n2"))
@@ -171,13 +172,14 @@ class SameStatusTests(ReplicaTestCase):
 
     def test_same_fields(self) -> None:
         """A node that waits shows the fields of one that runs, and an empty state."""
-        unavailable = UnavailableNode(node_id="n1", reason=str, seconds=float)
+        unavailable = UnavailableNode(identity=client_identity(), reason=str, seconds=float)
         waiting = unavailable.status()
         running = self.replica.status()
         self.assertEqual(
-            UnavailableNode(node_id="n1", reason=str, seconds=float).calls().keys(), self.replica.calls().keys()
+            UnavailableNode(identity=client_identity(), reason=str, seconds=float).calls().keys(),
+            self.replica.calls().keys(),
         )
         self.assertEqual((waiting.keys(), waiting["digest"]), (running.keys(), running["digest"]))
         self.assertEqual(waiting["role"], "joining")
-        repairing = UnavailableNode(node_id="n1", role="repairing", reason=str, seconds=float).status()
+        repairing = UnavailableNode(identity=client_identity(), role="repairing", reason=str, seconds=float).status()
         self.assertEqual(repairing["role"], "repairing")

@@ -7,6 +7,7 @@ from typing import Any
 
 from raftkv.errors import Fenced, NoLeader, RaftKVError, Removed, ShuttingDown
 from raftkv.kvstore.commands import compact, put
+from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import NodeUnavailable, UnavailableNode
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.watches import IWatch, WatchEvent, WatchRequest
@@ -153,7 +154,7 @@ class WaitingTests(TrioTestCase):
 
     def test_refuses(self) -> None:
         """A node that has not joined its cluster refuses watches with the reason."""
-        waiting = UnavailableNode(node_id="n9", reason=lambda: "nobody answers", seconds=lambda: 0.0)
+        waiting = UnavailableNode(identity=client_identity(), reason=lambda: "nobody answers", seconds=lambda: 0.0)
         listener = Listener()
         watch = waiting.watch(WatchRequest(), listener)
         watch.begin()

@@ -57,7 +57,7 @@ class RpcService(Service):
         self._totals = RpcPortTotals(settings.limits, self._quota)
         self._port = ListeningPort(
             endpoint=endpoint,
-            build=self._build,
+            build=self.build_connection,
             max_connections=settings.limits.max_connections + _NOT_CLIENTS,
             warnings=self._warnings,
         )
@@ -93,7 +93,8 @@ class RpcService(Service):
         """Return the number of open connections."""
         return len(self._port.connections)
 
-    def _build(self) -> RpcServerProtocol | None:
+    def build_connection(self) -> RpcServerProtocol | None:
+        """Create the protocol of a new connection; ``None`` if there is no spare file descriptor."""
         if not self._quota.has_room():
             self._warnings.warn("refused a connection: the limit of open files is reached")
             return None

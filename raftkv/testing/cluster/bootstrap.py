@@ -53,7 +53,7 @@ class SimulatedBootstrap:
             feature_level=node.feature_level,
         )
         process = life.process = network.join(self._identity, life.clock)
-        waiting = UnavailableNode(node_id=node.name, reason=lambda: "asking", seconds=life.clock.seconds)
+        waiting = UnavailableNode(identity=self._identity, reason=lambda: "asking", seconds=life.clock.seconds)
         process.key_value = process.node = waiting
         process.calls = {
             **node_calls(waiting),
