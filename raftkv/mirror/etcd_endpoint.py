@@ -115,14 +115,15 @@ class _GatewayChannel:
 
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
         with self._errors():
-            return self._decode(method, self._post(self._connection, method, request, token).read())
+            self._post(self._connection, method, request, token)
+            return self._decode(method, self._connection.getresponse().read())
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
         connection = self._new_connection()
         with self._errors():
             connection.connect()
             sock = connection.sock
-            response = self._post(connection, method, request, token)
+            self._post(connection, method, request, token)
         # A watch may be silent for a long time, so only the kernel can notice a lost connection.
         sock.settimeout(None)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -132,7 +133,8 @@ class _GatewayChannel:
 
         def responses() -> Iterator[Any]:
             with self._errors(), contextlib.closing(connection):
-                yield from (self._decode(method, line) for line in response if line.strip())
+                # Only here, since a proxy that buffers also holds back the head of the response.
+                yield from (self._decode(method, line) for line in connection.getresponse() if line.strip())
 
         def cancel() -> None:
             with contextlib.suppress(OSError):  # it has ended already
@@ -151,12 +153,11 @@ class _GatewayChannel:
 
     def _post(
         self, connection: http.client.HTTPConnection, method: EtcdMethod, request: Mapping[str, Any], token: str
-    ) -> http.client.HTTPResponse:
+    ) -> None:
         headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
         if token:
             headers["Authorization"] = token
         connection.request("POST", method.gateway_paths[0], orjson.dumps(method.request.to_json(request)), headers)
-        return connection.getresponse()
 
     def _decode(self, method: EtcdMethod, body: bytes) -> Any:
         try:

@@ -26,6 +26,8 @@ MAX_BYTES: Final = 1024 * 1024  #: of the changes of a transaction
 _RETRY_SECONDS: Final = 0.5
 _WAIT_SECONDS: Final = 0.2  # for events, before leases and lag are checked again
 _SAMPLE_SECONDS: Final = 1.0  # between two measurements of the lag
+_STALL_SECONDS: Final = 3.0  # for which a watch may omit a change before all keys are compared
+_PROOF_SHARE: Final = 0.1  # of the time, for proofs that nothing has changed: each one makes the source read the range
 
 _Change = tuple[bytes, Any]  # a key of the destination, and the record of the source or None to delete it
 
@@ -75,6 +77,9 @@ class Mirror:
         self._pending_bytes = 0
         self._pending_revision = 0  # of the source, after these changes
         self._samples: deque[tuple[float, int]] = deque()  # times at which the source had revisions not yet copied
+        self._counted = (0, 0)  # a revision of the source, and the number of keys in the range at it
+        self._next_proof = 0.0
+        self._missing_since: float | None = None  # when a change was first noticed that the watch has not delivered
 
     def run(self) -> NoReturn:
         """Run until interrupted.
@@ -151,6 +156,7 @@ class Mirror:
         reason = "a lease has expired in the destination"
         with closing(self._range.source.watch(**bounds, start_revision=start_revision)) as watch:
             heard_at = next_sample = self._now()
+            self._missing_since = None
             while not self._leases.was_lost:
                 response = watch.receive(0 if self._pending else _WAIT_SECONDS)
                 if response is not None and response.compact_revision:
@@ -161,13 +167,16 @@ class Mirror:
                     break
                 if response is not None:
                     self._apply(response)
-                    heard_at = self._now()
+                    heard_at, self._missing_since = self._now(), None
                 is_idle = response is None and not self._pending
                 if self._pending and (response is None or self._now() >= next_sample):
                     self._flush()
                 if self._now() >= next_sample:
                     self._report_lag(is_quiet=is_idle and self._now() - heard_at >= _SAMPLE_SECONDS)
                     next_sample = self._now() + _SAMPLE_SECONDS
+                    if self._missing_since is not None and self._now() - self._missing_since >= _STALL_SECONDS:
+                        reason = "the watch does not deliver the latest changes, as behind a proxy that buffers"
+                        break
                 self._leases.renew()
         self._report.retrying(f"{reason}; comparing all keys")
         self._commit((), 0, is_exact=False)
@@ -185,18 +194,40 @@ class Mirror:
                 self._add(changes, revision)
 
     def _report_lag(self, *, is_quiet: bool) -> None:
-        """Report the lag. If the watch is quiet, later revisions have changed only keys outside the range.
-
-        A progress request would prove that, but etcd before 3.4.31 can answer it ahead of earlier events.
-        """
+        """Report the lag. Revisions without an event count until it is proven that they did not change the range."""
         current, now = self._range.source_revision(), self._now()
-        lag = 0 if is_quiet else current - self._revision
+        if not self._pending and now >= self._next_proof:
+            self._prove_unchanged(current, is_quiet=is_quiet)
+            self._next_proof = now + (self._now() - now) / _PROOF_SHARE
+        lag = current - (self._revision if self._pending else self._pending_revision)
         self._samples.append((now, current))
         while self._samples and self._samples[0][1] <= current - lag:
             self._samples.popleft()
         self._report.following(self._revision, lag, now - self._samples[0][0] if self._samples else 0.0)
         if is_quiet and self._range.read_checkpoint()[1] != self._written_at:
             raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
+
+    def _prove_unchanged(self, current: int, *, is_quiet: bool) -> None:
+        """Skip the revisions up to the current one if they have left the range as it was, or note that events are late.
+
+        Silence proves nothing, since a proxy may hold events back. Nor does a progress notice: etcd before 3.4.31 can
+        send it ahead of earlier events.
+        """
+        copied = self._pending_revision
+        if not is_quiet and copied != current:
+            return
+        try:
+            if self._counted[0] != copied:  # early, since the source may compact this revision
+                self._counted = (copied, self._range.count(copied))
+            is_unchanged = copied == current or self._range.is_unchanged(*self._counted, current)
+        except EndpointError as error:
+            if "compacted" not in str(error):
+                raise
+            is_unchanged = False
+        if is_unchanged:
+            self._pending_revision, self._counted, self._missing_since = current, (current, self._counted[1]), None
+        elif self._missing_since is None:
+            self._missing_since = self._now()
 
     def _add(self, changes: Sequence[_Change], revision: int) -> None:
         """Queue the changes of a revision. They share a transaction if they fit into one."""

@@ -107,6 +107,23 @@ class MirroredRange:
             raise MirrorError("the source has another cluster id than at the start; check its addresses")
         return int(header.revision)
 
+    def count(self, revision: int) -> int:
+        """Return the number of keys that the source had in the range at a revision."""
+        return int(self.source.call("Range", **prefix_bounds(self.prefix), revision=revision, count_only=True).count)
+
+    def is_unchanged(self, since: int, keys: int, revision: int) -> bool:
+        """Return whether the range of the source is the same at two revisions.
+
+        If no key was written after the first one, the range can differ only by deletes, which lower the count.
+
+        :param keys: the count at the revision ``since``.
+        """
+        written = {"min_mod_revision": since + 1, "keys_only": True, "limit": 1}
+        return (
+            self.count(revision) == keys
+            and not self.source.call("Range", **prefix_bounds(self.prefix), revision=revision, **written).kvs
+        )
+
     def destination_key(self, key: bytes) -> bytes | None:
         """Return the name of a key's copy; ``None`` for checkpoints, which are neither copied nor overwritten."""
         copy = self.destination_prefix + key[len(self.prefix) :]

@@ -6,7 +6,7 @@ from unittest import skipUnless
 
 from tests.functional.browser import CHROMIUM, Browser
 from tests.functional.processes import Node
-from tests.functional.test_proxies import NGINX, ProxyTestCase
+from tests.functional.proxies import NGINX, ProxyTestCase
 
 ROUNDS = 6
 

@@ -6,12 +6,14 @@ import itertools
 import json
 import subprocess
 import threading
+from unittest import skipUnless
 
 from raftkv.mirror.etcd_endpoint import RemoteEndpoint
-from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, free_port
+from tests.functional.processes import RAFTKV, Node, environment, free_port
+from tests.functional.proxies import NGINX, ProxyTestCase
 
 
-class MirrorCommandTests(FunctionalTestCase):
+class MirrorCommandTests(ProxyTestCase):
     """The command, with a real etcd on one side."""
 
     def start_mirror(self, *options: str) -> Node:
@@ -97,6 +99,19 @@ class MirrorCommandTests(FunctionalTestCase):
         self.wait_until(lambda: node.get("b/a/2") == "after", "the key to return")
         result = json.loads(self.check(*back, "--json"))
         self.assertEqual((result["keys"], result["differences"]), (2, []))
+
+    @skipUnless(NGINX, "nginx is not installed")
+    def test_buffering_proxy(self) -> None:
+        """The documented cut-over loses no write if nginx holds back the last events of etcd's watch."""
+        etcd, node = self.start_etcd(), self.started()
+        source = self.connect(etcd)
+        options = ("--from", f"127.0.0.1:{self.run_nginx('', etcd)}", "--to", node.url)
+        mirror = self.start_mirror(*options)
+        for number in range(25):
+            last = source.call("Put", key=b"%d" % number, value=b"x" * 200).header.revision
+        self.wait_until(lambda: f"at revision {last}, lag 0" in mirror.log(), "no lag", 60)
+        self.assertEqual(mirror.stop(), 0)
+        self.assertIn("no difference in 25 keys", self.check(*options))
 
     def test_unreachable(self) -> None:
         """An address without a server is an error at once."""

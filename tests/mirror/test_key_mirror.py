@@ -184,6 +184,32 @@ class MirrorTests(SynchronousTestCase):
         self.assertEqual(self.copies, [(200, 200)])
         self.assert_equal()
 
+    def hold_back_events(self):
+        """Let watches deliver nothing, like a proxy that buffers."""
+        self.patch(SimulatedStream, "send", lambda stream, response: True)
+
+    def test_events_held_back(self):
+        """While a watch delivers nothing, a lag of 0 is reported only after puts and deletes are copied."""
+        self.hold_back_events()
+        self.fill(3)
+        self.mirror(
+            lambda: self.source.put(b"a/000", b"changed"),
+            self.assert_equal,
+            lambda: self.source.call("DeleteRange", key=b"a/001"),
+            self.assert_equal,
+            lambda: (self.source.call("DeleteRange", key=b"a/002"), self.source.put(b"a/new")),
+            self.assert_equal,
+            lambda: (self.source.call("DeleteRange", key=b"a/new"), self.source.put(b"other"), self.source.compact()),
+            self.assert_equal,
+        )
+        self.assertIn("proxy", self.retries[0])
+
+    def test_writes_outside(self):
+        """Writes and compactions outside the range end in a lag of 0, without another copy."""
+        self.fill(3)
+        self.mirror(*[lambda: (self.source.put(b"outside"), self.source.compact())] * 3)
+        self.assertEqual((self.copies, self.retries), ([(3, 3)], []))
+
     def test_revisions(self):
         """A revision is split only if it does not fit into one transaction."""
         self.mirror(lambda: self.fill(200), lambda: self.source.call("DeleteRange", **prefix_bounds(b"a/")))
