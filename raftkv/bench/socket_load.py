@@ -212,9 +212,10 @@ class ClosedLoop:
             self._turn(self._next_tick)
             if time.perf_counter() < self._next_tick:
                 continue
-            self._tick()
-            if len(self._measured.latencies) != known:
-                known = len(self._measured.latencies)
+            has_responses = len(self._measured.latencies) != known
+            self._tick()  # the monitor may take the latencies
+            known = len(self._measured.latencies)
+            if has_responses:
                 give_up = time.perf_counter() + _STALL_SECONDS
             elif time.perf_counter() >= give_up:
                 raise RuntimeError(f"no response for {_STALL_SECONDS:g} s")

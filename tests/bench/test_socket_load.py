@@ -6,11 +6,13 @@ import socket
 import threading
 import time
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.bench import socket_load
 from raftkv.bench.codecs import UnexpectedProtocol
 from raftkv.bench.generator_process import LocalMonitor
 from raftkv.bench.load import Load
@@ -198,6 +200,22 @@ class ClosedTests(LoopTestCase):
         server = self.serve(late)
         measured = self.run_load(server, requests=0, seconds=0.1, warmup_seconds=0.0, outstanding=4)
         self.assertEqual((len(measured.latencies), measured.errors), (0, {"no_leader": 3}))
+
+    def test_long_counted_load(self) -> None:
+        """Responses count as progress although the monitor takes their latencies with each report."""
+        counts = []
+
+        class TakingMonitor(LocalMonitor):
+            def report(self, measured) -> None:
+                counts.append(len(measured.latencies))
+                measured.latencies.clear()
+
+        self.patch(socket_load, "REPORT_SECONDS", 0.0)
+        # Each response takes one second of this clock.
+        self.patch(socket_load, "time", SimpleNamespace(perf_counter=lambda: float(sum(counts))))
+        load = Load(generator="closed", protocol="rpc", addresses=(self.serve().address,), requests=100)
+        run_closed_loop(load, TakingMonitor(lambda: None))
+        self.assertEqual(sum(counts), 100)
 
     def test_a_comparison_ends(self) -> None:
         """A load that does not reconnect fails with its connection."""
