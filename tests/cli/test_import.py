@@ -1,0 +1,125 @@
+"""``raftkv import`` checks its whole input before it changes a key."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from contextlib import nullcontext
+
+from click.testing import CliRunner
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.cli import main
+from raftkv.cli.client_calls import ClusterCalls
+from raftkv.errors import NoLeader
+from raftkv.testing.memory_store import MemoryStore
+
+
+def encoded(text):
+    return b64encode(text.encode()).decode()
+
+
+def lines(*records):
+    return "".join(json.dumps(record) + "\n" for record in records)
+
+
+def of_etcd(*records, **more):
+    return json.dumps({"header": {"revision": 3}, "kvs": list(records), "count": len(records), **more})
+
+
+OF_ETCD = {"key": encoded("app/db"), "create_revision": 2, "mod_revision": 2, "version": 1, "value": encoded("new")}
+OF_CONSUL = {"key": "app/db", "flags": 0, "value": encoded("new")}
+KEY_ONLY = {name: value for name, value in OF_ETCD.items() if name != "value"}
+
+
+class ImportTests(SynchronousTestCase):
+    """Dumps as people make them, into a store that has ``app/db``."""
+
+    def setUp(self):
+        self.client = MemoryStore().client()
+        self.addCleanup(self.client.close)
+        self.client.set("app/db", "old")
+        self.patch(ClusterCalls, "client", lambda calls: nullcontext(self.client))
+
+    def run_import(self, text, *options):
+        return CliRunner().invoke(main, ["import", *options], input=text)
+
+    def content(self):
+        return {record["key"]: record["value"] for record in map(json.loads, self.client.export_lines())}
+
+    def test_refused(self):
+        """An incomplete dump, or one of a similar format, is refused by name, and no key is changed."""
+        whole = lines(*({"key": f"k{number}", "value": "1"} for number in range(300)))
+        for text, name in (
+            (of_etcd(KEY_ONLY), "--keys-only"),
+            (of_etcd(count=7), "--count-only"),
+            (of_etcd(OF_ETCD)[:-9], "whole"),
+            (of_etcd(OF_ETCD) + "\n" + of_etcd(OF_ETCD), "line 2"),
+            (json.dumps({"header": {}, "deleted": 1, "prev_kvs": [OF_ETCD]}), "etcdctl get"),
+            (lines(KEY_ONLY), "without values"),
+            (lines(OF_CONSUL), "consul kv export"),
+            (json.dumps([{"key": "app/db", "value": "text"}]), "another format"),
+            (json.dumps({"app/db": "new"}), "JSON map"),
+            (json.dumps({"app/db": "new"}, indent=2), "JSON map"),
+            (json.dumps({"kvs": [{"key": "app/db", "value": "new"}], "count": 1}), "HTTP API"),
+            ("# settings\nDB=new\n", ".env"),
+            ("export DB=new\n", ".env"),
+            (whole[:-5], "line 300"),
+        ):
+            done = self.run_import(text)
+            self.assertEqual((done.exit_code, self.content()), (1, {"app/db": "old"}), text[:99])
+            self.assertIn(name, done.stderr)
+            self.assertIn("No key was changed", done.stderr)
+
+    def test_warned(self):
+        """A dump that may be meant as it is gets a warning, also in JSON."""
+        for text, name in (
+            (of_etcd(OF_ETCD, count=7, more=True), "only 1 of 7 keys"),
+            (of_etcd({**OF_ETCD, "lease": 7587871}), "1 key had a lease"),
+            (lines({"key": "a", "value": "1", "lease": 5}), "1 key had a lease"),
+            (lines(OF_ETCD), "etcdctl"),
+            (lines({"key": "app/db", "value": encoded("two\nlines")}), "consul kv export"),
+            (json.dumps([{**OF_CONSUL, "flags": 42}]), "flags"),
+        ):
+            done = self.run_import(text)
+            self.assertEqual(done.stdout, "1 key imported\n")
+            self.assertIn(name, done.stderr)
+            (warning,) = json.loads(self.run_import(text, "--json").stdout)["warnings"]
+            self.assertIn(name, warning)
+
+    def test_accepted(self):
+        """The dumps of raftkv, etcdctl and Consul need no remark, however they are indented and encoded."""
+        for text in (
+            lines({"key": "app/db", "value": "new"}),
+            of_etcd(OF_ETCD),
+            json.dumps(json.loads(of_etcd(OF_ETCD)), indent=2),
+            json.dumps([OF_CONSUL], indent="\t"),
+        ):
+            for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+                self.client.delete("app/db")
+                done = self.run_import(text.replace("\n", "\r\n").encode(encoding))
+                self.assertEqual((done.stderr, self.content()), ("", {"app/db": "new"}), text)
+
+    def test_values_that_look_like_fields(self):
+        """Text inside a value is not taken for a lease or for the mark of a failed export."""
+        done = self.run_import(lines({"key": "true", "value": '{"lease": 5}{"incomplete_export":true}'}))
+        self.assertEqual((done.stdout, done.stderr), ("1 key imported\n", ""))
+
+    def test_empty_values(self):
+        """With a flag, keys of etcd that really have no values are imported."""
+        self.run_import(of_etcd(KEY_ONLY), "--allow-empty")
+        self.assertEqual(self.content(), {"app/db": ""})
+
+    def test_failed_export(self):
+        """What a failed export has printed is refused, although each of its lines is whole."""
+
+        def export_lines(**options):
+            yield lines({"key": "app/db", "value": "new"})
+            raise NoLeader("no leader")
+
+        failing = self.patch(self.client, "export_lines", export_lines)
+        exported = CliRunner().invoke(main, ["export"])
+        failing.restore()
+        self.assertEqual(exported.exit_code, 1)
+        self.assertIn("incomplete", self.run_import(exported.stdout).stderr)
+        self.assertEqual(self.content(), {"app/db": "old"})
