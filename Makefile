@@ -5,11 +5,12 @@ VENV := .venv
 BIN := $(VENV)/bin
 JOBS ?= 2
 
+SEED ?= 1
 SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional components acceptance simulate mutants bench docs lint format clean distclean
+.PHONY: help cluster test unit functional components acceptance simulate rehearsal mutants bench docs lint format clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -52,6 +53,9 @@ acceptance: $(VENV)/.installed components ## Run the long tests: upgrades, other
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
 	@$(BIN)/python -m raftkv.testing --seeds $(SEEDS) --jobs 0 $(FLAGS)
+
+rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under checks (SEED=1-10 FLAGS="--jobs 3")
+	@$(BIN)/python -m tests.rehearsal --seed $(SEED) $(FLAGS)
 
 mutants: $(VENV)/.installed ## Check that the tests detect some 550 deliberate errors (takes hours; can be resumed)
 	@mkdir -p _trial_temp

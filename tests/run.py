@@ -26,6 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 FUNCTIONAL = "tests.functional"
 ACCEPTANCE = "tests.acceptance"
 SEEDS = "tests.seeds"
+REHEARSAL = "tests.rehearsal"
 
 SIMULATION_LIMIT_SECONDS = 200.0
 #: What the simulated seeds are told, by the environment: how many there are, when to stop (of ``time.monotonic``, which
@@ -41,13 +42,11 @@ _BAD = ("failures", "errors", "unexpectedSuccesses")
 
 
 def unit_modules() -> list[str]:
-    """Return the names of all unit tests: everything below ``tests`` except seeds, functional and acceptance tests."""
+    """Return the names of all unit tests: everything below ``tests`` except seeds and what starts processes."""
     tests = ROOT / "tests"
     packages = [path.parent.name for path in tests.glob("*/__init__.py")]
     modules = [path.stem for path in tests.glob("test_*.py")]
-    return sorted(
-        f"tests.{name}" for name in (*packages, *modules) if f"tests.{name}" not in (FUNCTIONAL, ACCEPTANCE, SEEDS)
-    )
+    return sorted({f"tests.{name}" for name in (*packages, *modules)} - {FUNCTIONAL, ACCEPTANCE, SEEDS, REHEARSAL})
 
 
 def parse_verdict(line: str) -> Counter[str] | None:

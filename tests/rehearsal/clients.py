@@ -1,0 +1,157 @@
+"""Healthy clients of each protocol: they write, read, watch and hold locks at a steady pace, and check the results."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+from raftkv import errors
+from tests.rehearsal.cluster import ELECTION, FULL_DISK
+from tests.rehearsal.cluster_setup import HISTORY_SECONDS, LOCK_SECONDS
+from tests.rehearsal.connections import CONNECTIONS, Held
+from tests.rehearsal.journal import counted
+from tests.rehearsal.ledger import Stored
+from tests.rehearsal.scenario import Rehearsal, background
+
+PREFIX = "app/"
+COMPACTION = "compaction"  #: the disturbance while the operator compacts, or writes more than the history keeps
+_KEYS = 40  # of each writer
+_WRITE_PAUSE_SECONDS = 0.4
+
+_WRITES = {each.name: counted(f"writes: {each.name}") for each in CONNECTIONS}
+_EVENTS = {each.name: counted(f"watch events: {each.name}") for each in CONNECTIONS if hasattr(each, "watch")}
+_LOCKS = {each.name: counted(f"locks held: {each.name}") for each in CONNECTIONS}
+_LOCK_OUTLIVED = counted("lifetime: lease of a lock")
+
+
+@dataclass
+class _Lock:
+    """A lock as its contenders see it: the present holder, and the last token."""
+
+    name: str
+    holder: Held | None = None
+    token: int = 0
+
+
+@background
+def start_clients(run: Rehearsal) -> None:
+    """Start two clients of each protocol, which begin at different nodes and compete for one lock."""
+    nodes = run.cluster.nodes
+    for place, kind in enumerate(CONNECTIONS):
+        lock = _Lock(f"locks/{kind.name}")
+        for number in range(2):
+            shift = (place + number) % len(nodes)
+            connection = kind(run.cluster, run.journal, nodes[shift:] + nodes[:shift], follow_leader=number == 0)
+            name = f"{kind.name}-{number}"
+            run.spawn(write, connection, f"{PREFIX}{name}/", Random(f"{run.base.seed} write {name}"))
+            run.spawn(contend, connection, lock, Random(f"{run.base.seed} lock {name}"))
+        if kind.name in _EVENTS:
+            run.spawn(watch, connection)
+
+
+@contextmanager
+def _judged(run: Rehearsal, what: str) -> Iterator[None]:
+    """Record the error of a call as a fault, unless the manual announces it for what the operator is doing."""
+    journal, began = run.journal, time.monotonic()
+    try:
+        yield
+    except errors.RaftKVError as error:
+        message = f"{what}: {type(error).__name__}: {error}"
+        members = (ELECTION, *(node.name for node in run.cluster.nodes))
+        if run.ending.is_set():
+            return
+        if isinstance(error, errors.LockNotHeld | errors.LeaseNotFound):
+            journal.late("a healthy client lost its lock", message, LOCK_SECONDS)
+        elif isinstance(error, errors.Unauthenticated):
+            journal.fault("a healthy client lost its login", message)
+        elif journal.was_disturbed(FULL_DISK, since=began) and isinstance(
+            error, errors.DiskFull | errors.OutcomeUnknown
+        ):
+            journal.count("expected: calls refused on a full disk")
+        elif (
+            type(error) is errors.OutcomeUnknown and run.cluster.token and journal.was_disturbed(*members, since=began)
+        ):
+            journal.count("expected: writes not repeated with a new login")
+        elif isinstance(error, errors.RequestTimeout | errors.OutcomeUnknown):
+            journal.late("a call had no result", message, time.monotonic() - began)
+        else:
+            journal.fault("a call was refused", message)
+
+
+def write(run: Rehearsal, connection: Any, prefix: str, random: Random) -> None:
+    """Overwrite a few keys in turn, and read each before it is overwritten."""
+    number = 0
+    while run.pause(random.uniform(0, 2 * _WRITE_PAUSE_SECONDS)):
+        number += 1
+        key, value = f"{prefix}{number % _KEYS}", random.randbytes(random.choice((16, 200, 8000)))
+        with _judged(run, f"{connection.name} on {key}"):
+            known = run.ledger.revision
+            if problem := run.ledger.problem(key, connection.get(key), known):
+                run.journal.fault("an acknowledged write is lost", f"{connection.name}: {problem}")
+            run.ledger.sent(key, value)
+            try:
+                run.ledger.acknowledged(Stored(key, value, connection.put(key, value)))
+            except errors.RaftKVError as error:
+                if error.outcome == "not_applied":
+                    run.ledger.refused(key, value)
+                raise
+            run.journal.count(_WRITES[connection.name])
+
+
+def watch(run: Rehearsal, connection: Any) -> None:
+    """Watch the keys of all writers: each acknowledged write arrives once, in order."""
+    journal = run.journal
+    while run.pause(0.1):
+        last, heard = run.ledger.revision, time.monotonic()
+        if not last:
+            continue
+        with _judged(run, f"{connection.name} watch"):
+            try:
+                for event in connection.watch(PREFIX, last + 1):
+                    if problem := _problem_of_event(run, event, last):
+                        journal.fault("a watch is wrong", f"{connection.name}: {problem}")
+                    last, heard = event.revision, time.monotonic()
+                    journal.count(_EVENTS[connection.name])
+            except errors.Compacted as error:
+                if journal.was_disturbed(COMPACTION, FULL_DISK, since=heard - HISTORY_SECONDS / 4):
+                    journal.count("expected: watches compacted")
+                else:
+                    journal.late("a watch was compacted", f"{connection.name} at {last}: {error}", HISTORY_SECONDS)
+
+
+def _problem_of_event(run: Rehearsal, event: Stored, last: int) -> str | None:
+    if event.revision <= last:
+        return f"revision {event.revision} follows {last}"
+    if missed := event.revision > last + 1 and run.ledger.revisions(last + 1, event.revision - 1):
+        return f"no events for the revisions {sorted(missed)}"
+    return run.ledger.problem(event.key, event, event.revision)
+
+
+def contend(run: Rehearsal, connection: Any, lock: _Lock, random: Random) -> None:
+    """Acquire a lock again and again, and hold it for a moment or for longer than its time to live."""
+    while run.pause(random.uniform(1, 3)):
+        with _judged(run, f"{connection.name} on {lock.name}"):
+            if held := connection.acquire(lock.name):
+                _hold(run, lock, held, random.choice((2, 5, 1.25 * LOCK_SECONDS)))
+                run.journal.count(_LOCKS[connection.name])
+
+
+def _hold(run: Rehearsal, lock: _Lock, held: Held, seconds: float) -> None:
+    tokens = f"{lock.name} has the tokens {lock.token} and {held.token}"
+    if lock.holder or held.token <= lock.token:
+        run.journal.late("a lock has two holders", tokens, LOCK_SECONDS)
+    lock.holder, lock.token = held, held.token
+    try:
+        end = time.monotonic() + seconds
+        while time.monotonic() < end and run.pause(2):
+            held.confirm()
+        run.journal.count(_LOCK_OUTLIVED, int(seconds > LOCK_SECONDS))
+    finally:
+        if lock.holder is held:
+            lock.holder = None
+        with suppress(errors.LeaseNotFound):  # the loss of a lock is reported by confirm
+            held.release()

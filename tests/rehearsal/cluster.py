@@ -1,0 +1,215 @@
+"""The three nodes of a rehearsal with their disks and credentials, and the commands that an operator runs on them."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import shutil
+import signal
+import ssl
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from raftkv.transport.certificate_authority import CertificateFolder
+from tests.functional.canaries import PASSWORD
+from tests.functional.processes import Node, Response, free_port, is_ready
+from tests.functional.smalldisk import SmallDisk
+from tests.rehearsal.cluster_setup import CERTIFICATE_SECONDS, DISK_BYTES, MEMORY_BYTES, Setup
+from tests.rehearsal.journal import Fault, Journal
+from tests.rehearsal.machine import family, memory_bytes
+
+USER = "app"
+ELECTION = "election"  #: the disturbance while the operator causes a change of the leader
+FULL_DISK = "full disk"  #: the disturbance while the operator fills the disks
+NO_RESPONSE = (OSError, http.client.HTTPException)
+
+_WITHOUT_OUR_SOURCE = ("env", "-u", "PYTHONPATH")  # the program may be of another revision
+_CERTIFICATE_DAYS = 365  # of the certificates that CertificateFolder issues
+
+
+class Cluster:
+    """Three nodes.
+
+    :param program: the ``raftkv`` command, for the nodes and the operator.
+    :param cleanup: receives what ends the processes and unmounts the disks.
+    :ivar token: of the administrator; ``None`` in an open cluster.
+    """
+
+    def __init__(self, setup: Setup, folder: Path, program: Path, journal: Journal, cleanup: ExitStack) -> None:
+        self.setup = setup
+        self.folder = folder
+        self.ca = folder / "certs" / "ca.crt" if setup.tls else None
+        self.token: str | None = None
+        self.nodes: list[Node] = []
+        self.disks: dict[str, SmallDisk] = {}
+        self._program = str(program)
+        self._journal = journal
+        self._cleanup = cleanup
+
+    def found(self) -> None:
+        """Start the nodes for the first time, and close the cluster if it has accounts."""
+        (self.folder / "archive").mkdir()
+        if self.setup.encryption:
+            self.run("keys", "create", "raftkv.keys")
+        if self.ca:
+            CertificateFolder(self.ca.parent, now=datetime.now(UTC)).create_authority()
+        peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        for name, engine in zip(peers, self.setup.engines, strict=True):
+            settings = {"raft.peers": peers, "raft.bindAddr": peers[name], "raft.engine": engine}
+            node = self.make_node(name, self.setup.settings() | settings)
+            if self.ca:
+                self.authority().add_node(name, [])
+                node.tls = ssl.create_default_context(cafile=self.ca)
+            node.configure(tls={"dir": f"certs/{name}"} if self.ca else {"mode": "plaintext"})
+            self.disks[name] = SmallDisk(node, str(DISK_BYTES))
+            self._cleanup.callback(self.disks[name].remove)
+            self._cleanup.callback(kill, node)
+            self.nodes.append(node)
+        for node in self.nodes:
+            node.start()
+        self.wait_ready(*self.nodes)
+        if self.setup.accounts:
+            self._close()
+
+    def make_node(self, name: str, settings: Mapping[str, Any]) -> Node:
+        """Return a node with its own ports and capped memory, which is not started."""
+        port = free_port()
+        addresses = {key: f"127.0.0.1:{free_port()}" for key in ("rpcAddr", "raft.bindAddr")}
+        own = {"raft.nodeID": name, "raft.dataDir": f"data/{name}", "httpAddr": f"127.0.0.1:{port}"}
+        node = Node(self.folder, name, {**addresses, **own, **settings}, port)
+        node.wrapper = (*_WITHOUT_OUR_SOURCE, "prlimit", f"--data={MEMORY_BYTES}")
+        node.command = (self._program, "run", node.path.name)
+        if self.token:
+            node.headers["Authorization"] = f"Bearer {self.token}"
+        return node
+
+    def authority(self) -> CertificateFolder:
+        """Return the CA with a clock so far behind that a new certificate ends after ``CERTIFICATE_SECONDS``."""
+        behind = timedelta(days=_CERTIFICATE_DAYS, seconds=-CERTIFICATE_SECONDS)
+        return CertificateFolder(self.folder / "certs", now=datetime.now(UTC) - behind)
+
+    def _close(self) -> None:
+        def administer(method: str, path: str, body: Any) -> Any:
+            return _document(self.leader().control(method, path, body), path)
+
+        grants = [{"prefix": "", "rights": ["read", "write", "lock"]}]
+        administer("PUT", "/v1/auth/roles/app", {"grants": grants})
+        administer("PUT", f"/v1/auth/users/{USER}", {"roles": ["app"], "password": PASSWORD})
+        administer("PUT", "/v1/auth/users/operator", {"roles": ["admin"], "password": PASSWORD})
+        self.token = administer("POST", "/v1/auth/tokens", {"user": "operator"})["token"]
+        for node in self.nodes:
+            node.headers["Authorization"] = f"Bearer {self.token}"
+        administer("POST", "/v1/auth/close", {"plaintext": not self.setup.tls})
+
+    def run(self, *arguments: object, at: Node | None = None, data: bytes = b"") -> bytes:
+        """Run the ``raftkv`` command, and return its output.
+
+        :param at: the node to ask; by default, all.
+        :raises Fault: its exit status is not 0.
+        """
+        variables = {
+            "RAFTKV_ADDRESSES": ",".join(node.url for node in ([at] if at else self.nodes)),
+            "RAFTKV_CA": self.ca,
+            "RAFTKV_TOKEN": self.token,
+        }
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
+        done = subprocess.run(
+            [*_WITHOUT_OUR_SOURCE, self._program, *map(str, arguments)],
+            cwd=self.folder,
+            env=environment | {name: str(value) for name, value in variables.items() if value},
+            input=data,
+            capture_output=True,
+            check=False,
+        )
+        if done.returncode:
+            line, error = " ".join(map(str, arguments)), done.stderr.decode(errors="replace").strip()
+            raise Fault(f"raftkv {line} ended with status {done.returncode}: {error[-1000:]}")
+        return done.stdout
+
+    def ask(self, *arguments: object, at: Node | None = None) -> Any:
+        """Likewise with ``--json``; return the document."""
+        return json.loads(self.run(*arguments, "--json", at=at))
+
+    def call(self, node: Node, method: str, path: str, body: Any = None, **headers: str) -> Any:
+        """Return the JSON response to a request, which must succeed."""
+        response = node.request(method, path, body, headers=headers, limit=120)
+        return _document(response, f"{node.name}: {method} {path}")
+
+    def leader(self) -> Node:
+        """Wait for a leader, and return it."""
+
+        def find() -> Node | None:
+            leading = [node for node in self.nodes if (node.status() or {}).get("role") == "leader"]
+            return leading[0] if len(leading) == 1 else None
+
+        return self._journal.wait_until(find, "a leader")
+
+    def followers(self) -> list[Node]:
+        """Return the other nodes."""
+        leader = self.leader()
+        return [node for node in self.nodes if node is not leader]
+
+    def wait_ready(self, *nodes: Node) -> None:
+        """Wait until nodes are ready."""
+        for node in nodes:
+            self._journal.wait_until(lambda n=node: not n.is_running or is_ready(n), f"{node.name} to be ready")
+            if not node.is_running:
+                raise Fault(ending_of(node))
+
+    @contextmanager
+    def down(self, node: Node, how: signal.Signals = signal.SIGTERM) -> Iterator[None]:
+        """End a node for the duration of a block. Then start it, and wait until all nodes are ready."""
+        with self._journal.disturbing(node.name, *([ELECTION] if node is self.leader() else [])):
+            node.signal(how)
+            self._journal.wait_until(lambda: not node.is_running, f"the end of {node.name}")
+            if how == signal.SIGTERM and node.wait():
+                self._journal.fault("a node did not stop cleanly", ending_of(node))
+            try:
+                yield
+            finally:
+                node.start()
+            self.wait_ready(*self.nodes)
+
+
+def _document(response: Response, what: str) -> Any:
+    if response.status != 200:
+        raise Fault(f"{what}: {response.status} {response.body.decode(errors='replace').strip()}")
+    return response.json
+
+
+def ending_of(node: Node) -> str:
+    """Return the exit status and the last line of a node that has ended."""
+    return f"{node.name} ended with status {node.wait()}: {node.log().strip().rpartition(chr(10))[2]}"
+
+
+def kill(node: Node) -> None:
+    """Kill a node with its child processes, if it runs."""
+    if node.is_running:
+        for pid in list(family(node.process.pid)):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        node.wait()
+
+
+def used_disk(node: Node) -> int:
+    """Return the bytes in use on the disk of a node."""
+    return shutil.disk_usage(node.data_dir).used
+
+
+def used_memory(node: Node) -> int:
+    """Return the bytes of memory of a node's main process, without the page cache."""
+    return memory_bytes(node.process.pid)
+
+
+def send(node: Node, method: str, path: str, body: Any, **headers: str) -> http.client.HTTPConnection:
+    """Send a request, and return its connection without waiting for the response."""
+    connection = http.client.HTTPConnection("127.0.0.1", node.http_port)
+    if node.tls:
+        connection = http.client.HTTPSConnection("127.0.0.1", node.http_port, context=node.tls)
+    connection.request(method, path, json.dumps(body).encode(), node.headers | headers)
+    return connection

@@ -1,0 +1,82 @@
+"""What watches the nodes all the time, like a load balancer and a monitoring system, and what renews certificates."""
+
+from __future__ import annotations
+
+import time
+
+from tests.functional.processes import Node
+from tests.rehearsal.cluster import ELECTION, FULL_DISK, NO_RESPONSE, ending_of
+from tests.rehearsal.cluster_setup import CERTIFICATE_SECONDS, ELECTION_SECONDS, HISTORY_SECONDS
+from tests.rehearsal.journal import counted
+from tests.rehearsal.scenario import Rehearsal, background
+
+KEY_FILE = "key file"  #: the disturbance while the key file is missing
+_PROBE_SECONDS = 10
+#: A certificate that ends within 30 days raises this alarm, however short its lifetime is.
+_PERMANENT_ALARMS = {"certificate"}
+
+_PROBES = counted("readiness probes")
+_CERTIFICATE_ENDED = counted("lifetime: certificate")
+_HISTORY_ENDED = counted("lifetime: history")
+
+
+@background
+def start_probes(run: Rehearsal) -> None:
+    """Probe each node in its own thread, so that a frozen one does not delay the others."""
+    for node in run.cluster.nodes:
+        run.spawn(probe, node)
+
+
+def probe(run: Rehearsal, node: Node) -> None:
+    """A node that the operator leaves alone runs, is ready, and raises no alarm."""
+    journal, turn = run.journal, 0
+    while run.pause(0.5):
+        began, turn = time.monotonic(), turn + 1
+        alarms, problem = set(), None
+        try:
+            response = node.request("GET", "/health/ready", limit=_PROBE_SECONDS)
+            if response.status != 200:
+                problem = response.body.decode().strip()
+            if turn % 4 == 0:
+                alarms = set(node.request("GET", "/v1/status", limit=_PROBE_SECONDS).json.get("alarms", ()))
+        except NO_RESPONSE as error:
+            problem = repr(error)
+        if run.ending.is_set() or journal.was_disturbed(node.name, since=began):
+            continue
+        if not node.is_running:
+            journal.fault("a node has stopped", ending_of(node))
+            run.ending.set()
+        elif not journal.was_disturbed(ELECTION, FULL_DISK, since=began):
+            journal.count(_PROBES)
+            seconds = time.monotonic() - began + 2 * ELECTION_SECONDS
+            if problem:
+                journal.late("a healthy node is not ready", f"{node.name}: {problem}", seconds)
+            for alarm in () if journal.was_disturbed(KEY_FILE, since=began) else alarms - _PERMANENT_ALARMS:
+                if alarm == "disk_stalled":
+                    journal.late("an alarm without a cause", f"{node.name}: {alarm}", seconds)
+                else:
+                    journal.fault("an alarm without a cause", f"{node.name}: {alarm}")
+
+
+@background
+def renew_certificates(run: Rehearsal) -> None:
+    """Renew the certificates four times in each lifetime, and count those that the nodes have outlived."""
+    expiry = time.time() + CERTIFICATE_SECONDS
+    while run.cluster.ca:
+        run.cluster.authority().renew(within_days=1000)
+        if time.time() > expiry and all(node.status() for node in run.cluster.nodes):
+            run.journal.count(_CERTIFICATE_ENDED)
+            expiry = time.time() + CERTIFICATE_SECONDS
+        if not run.pause(CERTIFICATE_SECONDS / 4):
+            return
+
+
+@background
+def follow_history(run: Rehearsal) -> None:
+    """Count how often the whole history is compacted."""
+    revision = 1
+    while run.pause(HISTORY_SECONDS / 8):
+        status = run.cluster.nodes[0].status() or {}
+        if status.get("compact_revision", 0) > revision:
+            run.journal.count(_HISTORY_ENDED)
+            revision = status["revision"]

@@ -1,0 +1,109 @@
+"""Runs one seed in this process, and writes its counts and faults to ``result.json`` in its folder."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+import time
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
+
+from raftkv.client.sync import KVClient
+from raftkv.errors import RaftKVError
+from tests.rehearsal import actions, checks, monitors  # noqa: F401 (monitors registers its functions)
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.cluster_setup import Setup
+from tests.rehearsal.connections import CALL_SECONDS
+from tests.rehearsal.journal import Fault, Journal, counted
+from tests.rehearsal.ledger import Batch
+from tests.rehearsal.machine import Stalls
+from tests.rehearsal.scenario import ACTIONS, BACKGROUND, Rehearsal, Step
+
+RESULT_FILE = "result.json"
+_PAUSE_SECONDS = 3  # before each action
+
+_FEATURES = {name: counted(f"cluster with {name}") for name in Setup.draw(0).features()}
+
+
+def drawn_actions(setup: Setup, random: Random) -> Iterator[str]:
+    """Yield actions forever. None is repeated before all have run, and those of few clusters tend to be early."""
+    names = [name for name, (_, needs) in ACTIONS.items() if needs(setup)]
+    share = {name: sum(bool(ACTIONS[name][1](Setup.draw(seed))) for seed in range(1, 11)) for name in names}
+    while True:
+        yield from sorted(names, key=lambda name: random.random() * share[name])
+
+
+def _perform(run: Rehearsal, name: str, step: Step) -> bool:
+    """Run a step of the operator, and return whether it succeeded."""
+    run.journal.activity = name
+    run.journal.say(name)
+    try:
+        step(run)
+    except (Fault, RaftKVError, OSError) as error:
+        if not run.ending.is_set():
+            run.journal.fault(f"{name} has failed", str(error) if isinstance(error, Fault) else repr(error))
+            run.cluster.wait_ready(*run.cluster.nodes)
+        return False
+    return True
+
+
+def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, chosen: Sequence[str]) -> None:
+    end = time.monotonic() + seconds
+    cluster.found()
+    run = Rehearsal(
+        cluster=cluster,
+        journal=journal,
+        random=Random(seed),
+        client=KVClient([node.url for node in cluster.nodes], timeout=CALL_SECONDS, ca=cluster.ca, token=cluster.token),
+        base=Batch(prefix="base/", count=500, value_bytes=200, seed=seed),
+    )
+    try:
+        for function in BACKGROUND:
+            run.spawn(function)
+        actions.load(run, run.base)
+        checks.note_levels(run)
+        for name in chosen or drawn_actions(cluster.setup, Random(f"actions {seed}")):
+            if not run.pause(_PAUSE_SECONDS) or (time.monotonic() > end and not chosen):
+                break
+            journal.count(f"action: {name}", _perform(run, name, ACTIONS[name][0]))
+        if not run.ending.is_set():
+            _perform(run, "the last check of the data", lambda run: checks.check_data(run, *cluster.nodes))
+        if not run.ending.is_set() and not chosen:
+            _perform(run, "the last check of the levels", actions.free_space)
+    finally:
+        run.ending.set()
+        checks.check_logs(run)
+
+
+def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequence[str]) -> None:
+    """Run a seed until its end or SIGTERM, and end the process."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    setup, journal, began = Setup.draw(seed), Journal(seed, Stalls()), time.monotonic()
+    features = [name for name, is_drawn in setup.features().items() if is_drawn]
+    journal.say(f"a cluster with {', '.join(features)}")
+    journal.counts.update(_FEATURES[name] for name in features)
+    with ExitStack() as cleanup:
+        try:
+            _rehearse(Cluster(setup, folder, program, journal, cleanup), journal, seed, seconds, chosen)
+        except KeyboardInterrupt:
+            journal.say(f"interrupted during {journal.activity}")
+        except Exception as error:
+            journal.fault(
+                "the rehearsal cannot continue", str(error) if isinstance(error, Fault) else traceback.format_exc()
+            )
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    journal.say(
+        f"{'FAILED' if journal.faults else 'no fault'}; {sum(os.times()[:4]):.0f} s of processor time; "
+        f"the machine stalled for {journal.stalls.since(began):.0f} s"
+    )
+    (folder / RESULT_FILE).write_text(json.dumps({"counts": journal.counts, "faults": journal.faults}, indent=1))
+    os._exit(0)  # the clients' threads may be waiting for nodes that are gone
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]), float(sys.argv[2]), Path(sys.argv[3]), Path(sys.argv[4]), sys.argv[5:])
