@@ -82,7 +82,7 @@ def _options() -> argparse.Namespace:
     add("--jobs", type=int, default=2, help="seeds that run at once (2); each takes about a third of a core")
     add("--program", type=_absolute, help="the raftkv command of the nodes and the operator, such as an older one")
     add("--action", action="append", default=[], choices=ACTIONS, metavar="NAME", help="run only these, in this order")
-    add("--folder", type=_absolute, default=ROOT / "_trial_temp" / "rehearsal", help="for the files of the nodes")
+    add("--folder", type=_absolute, default=ROOT / "_trial_temp_rehearsal", help="for the files of the nodes")
     options = parser.parse_args()
     options.repeated = [f"--seconds={options.seconds}", *(f"--action={name}" for name in options.action)]
     options.repeated += [f"--program={options.program}"] if options.program else []
