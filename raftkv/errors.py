@@ -13,6 +13,17 @@ from typing import ClassVar, Final, Literal
 
 Outcome = Literal["not_applied", "unknown"]
 
+_BRIEF_LENGTH: Final = 80
+
+
+def brief(value: object) -> str:
+    """Return a received value for a message. Its ``repr`` could take 100 MiB, or be nested too deeply for Python."""
+    if isinstance(value, (tuple, list, dict)):
+        return "a map" if isinstance(value, dict) else "an array"
+    if isinstance(value, (str, bytes)) and len(value) > _BRIEF_LENGTH:
+        return f"{value[:_BRIEF_LENGTH]!r}…"
+    return repr(value)
+
 
 class RaftKVError(Exception):
     """Base class of the errors that are reported to callers.

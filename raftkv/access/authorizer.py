@@ -34,6 +34,9 @@ from raftkv.transport.connection_facts import ConnectionFacts
 RouteRight = Literal["public", "login", "keys", "monitor", "operate", "backup", "admin"]
 Admitted = Callable[[Access | RaftKVError], None]
 
+#: Of a request that needs no right: a login with the longest name and password, all in JSON's escapes, is smaller.
+MAX_PUBLIC_BODY_BYTES: Final = 32 * 1024
+
 _TICK_SECONDS: Final = 1.0
 _NO_USERS_SECONDS: Final = 0.1  # not 0: a proxy in front of an open cluster may add its credentials to all requests
 _DEFAULTS: Final = NodeConfig(node_id="-", data_dir="-")

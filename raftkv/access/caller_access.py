@@ -38,9 +38,13 @@ class Access:
 
     def require(self, right: str) -> None:
         """Raise the refusal if the client has lost a right to the cluster, as during a download."""
+        if refusal := self.refusal(right):
+            raise refusal
+
+    def refusal(self, right: str) -> RaftKVError | None:
+        """Record and return why the client lacks a right, according to this node's state."""
         refusal = self.rights.refusal(right)
-        if refusal is not None:
-            raise self.rights.refused(refusal, right)
+        return refusal and self.rights.refused(refusal, right)
 
     @property
     def may_monitor(self) -> bool:

@@ -11,9 +11,10 @@ from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
 
-from raftkv.access.authorizer import Authorizer, RouteRight
+from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer, RouteRight
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import Limits
+from raftkv.errors import TooLarge
 from raftkv.etcd import auth_service, cluster_service, etcd_streams, kv_service, lock_service, watch_service
 from raftkv.etcd.call_batches import CallBatch, CallBatches
 from raftkv.etcd.etcd_calls import (
@@ -118,6 +119,27 @@ class EtcdApi:
         if self._batches.add(method, request, context, done):
             return _let_complete
         return self._start_call(method, request, context, done)
+
+    def admit_large(
+        self, method: str, size_bytes: int, context: CallContext, done: Callable[[EtcdError | None], None]
+    ) -> Callable[[], None]:
+        """Admit the sender of a large request, before the transport parses it and calls :meth:`call` or :meth:`open`.
+
+        :param done: called once with ``None`` or the refusal, possibly before this method returns. It must not raise.
+        :return: to be called if the client stops waiting.
+        """
+        call = EtcdCall(self._member, context, done)
+        call.run(self._admit_large(call, method, size_bytes))
+        return call.cancel
+
+    async def _admit_large(self, call: EtcdCall, method: str, size_bytes: int) -> None:
+        if method not in _CALLS and method not in _STREAMS:
+            raise await self._refusal(call, method)
+        right = _CALLS[method][0] if method in _CALLS else "keys"
+        if right == "public" and size_bytes > MAX_PUBLIC_BODY_BYTES:
+            raise TooLarge
+        await self._admit(call, method, right)
+        call.store.count_requests(-1)  # the call itself is counted
 
     def _start_batch(self, batch: CallBatch) -> None:
         access = self._authorizer.readmit(batch.context.peer, _credentials(batch.context), DEFAULT_NAMESPACE)

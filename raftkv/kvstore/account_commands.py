@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from raftkv.errors import BadRequest
+from raftkv.errors import BadRequest, brief
 from raftkv.kvstore import commands
 from raftkv.kvstore.accounts import OPEN_ANONYMOUS
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -129,7 +129,7 @@ def check_account_command(command: Command) -> None:
 def check_name(name: Any, field: str = "name") -> None:
     """Check the name of a user, role or namespace. ``.`` and ``..`` are refused, since a URL cannot hold them."""
     if type(name) is not str or not _NAME.fullmatch(name) or name in (".", ".."):
-        raise BadRequest(f"{field}: expected a name with 1 to 64 characters of a-z 0-9 . _ -, got {name!r:.80}")
+        raise BadRequest(f"{field}: expected a name with 1 to 64 characters of a-z 0-9 . _ -, got {brief(name)}")
 
 
 def _parts(value: Any, length: int) -> tuple[Any, ...]:
@@ -153,12 +153,12 @@ def _check_text(text: Any, field: str) -> None:
 
 def _check_flag(flag: Any, field: str) -> None:
     if type(flag) is not bool:
-        raise BadRequest(f"{field}: expected true or false, got {flag!r:.80}")
+        raise BadRequest(f"{field}: expected true or false, got {brief(flag)}")
 
 
 def _check_rate(rate: Any, field: str) -> None:
     if type(rate) not in (int, float) or not (rate == 0 or 0.001 <= rate <= 10**9):
-        raise BadRequest(f"{field}: expected a number from 0.001 to 10**9, or 0 for no limit, got {rate!r:.80}")
+        raise BadRequest(f"{field}: expected a number from 0.001 to 10**9, or 0 for no limit, got {brief(rate)}")
 
 
 def _check_names(names: Any, field: str) -> None:
@@ -169,7 +169,7 @@ def _check_names(names: Any, field: str) -> None:
 def _check_rights(rights: Any, field: str, known: tuple[str, ...]) -> None:
     for right in _items(rights, field):
         if right not in known:
-            raise BadRequest(f"{field}: expected any of {', '.join(known)}, got {right!r:.80}")
+            raise BadRequest(f"{field}: expected any of {', '.join(known)}, got {brief(right)}")
     if len(set(rights)) < len(rights):
         raise BadRequest(f"{field}: expected each right at most once")
 
@@ -178,7 +178,7 @@ def _check_certificates(names: Any, field: str) -> None:
     for name in _items(names, field):
         _check_text(name, field)
         if not name.startswith(("dns:", "uri:")) or len(name) == len("dns:"):
-            raise BadRequest(f"{field}: expected dns:NAME or uri:NAME, got {name!r:.80}")
+            raise BadRequest(f"{field}: expected dns:NAME or uri:NAME, got {brief(name)}")
 
 
 def _check_password_hash(text: Any, field: str) -> None:
@@ -209,7 +209,7 @@ def _check_fields(fields: Any, checks: _FieldChecks) -> None:
     for pair in _items(fields, "fields"):
         field, value = _parts(pair, 2)
         if type(field) is not str or field not in checks:
-            raise BadRequest(f"unknown field {field!r:.80}; expected any of {', '.join(checks)}")
+            raise BadRequest(f"unknown field {brief(field)}; expected any of {', '.join(checks)}")
         checks[field](value, field)
 
 

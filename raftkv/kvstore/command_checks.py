@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.errors import BadRequest, TooLarge
+from raftkv.errors import BadRequest, TooLarge, brief
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_table import READ_CODES, SIMPLE_WRITE_CODES
 from raftkv.kvstore.commands import ANY, DELETE, DELETE_RANGE, EXISTS, INCREMENT, TXN, Command, Operation
@@ -76,7 +76,7 @@ class CommandChecker:
         if check is None:
             raise BadRequest("unknown or malformed command")
         if type(command[1]) is not int or command[1] != 0:
-            raise BadRequest(f"namespace: must be 0, found {command[1]!r}")
+            raise BadRequest(f"namespace: must be 0, found {brief(command[1])}")
         return check(command)
 
     def check_key(self, key: Any, field: str = "key") -> int:
@@ -184,7 +184,7 @@ class CommandChecker:
         count = _Count(max_operations, lowest_operand=-NUMBER_LIMIT if has_etcd_rules else 0)
         if has_etcd_rules:
             if type(command[5]) is not int or command[5] != commands.ETCD_RULES:
-                raise BadRequest(f"flags: expected {commands.ETCD_RULES} or no flags, got {command[5]!r:.80}")
+                raise BadRequest(f"flags: expected {commands.ETCD_RULES} or no flags, got {brief(command[5])}")
             command = command[:5]
         size = self._branches(command, count, 1)
         if size > self.limits.max_transaction_bytes:
@@ -214,9 +214,9 @@ class CommandChecker:
             raise BadRequest("compare: must be an array of five")
         target, operator, key, end, operand = compare
         if type(target) is not int or not commands.TARGET_VALUE <= target <= commands.TARGET_LEASE:
-            raise BadRequest(f"compare: unknown target {target!r}")
+            raise BadRequest(f"compare: unknown target {brief(target)}")
         if type(operator) is not int or not commands.EQUAL <= operator <= commands.GREATER:
-            raise BadRequest(f"compare: unknown op {operator!r}")
+            raise BadRequest(f"compare: unknown op {brief(operator)}")
         size = self.check_key(key) if end is None else self._check_range(key, end)
         if target != commands.TARGET_VALUE:
             check_number(operand, "value", lowest=lowest_operand)
@@ -228,7 +228,7 @@ class CommandChecker:
             raise BadRequest("op: unknown or malformed operation")
         code, namespace = operation[0], operation[1]
         if type(namespace) is not int or namespace != 0:
-            raise BadRequest(f"namespace: must be 0, found {namespace!r}")
+            raise BadRequest(f"namespace: must be 0, found {brief(namespace)}")
         if code == commands.PUT:
             if len(operation) == 4 and operation[3] is not None:  # without options, as in bulk loads
                 return self.check_key(operation[2]) + self._check_value(operation[3])
@@ -328,12 +328,12 @@ def check_number(number: Any, field: str, *, lowest: int) -> None:
     :raises BadRequest: it is not a number, or out of range.
     """
     if type(number) is not int or not lowest <= number < NUMBER_LIMIT:
-        raise BadRequest(f"{field}: must be a number from {lowest} to 2**63 - 1, found {number!r}")
+        raise BadRequest(f"{field}: must be a number from {lowest} to 2**63 - 1, found {brief(number)}")
 
 
 def _check_flags(flags: Any, known: int) -> None:
     if type(flags) is not int or flags < 0 or flags & ~known:
-        raise BadRequest(f"flags: unknown, {flags!r}")
+        raise BadRequest(f"flags: unknown, {brief(flags)}")
 
 
 def named_range(

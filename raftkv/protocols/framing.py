@@ -4,8 +4,8 @@ A message is one msgpack value followed by a newline. Read as msgpack, a newline
 which is written in C, yields value, 10, value, 10, and so on; anything else in place of a 10 shows that the stream is
 malformed. Subclasses interpret the messages.
 
-The limits cover the size of a message, the memory that the headers of arrays and maps reserve before their elements
-arrive, and the time that a partial message may take. Every violation closes the connection, since the stream cannot be
+The limits cover the size of a message, the lengths of its arrays and maps, and the time that a partial message may
+take. Subclasses limit the memory of partial messages. Every violation closes the connection, since the stream cannot be
 read any further.
 """
 
@@ -22,7 +22,8 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.errors import ProtocolViolation
+from raftkv.errors import ProtocolViolation, brief
+from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.sending import receive_at_once, send_at_once, set_up_socket
 
@@ -122,6 +123,7 @@ class MessageLineReceiver(Protocol):
     :ivar reading_paused: nothing is read at the moment.
     :ivar output_paused: the other side does not read, and the transport holds more than ``TRANSPORT_BUFFER_BYTES``.
     :ivar partial_head: the first bytes of the latest partial message.
+    :ivar weighs_objects: whether the objects of partial messages are counted; needless if the other side is trusted.
     """
 
     releases_buffers: ClassVar[bool] = False
@@ -138,6 +140,8 @@ class MessageLineReceiver(Protocol):
         self.output_paused = False
         self.reading_paused = False
         self.partial_head = b""
+        self.weighs_objects = False
+        self._objects = ObjectWeight()  # of the partial message
         self._lost = False
         self._cut = False  # aborted or lost: the transport must not be used any more
         self._clock = clock
@@ -175,9 +179,12 @@ class MessageLineReceiver(Protocol):
     def read_finished(self) -> None:
         """Called after the messages of one read."""
 
-    def partial_changed(self, size_bytes: int) -> None:
-        """Called after a read with the size of a partial message above ``UNCOUNTED_BYTES``, and with 0 once it is
-        below."""
+    def partial_changed(self, size_bytes: int, object_bytes: int) -> None:
+        """Called after each read while a partial message is large, and with zeros once there is no large one.
+
+        :param size_bytes: its size; 0 if that is within ``UNCOUNTED_BYTES``.
+        :param object_bytes: memory of the objects that have been unpacked from it; likewise.
+        """
 
     def output_buffered(self, size_bytes: int) -> None:
         """Called after each write to a full transport."""
@@ -390,7 +397,7 @@ class MessageLineReceiver(Protocol):
                     value = _NOTHING
                     self._complete_bytes = unpacker.tell()
                 else:
-                    return f"expected a newline after the message, got {_brief(found)}"
+                    return f"expected a newline after the message, got {brief(found)}"
         except Exception as error:  # msgpack raises anything from ValueError to RuntimeError
             return f"malformed msgpack: {type(error).__name__}: {error}"
         self._unterminated = value
@@ -420,17 +427,23 @@ class MessageLineReceiver(Protocol):
             self._partial_since = _NEVER
         elif completed or self._partial_since == _NEVER:
             self._partial_since = self._clock.seconds()
+            self._objects = ObjectWeight()
             head = data[beginning : beginning + _HEAD_BYTES]
             self.partial_head = head if type(head) is bytes else bytes(head)
             if self._partial_timer is None:
                 self._check_partial()
         elif len(self.partial_head) < _HEAD_BYTES:
             self.partial_head += bytes(data[: _HEAD_BYTES - len(self.partial_head)])
-        if self._has_large_buffer:
+        object_bytes = 0
+        if partial_bytes and self.weighs_objects:
+            self._objects.add(data, max(beginning, 0))
+            object_bytes = self._objects.size_bytes if self._objects.size_bytes > UNCOUNTED_BYTES else 0
+        if self._has_large_buffer or object_bytes:
             if completed and self.releases_buffers:
                 self._reset_unpacker(data[beginning:])
-            self._has_large_buffer = partial_bytes > UNCOUNTED_BYTES
-            self.partial_changed(partial_bytes if self._has_large_buffer else 0)
+            size_bytes = partial_bytes if partial_bytes > UNCOUNTED_BYTES else 0
+            self._has_large_buffer = bool(size_bytes or object_bytes)
+            self.partial_changed(size_bytes, object_bytes)
 
     def _reset_unpacker(self, partial: bytes | memoryview) -> None:
         """Release the unpacker's buffer; the new unpacker starts with the bytes of the partial message."""
@@ -491,8 +504,3 @@ class MessageLineReceiver(Protocol):
 
     def stopProducing(self) -> None:
         """Do nothing; ``connectionLost`` follows. Called by Twisted."""
-
-
-def _brief(value: Any) -> str:
-    text = repr(value)
-    return text if len(text) <= 40 else text[:40] + "…"

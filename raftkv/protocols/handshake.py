@@ -178,6 +178,7 @@ class HandshakeProtocol(MessageLineReceiver):
         super().__init__(clock=clock, limits=limits, warnings=warnings)
         self.peer_hello: Hello | None = None
         self.version = 0
+        self.weighs_objects = True
         self._identity = identity
         self._dials_for = dials_for
         self._accepts = accepts
@@ -272,6 +273,11 @@ class HandshakeProtocol(MessageLineReceiver):
         else:
             self._handle_hello(decode_hello(message))
 
+    def partial_changed(self, size_bytes: int, object_bytes: int) -> None:
+        """Refuse a large first message, since nothing is known about its sender."""
+        if self.peer_hello is None and (size_bytes or object_bytes):
+            self.violation("the first message is too large for a hello")
+
     def _handle_hello(self, hello: Hello) -> None:
         if hello.purpose not in self._accepts:
             raise ProtocolViolation(f"connections with the purpose {hello.purpose.value!r} belong to another port")
@@ -285,6 +291,7 @@ class HandshakeProtocol(MessageLineReceiver):
             return
         self.version = version
         self.peer_hello = hello
+        self.weighs_objects = False
         self._cancel_hello_timer()
         if self._dials_for is None:
             self.send_message(encode_hello(ours))

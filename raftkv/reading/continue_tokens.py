@@ -19,6 +19,7 @@ import msgpack
 from raftkv.errors import BadRequest
 
 _SEAL_BYTES: Final = 12
+_MAX_ELEMENTS: Final = 8  # of a position; a client can forge the seal, and nested arrays reserve their whole length
 _SHOWN_BYTES: Final = 80  # of an invalid token, in the message
 
 Position = tuple[Any, ...]
@@ -74,7 +75,7 @@ def not_ours(token: bytes) -> BadRequest:
 
 def _unpacked(payload: bytes) -> Any:
     try:
-        return msgpack.unpackb(payload, use_list=False, max_map_len=0, max_ext_len=0)
+        return msgpack.unpackb(payload, use_list=False, max_array_len=_MAX_ELEMENTS, max_map_len=0, max_ext_len=0)
     except Exception:
         # Unpacking raises several classes without a common base; none of them is possible for a valid token.
         return None

@@ -31,6 +31,7 @@ from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import BodySource, ChunkedSource, OpenBodies, ResponseBody, StreamedResponse
+from raftkv.web.json_documents import MAX_STRUCTURE_BYTES, check_structure
 from raftkv.web.request_parameters import Parameters
 from raftkv.web.routes import HttpRoute, RouteMethod
 
@@ -52,6 +53,7 @@ HTTP_STATUSES: Final = {
 }
 _STREAM_HEADERS: Final[Headers] = (*JSON, (b"X-Accel-Buffering", b"no"))  # nginx would delay the messages
 _STEP_BYTES: Final = 512 * 1024
+_VALUE_BYTES: Final = 16  # of punctuation and indentation, for each value that a request may have
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _SPACE: Final = re.compile(r"\s*")
 # Stands for the records of a long range while the rest of a response is encoded. No record has this version.
@@ -83,18 +85,36 @@ class EtcdGateway:
         exchange.answer(json_response({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}))
 
     def serve(self, method: EtcdMethod, exchange: Exchange, parameters: Parameters) -> None:
-        try:
-            requests = self._requests(method, exchange.body)
-        except EtcdError as error:
-            exchange.answer(gateway_error(error))
-            return
-        exchange.body = b""  # free the memory: the requests have their own copy
         headers = exchange.headers
         context = CallContext(
             headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
             headers.get(b"grpc-metadata-hasleader") == b"true",
             exchange.peer,
         )
+        if len(exchange.body) <= SMALL_REQUEST_BYTES:
+            self._serve(method, exchange, context)
+            return
+
+        def admitted(refusal: EtcdError | None) -> None:
+            try:
+                if refusal is None:
+                    self._serve(method, exchange, context)
+                elif method.streams_responses:
+                    _JsonLines(exchange, method, 0).end(refusal)
+                else:
+                    exchange.answer(gateway_error(refusal))
+            except Exception as error:
+                fail(exchange, error)  # the caller serves other requests too
+
+        self._api.admit_large(method.path, len(exchange.body), context, admitted)
+
+    def _serve(self, method: EtcdMethod, exchange: Exchange, context: CallContext) -> None:
+        try:
+            requests = self._requests(method, exchange.body)
+        except EtcdError as error:
+            exchange.answer(gateway_error(error))
+            return
+        exchange.body = b""  # free the memory: the requests have their own copy
         if method.streams_responses:
             lines = _JsonLines(exchange, method, self._limits.watch_buffer_bytes)
             lines.serve(self._api.open(method.path, context, lines), requests)
@@ -108,15 +128,16 @@ class EtcdGateway:
 
     def _requests(self, method: EtcdMethod, body: bytes) -> list[Request]:
         """Return the messages in a body, at least one."""
-        # Converting millions of tiny values would block the node for seconds.
         max_values = FIELDS_PER_OPERATION * self._limits.max_transaction_operations
-        if len(body) > max_values and body.count(b",") + body.count(b"{") > max_values:
-            raise etcd_error(TooLarge())
         try:
+            if len(body) > max_values:
+                check_structure(body, max(MAX_STRUCTURE_BYTES, _VALUE_BYTES * max_values), max_values=max_values)
             try:
                 requests = [method.request.from_json(orjson.loads(body))]
             except orjson.JSONDecodeError:
                 requests = [method.request.from_json(each) for each in _documents(body)]
+        except TooLarge as error:
+            raise etcd_error(error) from None
         except (ValueError, RecursionError) as error:
             raise EtcdError(etcd_errors.INVALID_ARGUMENT, f"invalid request: {error}") from None
         if len(requests) > 1 and not method.streams_requests:

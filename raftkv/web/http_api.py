@@ -20,11 +20,11 @@ from twisted.web.iweb import IRequest
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import BaseConverter
 
-from raftkv.access.authorizer import Authorizer
+from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import LIMIT_KEYS, Limits
-from raftkv.errors import MethodNotAllowed, NotFound, RaftKVError, Unauthenticated
+from raftkv.errors import MethodNotAllowed, NotFound, RaftKVError, TooLarge, Unauthenticated
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -168,6 +168,8 @@ class Api:
                     self._check_body(exchange)
                 if method.body == "none":
                     exchange.body = b""  # free the memory before the response
+                elif size_bytes > MAX_PUBLIC_BODY_BYTES and method.right == "public":
+                    raise TooLarge(f"body: {size_bytes} bytes, at most {MAX_PUBLIC_BODY_BYTES} are allowed here")
             self._admit(method, exchange)
         except Exception as error:
             fail(exchange, error)

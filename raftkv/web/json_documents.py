@@ -36,7 +36,7 @@ def json_object(body: bytes, allowed: Collection[str], *, is_secret: bool = Fals
         raise BadRequest("body: empty; expected a JSON object")
     body = body.removeprefix(BOM_UTF8)  # editors on Windows write one
     if len(body) > MAX_STRUCTURE_BYTES:
-        _check_structure(body)
+        check_structure(body)
     try:
         document = orjson.loads(body)
     except orjson.JSONDecodeError as error:
@@ -76,13 +76,21 @@ def refuse_unknown(document: dict[str, Any], allowed: Collection[str], where: st
             raise BadRequest(f"{where}: unknown field {name[:80]!r}; known here: {known}")
 
 
-def _check_structure(body: bytes) -> None:
-    """Reject documents with millions of lists, objects, numbers or names, whose parsing would block the node."""
+def check_structure(body: bytes, max_bytes: int = MAX_STRUCTURE_BYTES, *, max_values: int = 0) -> None:
+    """Reject JSON with millions of lists, objects, numbers or names: parsed, each takes fifty times its size.
+
+    Every port calls this before it parses a large body.
+
+    :param max_bytes: outside of strings.
+    :param max_values: a further limit for lists, objects and their elements; 0 for none.
+    :raises TooLarge: the body exceeds one of them.
+    """
     text = body.replace(b"\\\\", b"").replace(b'\\"', b"")
     # There is at least a comma or a colon between two strings, so many strings count as structure too.
-    strings = text.count(b'"') // 2
-    if strings > MAX_STRUCTURE_BYTES or sum(map(len, text.split(b'"')[::2])) > MAX_STRUCTURE_BYTES:
-        raise TooLarge(f"body: more than {MAX_STRUCTURE_BYTES} bytes outside of its strings")
+    if text.count(b'"') // 2 > max_bytes or len(structure := b"".join(text.split(b'"')[::2])) > max_bytes:
+        raise TooLarge(f"body: more than {max_bytes} bytes outside of its strings")
+    if max_values and sum(map(structure.count, b",[{")) > max_values:
+        raise TooLarge(f"body: more than {max_values} values")
 
 
 def _refuse_repeated_names(body: bytes, document: dict[str, Any]) -> None:

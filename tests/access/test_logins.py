@@ -287,6 +287,6 @@ class LoginSizeTests(ServedClusterTestCase):
     size = 1
 
     def test_huge_password(self) -> None:
-        """A login of megabytes does not wait in the queue, where 64 of them would take half a gigabyte."""
-        for body in ({"user": "root", "password": "x" * 10**6}, {"user": "x" * 10**6, "password": "x"}):
+        """A name or password that no user can have is refused without waiting in the queue."""
+        for body in ({"user": "root", "password": "x" * 30_000}, {"user": "x" * 30_000, "password": "x"}):
             self.assertIn(b" 401 ", self.begin("POST /v1/auth/login", body=body).value())

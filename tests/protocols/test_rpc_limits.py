@@ -11,7 +11,7 @@ from raftkv.bufferlimit import BufferLimit
 from raftkv.config import Limits
 from raftkv.kvstore.commands import get, put, transaction
 from raftkv.protocols.framing import KIB, UNCOUNTED_BYTES, pack
-from raftkv.protocols.handshake import REFUSAL, Purpose
+from raftkv.protocols.handshake import Purpose
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, ERROR, GET, RESULT, WRITE
 
@@ -110,16 +110,42 @@ class PartialRequestTests(LimitsTestCase):
         self.assertTrue(first.lost)
 
     def test_before_the_hello(self) -> None:
-        """A connection without a hello is refused with the reason."""
-        stranger = RawDialer(self.clock)
-        self.connect(stranger)
-        stranger.transport.write(pack(b"x" * 60_000)[:50_000])
+        """A first message that is large, or reserves much memory, closes the connection at once."""
+        for data in (pack(b"x" * 60_000)[:50_000], b"\xdc\x04\x00" * 3):
+            stranger = RawDialer(self.clock)
+            self.connect(stranger)
+            stranger.transport.write(data)
+            self.network.flush()
+            self.assertEqual((stranger.lost, self.held()), (True, (0, 0)))
+            self.assertIn("too large for a hello", self.lines.texts()[-1])
+
+    def test_objects_are_counted(self) -> None:
+        """A request of few bytes counts with the objects that it unpacks to, until it is complete."""
+        frame = pack((WRITE, 1, ((((),) * 1000,),), 0)) + b"\n"
+        dialer = self.raw()
+        dialer.transport.write(frame[:-2])
         self.network.flush()
-        for number in (1, 2):
-            self.begin(number)
-        self.assertTrue(stranger.lost)
-        self.assertEqual(stranger.messages[0][0], REFUSAL)
-        self.assertIn("limits.maxBufferedBodyBytes", stranger.messages[0][1])
+        self.assertGreater(self.held()[0], 50_000)
+        dialer.transport.write(frame[-2:])
+        self.network.flush()
+        self.assertEqual((dialer.messages[1][:3], self.held()), ((ERROR, 1, "bad_request"), (0, 0)))
+
+    def test_too_many_objects(self) -> None:
+        """A request whose objects alone exceed the limit is refused before its end, and evicts no other."""
+        other, _ = self.begin(1)
+        for start in (b"\xdc\x04\x00" * 10, b"\x94" + (b"\x81\xa0" * 500 + b"\x00") * 2):
+            dialer = self.raw()
+            dialer.transport.write(b"\x94\x02\x07" + start)
+            self.network.flush()
+            self.assertEqual((dialer.messages[1][:3], dialer.lost), ((ERROR, 7, "too_large"), True))
+        self.assertEqual((other.lost, self.held()), (False, (40_000, 0)))
+
+    def test_members_are_trusted(self) -> None:
+        """The objects of a member are not counted: its batch has passed the limits of another node."""
+        dialer = self.raw(purpose=Purpose.NODE)
+        dialer.transport.write(b"\x94\x02\x07" + b"\xdc\x04\x00" * 10)
+        self.network.flush()
+        self.assertEqual((dialer.lost, self.held()), (False, (0, 0)))
 
     def test_no_number(self) -> None:
         """A connection whose partial message does not start like a request is closed without a response."""

@@ -73,6 +73,10 @@ class RecordingApi:
         call.receive(request)
         return call.close
 
+    def admit_large(self, method: str, size_bytes: int, context: Any, done: Any) -> Callable[[], None]:
+        done(None)
+        return lambda: None
+
     def open(self, method: str, context: Any, sink: Any) -> RecordedCall:
         self.calls.append(RecordedCall(context, sink, self.on_request))
         return self.calls[-1]

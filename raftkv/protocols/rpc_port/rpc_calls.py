@@ -7,17 +7,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Collection, Generator, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.caller_access import Access
-from raftkv.errors import BadRequest, RaftKVError
-from raftkv.interfaces import INode, Record
-from raftkv.kvstore.command_checks import named_range
+from raftkv.errors import BadRequest, RaftKVError, TooLarge, brief
+from raftkv.interfaces import Consistency, INode, Record
+from raftkv.kvstore.command_checks import NUMBER_LIMIT, named_range
 from raftkv.protocols.rpc_port.command_rules import CommandRules
+from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCIES, MAX_STALE_MS
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.reading.range_reads import RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
@@ -25,12 +26,6 @@ from raftkv.reading.turn_budget import TurnBudget
 
 if TYPE_CHECKING:
     from raftkv.kvstore.store import Store
-from collections.abc import Collection
-
-from raftkv.errors import TooLarge
-from raftkv.interfaces import Consistency
-from raftkv.kvstore.command_checks import NUMBER_LIMIT
-from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCIES, MAX_STALE_MS
 
 #: Handles a CALL: takes its arguments, and returns a value for msgpack or a Deferred, or raises RaftKVError.
 Call = Callable[[Mapping[str, Any]], object]
@@ -123,14 +118,14 @@ class CallArguments:
         if value is None and default is not None:
             return default
         if type(value) is not int or not lowest <= value <= highest:
-            raise BadRequest(f"{name}: expected a whole number from {lowest} to {highest}, got {value!r:.80}")
+            raise BadRequest(f"{name}: expected a whole number from {lowest} to {highest}, got {brief(value)}")
         return value
 
     def flag(self, name: str) -> bool:
         """Return true or false; ``False`` if it is missing."""
         value = self._found.get(name)
         if value is not None and type(value) is not bool:
-            raise BadRequest(f"{name}: expected true or false, got {value!r:.80}")
+            raise BadRequest(f"{name}: expected true or false, got {brief(value)}")
         return bool(value)
 
     def data(self, name: str, max_bytes: int) -> bytes | None:

@@ -38,7 +38,7 @@ from raftkv.errors import (
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.commands import scans_of
-from raftkv.protocols.framing import pack
+from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.command_rules import checked_callers
@@ -77,6 +77,7 @@ _GET_TYPES: Final = (int, int, tuple, int)
 _STALE_GET_TYPES: Final = ((int, int, tuple, int, int), (int, int, tuple, int, type(None)))
 _CALL_TYPES: Final = (int, int, str, dict)
 _PING_TYPES: Final = (int, int)
+_UNADMITTED_OBJECT_BYTES: Final = 256 * KIB  # of a partial request from a client that may not use keys
 _MAX_SMALL_RESULT: Final = 3  # elements; only longer results, such as those of transactions, can hold values
 
 _Get = tuple[int, tuple[bytes, ...], bool]  # request id, keys, whether the response has the age of the state
@@ -162,6 +163,7 @@ class RpcServerProtocol(HandshakeProtocol):
             self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
         )
         self._totals.clients += not self._from_node
+        self.weighs_objects = not self._login.is_member
 
     # -- requests ----------------------------------------------------------------------------------------------------
 
@@ -632,26 +634,33 @@ class RpcServerProtocol(HandshakeProtocol):
         self._totals.unread.update(self, 0)
         self._count_unread()
 
-    def partial_changed(self, size_bytes: int) -> None:
-        """Count the bytes of an incomplete request."""
-        self._totals.partial.update(self, size_bytes)
+    def partial_changed(self, size_bytes: int, object_bytes: int) -> None:
+        """Count the memory of an incomplete request. Only an admitted client may have many objects unpacked."""
+        limit_bytes = self._totals.partial.limit_bytes()
+        if self.peer_hello is None:
+            super().partial_changed(size_bytes, object_bytes)
+        elif object_bytes > _UNADMITTED_OBJECT_BYTES and (refusal := self._login.access.refusal("keys")):
+            self._discard_partial(refusal)
+        elif object_bytes > limit_bytes:
+            self._discard_partial(TooLarge(f"unpacked, a request exceeds {limit_bytes} bytes ({PARTIAL_SETTING})"))
+        else:
+            self._totals.partial.update(self, size_bytes + object_bytes)
 
     def evict_partial(self) -> None:
-        """Discard the incomplete request and close after the pending responses.
-
-        Called if all incomplete requests exceed their limit and this one is the oldest.
-        """
+        """Called if all incomplete requests exceed their limit and this one is the oldest."""
         reason = f"incomplete requests exceed {self._totals.partial.limit_bytes()} bytes in total ({PARTIAL_SETTING})"
+        self._discard_partial(Overloaded(reason))
+
+    def _discard_partial(self, error: RaftKVError) -> None:
+        """Refuse the incomplete request, and close after the pending responses."""
         request_id = request_id_of(self.partial_head)
         self.ignore_input()
-        if self.peer_hello is None:
-            self._refuse(reason)
-            return
-        self._warnings.warn("closed the connection of {peer}: {reason}", peer=self.peer_name(), reason=reason)
+        self._totals.partial.update(self, 0)
+        self._warnings.warn("closed the connection of {peer}: {reason}", peer=self.peer_name(), reason=str(error))
         # Pending requests get more time than close() would allow.
         self._linger_timer = self._clock.callLater(self._settings.limits.request_timeout_seconds, self._linger_ended)
         if request_id is not None:
-            self._respond_error(request_id, Overloaded(reason))
+            self._respond_error(request_id, error)
         self.close_when_idle()
 
     def evict_unread(self) -> None:

@@ -39,6 +39,17 @@ class RpcLogin:
         self._node_id = node_id
         self._credentials = NO_CREDENTIALS
 
+    @property
+    def is_member(self) -> bool:
+        """Whether the other side is accepted as a member."""
+        if self._node_id is None:
+            return False
+        try:
+            self._authorizer.admit_member(self._peer, self._node_id)
+        except RaftKVError:
+            return False
+        return True
+
     def write_as_member(
         self, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None], **options: Any
     ) -> None:

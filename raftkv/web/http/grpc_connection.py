@@ -136,6 +136,7 @@ class GrpcCall(Http2Stream):
         if method.streams_requests:
             self.is_silent = True
             self._open()
+            connection.check_turn()
         else:
             self.incomplete_since = self._started
 
@@ -143,7 +144,6 @@ class GrpcCall(Http2Stream):
         requests = self._connection.etcd.open(self.route, self._context, self)
         if not self._is_over:
             self._requests, self._abandon = requests, requests.close
-        self._connection.check_turn()
         return requests
 
     def data_received(self, data: bytes) -> None:
@@ -232,16 +232,25 @@ class GrpcCall(Http2Stream):
         connection = self._connection
         connection.incomplete_bytes -= self._counted_bytes
         self._counted_bytes = 0
-        request = self._decode(message)
-        if request is None:
-            return
-        if self._method.streams_responses:
-            self._open().receive(request)
+        if len(message) <= SMALL_REQUEST_BYTES:
+            self._call(message)
         else:
-            abandon = connection.etcd.call(self.route, request, self._context, self._answer)
-            if not self._is_over:
+            abandon = connection.etcd.admit_large(self.route, len(message), self._context, partial(self._call, message))
+            if not self._is_over and self._abandon is None:
                 self._abandon = abandon
         connection.check_turn()
+
+    def _call(self, message: bytes, refusal: EtcdError | None = None) -> None:
+        if refusal is not None:
+            self.end(refusal)
+        elif (request := self._decode(message)) is None:
+            return
+        elif self._method.streams_responses:
+            self._open().receive(request)
+        else:
+            abandon = self._connection.etcd.call(self.route, request, self._context, self._answer)
+            if not self._is_over:
+                self._abandon = abandon
 
     def _count_input(self, size_bytes: int) -> None:
         self._connection.incomplete_bytes += size_bytes - self._counted_bytes
