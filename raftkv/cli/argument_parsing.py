@@ -1,7 +1,8 @@
-"""Arguments as people type them: durations, text, passwords, and values that begin with a dash."""
+"""Arguments as people type them: durations, text, passwords, files, and values that begin with a dash."""
 
 from __future__ import annotations
 
+import io
 import math
 import os
 import re
@@ -92,6 +93,42 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
             )
             self.fail(f"{value!r} is out of range: expected {limits} seconds.", param, ctx)
         return seconds
+
+
+class InputFile(click.Path):
+    """The path of a file that a command reads; see :func:`input_path`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the path."""
+        if ctx is not None and not ctx.resilient_parsing:
+            value = input_path(value)
+        return super().convert(value, param, ctx)
+
+
+def input_path(path: str) -> str:
+    """Return a path as it is; for ``-``, that of a private copy of standard input, until the command ends."""
+    if path != "-":
+        return path
+    from tempfile import TemporaryFile
+
+    copy = click.get_current_context().with_resource(TemporaryFile())  # noqa: SIM115 # the context closes it
+    copy.write(sys.stdin.buffer.read())
+    copy.seek(0)
+    # Otherwise a command that also reads a value or a password there would take it for empty.
+    sys.stdin = io.TextIOWrapper(io.BufferedReader(_UsedInput()))
+    return f"/dev/fd/{copy.fileno()}"
+
+
+class _UsedInput(io.RawIOBase):
+    """Standard input after a parameter has read it."""
+
+    name = "<stdin>"
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        raise click.UsageError("Standard input is needed twice; give a file instead of '-'.")
 
 
 def check_text(context: click.Context, parameter: click.Parameter, given: Any) -> Any:

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.argument_parsing import check_text, read_password
+from raftkv.cli.argument_parsing import InputFile, check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.connection_settings import TOKEN_VARIABLE, store_token, stored_token
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
@@ -132,7 +132,7 @@ def callers(calls: ClusterCalls, user: str | None) -> None:
 
 
 @auth.command()
-@click.argument("file", type=click.Path(dir_okay=False))
+@click.argument("file", type=InputFile(dir_okay=False))
 @cluster_command
 def apply(calls: ClusterCalls, file: str) -> None:
     """Create or update the namespaces, roles and users in FILE. It has the format of auth.initial.

@@ -13,6 +13,7 @@ from typing import Any, Final
 import click
 from cryptography import x509
 
+from raftkv.cli.argument_parsing import input_path
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, print_table
@@ -164,7 +165,7 @@ def _nodes(arguments: Sequence[str]) -> Iterator[_WantedNode]:
         if equals and not Path(argument).exists():
             hosts, node_name = listed.replace(",", " ").split(), DEFAULT_NODE_NAME
         else:
-            config = load_config(argument)
+            config = load_config(input_path(argument))
             advertised = (config.http_advertised_addr, config.rpc_advertised_addr, config.raft_advertised_addr)
             addresses = (*map(Address.parse, advertised), config.http_addr, config.rpc_addr)
             hosts = [each.host for each in addresses if not each.is_wildcard]

@@ -57,6 +57,8 @@ def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, t
     """
     if configs and (nodes or data_dir):
         raise click.UsageError("--nodes and --data-dir: expected only without configuration files")
+    if "-" in configs:
+        raise click.UsageError("CONFIGS: expected a file for each node; 'raftkv run -' reads one from standard input")
     try:
         if not configs:
             if nodes is None and data_dir is None and any(map(os.path.exists, _EXAMPLES)):

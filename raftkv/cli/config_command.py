@@ -7,13 +7,14 @@ from typing import Any
 
 import click
 
+from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
 from raftkv.config.file_warnings import file_warnings
 from raftkv.config.value_text import value_text
 from raftkv.errors import ConfigurationError
 
-_file = click.argument("file", type=click.Path())
+_file = click.argument("file", type=InputFile())
 
 
 @click.group()

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import click
 
-from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.argument_parsing import InputFile, check_text
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, replacing_file
 
@@ -96,7 +96,7 @@ def connection_options(command: Callable[..., None]) -> Callable[..., None]:
     ):
         variable = f"RAFTKV_{option.upper().replace('-', '_')}"
         # Click would repeat a token that is given instead of its file in the error.
-        file = click.Path(exists=name != "token_file", dir_okay=False)
+        file = InputFile(exists=name != "token_file", dir_okay=False)
         command = click.option(f"--{option}", name, type=file, envvar=variable, show_envvar=True, help=text)(command)
     return namespace(command)
 

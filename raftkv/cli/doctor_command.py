@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.cluster_checks import Finding, check_cluster, problem
 from raftkv.cli.failures import Failure
@@ -17,7 +18,7 @@ _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
 
 @click.command()
-@click.option("--config", type=click.Path(), help="Also check this machine for the node with this configuration file.")
+@click.option("--config", type=InputFile(), help="Also check this machine for the node with this configuration file.")
 @cluster_command
 def doctor(calls: ClusterCalls, config: str | None) -> None:
     """Look for problems of the cluster, and print what to do about each.

@@ -11,16 +11,26 @@ from typing import TYPE_CHECKING
 
 import click
 
+from raftkv.cli.argument_parsing import InputFile, input_path
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.printing import json_line
-from raftkv.persistence.key_file import KEY_BYTES, NO_KEY, key_line, load_keys, parse_keys, read_key_lines, words_of
+from raftkv.persistence.key_file import (
+    KEY_BYTES,
+    NO_KEY,
+    MasterKeys,
+    key_line,
+    load_keys,
+    parse_keys,
+    read_key_lines,
+    words_of,
+)
 
 if TYPE_CHECKING:
     from raftkv.persistence.file_cipher import Keyring
 
 _file = click.argument("file", type=click.Path(dir_okay=False))
 key_file_option = click.option(
-    "--key-file", "keys_path", metavar="FILE", help="File with the keys, if the data is encrypted."
+    "--key-file", "keys_path", type=InputFile(), metavar="FILE", help="File with the keys, if the data is encrypted."
 )
 
 
@@ -38,7 +48,8 @@ def keyring_of(path: str | None) -> Keyring:
 def keys() -> None:
     """Create and rotate the keys for encryption at rest (encryption.keyFile).
 
-    After each change, copy the file to all nodes and reload them. "raftkv ls" lists the keys of the store.
+    After each change, copy the file to all nodes and reload them. With - as FILE, the keys are read from standard input
+    and printed. "raftkv ls" lists the keys of the store.
     """
 
 
@@ -47,10 +58,10 @@ def keys() -> None:
 @json_option
 def create(file: str, as_json: bool) -> None:
     """Create FILE with one key; only its owner can read it."""
-    if os.path.lexists(file):
+    if file != "-" and os.path.lexists(file):
         raise click.ClickException(f"{file} exists; 'raftkv keys add' adds a key to it")
-    _write(file, [key_line("k1", secrets.token_bytes(KEY_BYTES))], is_new=True)
-    _report(file, "k1", "created the key k1; keep a copy, since the data is lost without it", as_json)
+    found = _write(file, [key_line("k1", secrets.token_bytes(KEY_BYTES))], is_new=True)
+    _report(found, "k1", "created the key k1; keep a copy, since the data is lost without it", as_json)
 
 
 @keys.command()
@@ -58,11 +69,11 @@ def create(file: str, as_json: bool) -> None:
 @json_option
 def add(file: str, as_json: bool) -> None:
     """Append a new key to FILE, without using it yet."""
-    lines = read_key_lines(file)
+    lines = read_key_lines(input_path(file))
     numbers = [int(name[1:]) for name in parse_keys(lines, file).by_id if re.fullmatch(r"k\d+", name)]
     key_id = f"k{max(numbers, default=0) + 1}"
-    _write(file, [*lines, key_line(key_id, secrets.token_bytes(KEY_BYTES))])
-    _report(file, key_id, f"added the key {key_id}; reload all nodes before you use it", as_json)
+    found = _write(file, [*lines, key_line(key_id, secrets.token_bytes(KEY_BYTES))])
+    _report(found, key_id, f"added the key {key_id}; reload all nodes before you use it", as_json)
 
 
 @keys.command(short_help="Choose the key for new files.")
@@ -71,28 +82,30 @@ def add(file: str, as_json: bool) -> None:
 @json_option
 def use(key_id: str, file: str, as_json: bool) -> None:
     """Move the key ID to the first line of FILE, so that it encrypts new files. The ID none turns encryption off."""
-    lines = read_key_lines(file)
+    lines = read_key_lines(input_path(file))
     known = [*parse_keys(lines, file).by_id, NO_KEY]
     if key_id not in known:
         raise click.ClickException(f"{file} has no key {key_id!r}; expected one of {', '.join(known)}")
     chosen = [line for line in lines if words_of(line)[:1] == [key_id]] or [NO_KEY]
-    _write(file, chosen + [line for line in lines if words_of(line)[:1] not in ([key_id], [NO_KEY])])
+    found = _write(file, chosen + [line for line in lines if words_of(line)[:1] not in ([key_id], [NO_KEY])])
     effect = "are not encrypted" if key_id == NO_KEY else f"are encrypted with {key_id}"
-    _report(file, key_id, f"after a reload, new files {effect}", as_json)
+    _report(found, key_id, f"after a reload, new files {effect}", as_json)
 
 
-def _report(file: str, key_id: str, text: str, as_json: bool) -> None:
-    found = load_keys(file)
-    facts = {"file": file, "id": key_id, "active": found.active, "known": list(found.by_id)}
-    click.echo(json_line(facts) if as_json else f"{file}: {text}\n", nl=False)
+def _report(found: MasterKeys, key_id: str, text: str, as_json: bool) -> None:
+    facts = {"file": found.path, "id": key_id, "active": found.active, "known": list(found.by_id)}
+    click.echo(json_line(facts) if as_json else f"{found.path}: {text}\n", nl=False, err=found.path == "-")
 
 
-def _write(file: str, lines: list[str], *, is_new: bool = False) -> None:
+def _write(file: str, lines: list[str], *, is_new: bool = False) -> MasterKeys:
     """Write a key file atomically and durably. An existing one keeps the owner and mode that the node needs."""
     from raftkv.persistence.disk import LocalDisk
     from raftkv.persistence.file_access import storage_errors
 
-    parse_keys(lines, file)
+    found = parse_keys(lines, file)
+    if file == "-":
+        click.echo("\n".join(lines))
+        return found
     path = Path(file).resolve()
     with storage_errors("write", file):
         descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".")
@@ -108,3 +121,4 @@ def _write(file: str, lines: list[str], *, is_new: bool = False) -> None:
         finally:
             Path(temporary).unlink(missing_ok=True)
         LocalDisk(str(path.parent)).sync_folder("")
+    return found

@@ -15,6 +15,7 @@ from typing import Any
 
 import click
 
+from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import json_option, node_urls
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, one_line
@@ -22,7 +23,7 @@ from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.mirror.key_mirror import Mirror
 from raftkv.mirror.mirrored_range import MAX_DIFFERENCES, MirroredRange, MirrorError, prefix_bounds, quoted_key
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_FILE = InputFile(exists=True, dir_okay=False, path_type=Path)
 
 
 class _Output:

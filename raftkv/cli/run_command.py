@@ -8,9 +8,11 @@ from collections.abc import Callable
 
 import click
 
+from raftkv.cli.argument_parsing import InputFile
+
 
 @click.command()
-@click.argument("config", required=False, type=click.Path(dir_okay=False))
+@click.argument("config", required=False, type=InputFile(dir_okay=False))
 @click.option(
     "--data-dir", type=click.Path(file_okay=False), help="Instead of CONFIG: run a cluster of one with its data here."
 )

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.argument_parsing import InputFile, check_text
 from raftkv.cli.backup_download import fetch
 from raftkv.cli.client_calls import cluster_options, json_option, take_calls
 from raftkv.cli.failures import Failure
@@ -110,7 +110,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
     "--config",
     "config_path",
     required=True,
-    type=click.Path(dir_okay=False),
+    type=InputFile(dir_okay=False),
     help="Configuration of the node; raft.peers has the members of the new cluster.",
 )
 @click.option(

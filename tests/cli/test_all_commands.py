@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
+from raftkv.cli.argument_parsing import InputFile
 
 
 def commands(command: click.Command = main, *words: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -47,3 +48,39 @@ class AllCommandsTests(SynchronousTestCase):
         """A misspelt command, or one of etcdctl, gets a suggestion."""
         for typed, meant in {"put": "set", "wacth": "watch", "compaction": "compact"}.items():
             self.assertIn(f"Did you mean '{meant}'?", CliRunner().invoke(main, [typed]).stderr)
+
+
+class DashTests(SynchronousTestCase):
+    """``-`` in place of a file."""
+
+    def test_every_file(self) -> None:
+        """Every parameter for a file has a type that knows the dash, or belongs to a command that handles it."""
+        handled = {"keys create", "keys add", "keys use", "snapshot save", "snapshot status", "snapshot restore"}
+        handled = {(name, "file") for name in (*handled, "set")}
+        handled |= {("export", "output"), ("run", "logfile"), ("cluster", "configs")}
+        for words, command in commands():
+            for parameter in command.params:
+                kind = parameter.type
+                if parameter.metavar == "FILE" or (isinstance(kind, click.Path) and kind.file_okay):
+                    is_handled = (
+                        isinstance(kind, InputFile | click.File) or (" ".join(words), parameter.name) in handled
+                    )
+                    self.assertTrue(is_handled, (words, parameter.name))
+
+    def test_configuration(self) -> None:
+        """A configuration is read from standard input."""
+        done = CliRunner().invoke(main, ["config", "check", "-"], input="# a node\nnonsense: 1\n")
+        self.assertIn("line 2", done.output)
+
+    def test_keys(self) -> None:
+        """The commands for key files work in a pipe, and print nothing but the keys there."""
+        text = ""
+        for words in ("create -", "add -", "use k2 -"):
+            text = CliRunner().invoke(main, ["keys", *words.split()], input=text).stdout
+        self.assertEqual([line.split()[0] for line in text.splitlines()], ["k2", "k1"])
+
+    def test_twice(self) -> None:
+        """If a token has used up standard input, the value is not taken for empty."""
+        done = CliRunner().invoke(main, ["set", "--token-file", "-", "key", "-a", "unix:none"], input="rkv_token\n")
+        self.assertEqual(done.exit_code, 2)
+        self.assertIn("needed twice", done.stderr)
