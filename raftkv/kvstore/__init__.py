@@ -12,7 +12,7 @@
 ``ranges``            pages of a range, at the current revision or an earlier one
 ``transactions``      transactions and increments; ``counters`` has the arithmetic
 ``leases``, ``locks`` the leases and locks, and their deadlines
-``lease_commands``    the commands for leases and locks
+``lease_commands``    the commands for leases and locks; ``lease_forecast`` knows some results in advance
 ``sessions``          the results of each client's last writes, so that a repeated write is not applied again
 ``accounts``          users, roles, tokens and namespaces; ``account_commands``, ``account_changes`` and
                       ``account_documents`` have their commands, the effects of these, and their JSON form

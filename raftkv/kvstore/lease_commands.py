@@ -166,10 +166,9 @@ class LeasesAndLocks:
 
         The leader refuses another user's lease earlier, unless the entry that creates it is not applied yet.
         """
-        user, _, _, namespace, is_admin = author
         for lease in leases_of(command):
             owner = self.leases.owner(lease)
-            if owner is not None and (owner[1] != namespace or not (is_admin or owner[0] in (user, ANONYMOUS_USER))):
+            if owner is not None and not may_use(owner, author):
                 return (LEASE_NOT_FOUND, lease)
         return None
 
@@ -299,6 +298,12 @@ class LeasesAndLocks:
         if record is not None and record[4] == ticket.lease:
             slot = self._records.remove(ticket.key)
             self._records.commit([] if slot is None else [slot])
+
+
+def may_use(owner: tuple[int, int], author: Author) -> bool:
+    """Return whether an author may use a lease, given the numbers of its user and its namespace."""
+    user, _, _, namespace, is_admin = author
+    return owner[1] == namespace and (is_admin or owner[0] in (user, ANONYMOUS_USER))
 
 
 def _check_namespace(namespace: int) -> None:

@@ -426,6 +426,11 @@ class Store:
         found = leases.get(lease)
         return None if found is None else LeaseView(lease, found[0], found[1], leases.key_count(lease))
 
+    def lease_kind(self, lease: int) -> int | None:
+        """Return what has created a lease, see :mod:`raftkv.kvstore.leases`; ``None`` if it does not exist."""
+        found = self._leases_and_locks.leases.get(lease)
+        return None if found is None else found[2]
+
     def lease_owner(self, lease: int) -> tuple[int, int] | None:
         """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
         return self._leases_and_locks.leases.owner(lease)

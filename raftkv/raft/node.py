@@ -625,6 +625,11 @@ class RaftNode:
         """Return the term of an entry; ``None`` if it was compacted or does not exist."""
         return self._state.log.term_at(index)
 
+    def committed_entries(self, start: int, max_bytes: int) -> tuple[Entry, ...]:
+        """Return committed entries from an index on, of about ``max_bytes``; none if the first is not in memory."""
+        log, commit_index = self._state.log, self._state.commit_index
+        return log.slice(start, commit_index + 1, max_bytes) if log.cached_index <= start <= commit_index else ()
+
     # -- snapshots ---------------------------------------------------------------------------------------------------
 
     def snapshot_taken(self, meta_index: int) -> None:

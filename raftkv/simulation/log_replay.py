@@ -26,6 +26,7 @@ from raftkv.kvstore.commands import (
     EXPIRE_SESSIONS,
     FENCED,
     INCREMENT,
+    KEEPALIVE,
     OK,
     PUT,
     SESSION,
@@ -179,8 +180,8 @@ def name_of(command: Command) -> Name:
     return (command[1], command[2]) if command[0] == SESSION else stored_command(DEFAULT, NODE_USER, command)
 
 
-#: Commands that nodes propose themselves.
-_HOUSEKEEPING: Final = (EXPIRE, EXPIRE_SESSIONS, COMPACT, SET_FEATURE_LEVEL, SET_ALARM)
+#: Commands that nodes propose themselves. Simulated clients send them only in sessions.
+_HOUSEKEEPING: Final = (EXPIRE, EXPIRE_SESSIONS, COMPACT, SET_FEATURE_LEVEL, SET_ALARM, KEEPALIVE, UNLOCK)
 
 
 class AppliedWrites:

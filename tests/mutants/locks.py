@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
+FORECAST = "raftkv/kvstore/lease_forecast.py"
+KEEPALIVES = "raftkv/server/requests/delayed_keepalives.py"
+WAITERS = "raftkv/server/requests/lock_waiters.py"
 HOUSEKEEPING = "raftkv/server/state/leader_tasks.py"
 LEASES = "raftkv/kvstore/leases.py"
 LOCKS = "raftkv/kvstore/locks.py"
@@ -381,5 +384,40 @@ MUTANTS = (
             Edit(PROPOSALS, "        if store.ticket_count >= limits.max_lock_waiters and", "        if False and"),
         ),
         hints=PROPOSALS_TESTS,
+    ),
+    Mutant(
+        name="late-cancellation-releases",
+        rule="A late cancellation does not release a lock that another node may have reported.",
+        reference="B62",
+        edits=(Edit(WAITERS, "self._unlock(request, token, left)", "self._unlock(request, 0, left)"),),
+        hints=("tests.server.test_lock_waiters",),
+    ),
+    Mutant(
+        name="keepalive-of-a-revoked-lease",
+        rule="A keepalive is not answered early if an earlier entry revokes its lease.",
+        reference="our design",
+        edits=(Edit(FORECAST, "self._ended.add(command[2])", "pass"),),
+        hints=("tests.kvstore.test_lease_forecast",),
+    ),
+    Mutant(
+        name="keepalive-of-an-expired-lease",
+        rule="A keepalive is not answered early if its lease expires before it.",
+        reference="our design",
+        edits=(Edit(FORECAST, "lease.deadline_ms) <= self._now_ms", "lease.deadline_ms) <= 0"),),
+        hints=("tests.kvstore.test_lease_forecast",),
+    ),
+    Mutant(
+        name="delayed-keepalive-not-repeated",
+        rule="A keepalive that waits for a long entry is repeated for its client.",
+        reference="our design",
+        edits=(Edit(KEEPALIVES, "        self._repeat(store, now)\n", ""),),
+        hints=("tests.server.test_long_entries",),
+    ),
+    Mutant(
+        name="time-runs-while-writes-wait",
+        rule="Cluster time stands still while keepalives wait for a change of rights.",
+        reference="our design",
+        edits=(Edit(PROPOSALS, "self._cluster_clock.stand_still()", "pass"),),
+        hints=("tests.server.test_long_entries",),
     ),
 )

@@ -26,7 +26,7 @@ class FakeNode:
         self.refusal: Exception | None = None
         self.cluster_lacks_room = False
         self.disk_is_full = False
-        self.last_index = 0
+        self.last_index = self.commit_index = 0
         self.needed_room: list[bool] = []
         self.contexts: list[int] = []
         self.by_lease: list[bool] = []

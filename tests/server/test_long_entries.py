@@ -8,7 +8,8 @@ from typing import Any
 from twisted.internet.defer import CancelledError
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.commands import OK
+from raftkv.kvstore.callers import ANONYMOUS
+from raftkv.kvstore.commands import LEASE_NOT_FOUND, OK
 from tests.server.trio import NAMES, TrioTestCase
 
 
@@ -90,3 +91,128 @@ class LongEntryTests(TrioTestCase):
         self.assert_completes(6, 1)
         self.assertEqual(self.cluster.long_entries["long entries ended by a snapshot"], 1)
         self.assertTrue(taken[0].check(CancelledError))
+
+
+TTL_MS = 2_000
+
+
+class LeaseTests(TrioTestCase):
+    """A client renews a lease of two seconds, 0.6 seconds after each response, during deletes of nine seconds.
+
+    :ivar answers: the outcome of each keepalive, and how long it took.
+    """
+
+    settings = replace(TrioTestCase.settings, step_keys=2, step_seconds=0.3)
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.leader = self.stabilize()
+        self.follower, self.third = (name for name in NAMES if name != self.leader)
+        self.answers: list[tuple[Any, float]] = []
+        self.result(commands.transaction([], [commands.put(b"%d/%d" % (n % 2, n), b"") for n in range(120)]))
+
+    def result(self, command: Any) -> Any:
+        answers = self.write(self.leader, command)
+        self.cluster.clock.run_while(lambda: not answers, limit_seconds=60)
+        return answers[0][0]
+
+    def grant(self) -> int:
+        return int(self.result(commands.in_session(b"c", len(self.trace), commands.grant(TTL_MS)))[1])
+
+    def renew(self, name: str, *write: Any) -> None:
+        """Send a write with a keepalive again and again, as a client without credentials."""
+        clock = self.cluster.clock
+        sent = clock.seconds()
+
+        def done(outcome: Any) -> None:
+            self.answers.append((outcome if isinstance(outcome, Exception) else outcome[0], clock.seconds() - sent))
+            clock.callLater(0.6, self.renew, name, *write)
+
+        self.run_in(name, lambda: self.replica(name).write(write, done, caller=ANONYMOUS))
+
+    def delete(self, prefix: bytes = b"0/") -> list[Any]:
+        answers = self.write(self.leader, commands.delete_range(*commands.prefix_range(prefix)))
+        self.run_for(1)
+        self.assertTrue(all(self.replica(name).state().is_applying for name in NAMES))
+        return answers
+
+    def assert_kept(self, lease: int, *, in_time: bool) -> None:
+        self.run_for(14)
+        store = self.replica(self.leader).state()
+        self.assertEqual((store.is_applying, store.lease(lease) is None), (False, False))
+        self.assertEqual(self.answers[-1][0], (OK, TTL_MS))
+        if in_time:
+            self.assertEqual([each for each in self.answers if each[0] != (OK, TTL_MS) or each[1] > 1], [])
+
+    def test_answered_in_time(self) -> None:
+        """The keepalives of a lease and of a lock are answered during the entry, on the leader and on a follower."""
+        lease, of_lock = self.grant(), self.result(commands.lock(b"l", ttl_ms=TTL_MS))[2]
+        self.renew(self.leader, commands.keepalive(lease))
+        self.renew(self.follower, commands.keepalive(of_lock))
+        self.delete()
+        self.assert_kept(lease, in_time=True)
+
+    def test_not_forwarded_with_other_writes(self) -> None:
+        """A follower does not let a keepalive wait for the other writes of its turn."""
+        lease = self.grant()
+        self.delete()
+        self.write(self.follower, commands.put(b"k", b""))
+        self.write(self.follower, commands.keepalive(lease + 1))
+        self.renew(self.follower, commands.keepalive(lease))
+        self.assert_kept(lease, in_time=True)
+
+    def test_new_leader(self) -> None:
+        """A leader that is elected during the entry answers keepalives in time."""
+        lease = self.grant()
+        self.renew(self.third, commands.keepalive(lease))
+        self.delete()
+        self.cluster.transfer_leadership(self.follower)
+        self.assert_kept(lease, in_time=True)
+        self.assertEqual(self.cluster.leader(), self.follower)
+
+    def test_uncertain_result(self) -> None:
+        """A keepalive that has to wait is repeated for its client, also by a node that has lost its leadership."""
+        lease = self.result(commands.put(b"k", b"", ttl_ms=TTL_MS))[2]
+        self.renew(self.leader, commands.keepalive(lease))
+        self.delete()
+        self.cluster.transfer_leadership(self.follower)
+        self.assert_kept(lease, in_time=False)
+
+    def test_beside_another_command(self) -> None:
+        """So is a keepalive that is sent together with another command."""
+        lease = self.grant()
+        self.renew(self.leader, commands.keepalive(lease), commands.delete(b"k"))
+        self.delete()
+        self.assert_kept(lease, in_time=False)
+
+    def test_rights_are_changing(self) -> None:
+        """Cluster time stands still while keepalives wait for a change of rights that follows the entry."""
+        lease = self.grant()
+        self.renew(self.follower, commands.keepalive(lease))
+        self.delete()
+        self.write(self.leader, commands.set_feature_level(1))
+        self.run_for(1)
+        self.cluster.transfer_leadership(self.third)
+        self.assert_kept(lease, in_time=False)
+
+    def test_ended_before_the_keepalive(self) -> None:
+        """No success is reported for a lease that expires or is revoked behind the entry."""
+        expired, revoked = self.grant(), self.result(commands.grant(600_000))[1]
+        self.delete()
+        self.write(self.leader, commands.revoke(revoked))
+        self.run_for(2)
+        answers = [self.write(self.leader, commands.keepalive(lease)) for lease in (expired, revoked)]
+        self.run_for(14)
+        self.assertEqual([each[0][0][0] for each in answers], [LEASE_NOT_FOUND] * 2)
+
+    def test_long_entries_follow_each_other(self) -> None:
+        """A lease without keepalives ends between two long entries, while the renewed one stays."""
+        forgotten, lease = self.grant(), self.grant()
+        self.renew(self.follower, commands.keepalive(lease))
+        first = self.delete()
+        self.run_for(5)
+        self.assertEqual(self.write(self.leader, commands.delete_range(*commands.prefix_range(b"1/"))), first)
+        self.run_for(7)
+        store = self.replica(self.leader).state()
+        self.assertEqual((store.is_applying, store.lease(forgotten)), (True, None))
+        self.assert_kept(lease, in_time=True)

@@ -9,7 +9,7 @@ whose ``outcome`` is correct.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
 
@@ -41,6 +41,7 @@ from raftkv.protocols.rpc_port.rpc_messages import MAX_ITEMS
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
+from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.level_changes import LevelChanges
 from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.server.requests.write_batches import (
@@ -57,6 +58,7 @@ from raftkv.server.requests.write_batches import (
     measure,
     must_be_alone,
     needs_room,
+    only_renews,
 )
 
 _feature_level = attrgetter("feature_level")
@@ -68,7 +70,7 @@ class ClusterClock:
     """Produces the timestamps of entries, which are all that the state machine knows of time.
 
     A new leader continues from the last entry by its own monotonic clock. So cluster time never goes back, and stands
-    still while there is no leader: a lease or a session can only last longer, never shorter.
+    still while no leader accepts writes: a lease or a session can only last longer, never shorter.
 
     :param monotonic: seconds on a clock that never goes back.
     :param wall: Unix time in seconds; for display and the end of tokens.
@@ -89,6 +91,10 @@ class ClusterClock:
         """Continue from the last applied entry; called when this node becomes leader."""
         self._base_ms = self._last_ms = self._applied_ms()
         self._base_seconds = self._monotonic()
+
+    def stand_still(self) -> None:
+        """Leave out the time since the last timestamp."""
+        self._base_ms, self._base_seconds = self._last_ms, self._monotonic()
 
     def now_ms(self) -> int:
         """Return the cluster time, no less than any returned since :meth:`restart` and any applied."""
@@ -156,6 +162,10 @@ class Proposals:
         self._levels = levels or LevelChanges(store=store, members_without=lambda level: ())
         self._barrier = barrier
         self._authorization = WriteAuthorization(store=store, seconds=seconds, wall_ms=cluster_clock.wall_ms)
+        self._keepalives = DelayedKeepalives(
+            node=node, store=store, writes_at=self._committed_writes, answer=self._answer_early, submit=self.submit
+        )
+        self._unsettled_index = 0  # that writes waited for at the last tick
         self._arrived: list[PendingWrite] = []
         self._waiting: list[PendingWrite] = []
         self._proposed: dict[int, _Proposed] = {}
@@ -243,6 +253,8 @@ class Proposals:
     def tick(self) -> None:
         """Fail the writes whose time is over, and retry the others."""
         now = self._seconds()
+        self._keepalives.tick(now)
+        self._check_settled()
         self._expire_waiting(now)
         self._expire_proposed(now)
         self._try_again()
@@ -298,6 +310,22 @@ class Proposals:
         """Return whether the applied accounts are those at the end of the log; valid only while this node leads."""
         self._continue_cluster_time()
         return self._store().applied_index >= self._authorization.unsettled_index
+
+    def _check_settled(self) -> None:
+        """End the wait of writes for a long entry of a former leader if the log changes no rights. Otherwise stop
+        cluster time, since clients cannot renew their leases meanwhile.
+        """
+        if self._node.role is not Role.LEADER or self.is_settled():
+            return
+        index = self._authorization.unsettled_index
+        if self._store().is_applying and self._keepalives.keeps_accounts(index):
+            self._authorization.unsettled_index = 0
+            self._levels.begin_term(0)
+        elif index == self._unsettled_index:
+            self._cluster_clock.stand_still()
+        else:
+            self._unsettled_index = index
+            self._cluster_clock.now_ms()
 
     def _answer_refused(self, write: PendingWrite) -> None:
         """Answer a write without any allowed command.
@@ -457,6 +485,17 @@ class Proposals:
             return
         self._answer_each(proposed.writes, results)
 
+    def _committed_writes(self, index: int) -> Sequence[PendingWrite]:
+        proposed = self._proposed.get(index)
+        return proposed.writes if proposed is not None and proposed.term == self._node.term_at(index) else ()
+
+    def _answer_early(self, index: int, position: int, results: Sequence[Result]) -> None:
+        """Answer a write of a committed entry. An empty write takes its place, so that the others get their results."""
+        writes = self._proposed[index].writes
+        write = writes[position]
+        writes[position] = replace(write, commands=(), weight_bytes=0, client_results=None, done=lambda outcome: None)
+        self._answer_each([write], results)
+
     def restored(self, index: int) -> None:
         """A snapshot replaced the entries up to ``index``. It is not known whether it includes those that this node
         proposed.
@@ -486,15 +525,19 @@ class Proposals:
         else:
             # A batch has one outcome. So writes that will probably exceed a limit are sent separately from the others;
             # it does not matter that our state may lag slightly behind the leader's. A write whose response may fill a
-            # message is sent alone.
+            # message is sent alone. Keepalives must not wait for others, since the leader may answer them early.
             groups: tuple[list[PendingWrite], list[PendingWrite]] = ([], [])
-            is_crowded = self._is_at_limit
+            keepalives: list[PendingWrite] = []
+            is_crowded, is_applying = self._is_at_limit, self._store().is_applying
             for write in own:
-                if must_be_alone(write.commands):
+                renews = only_renews(write.commands)
+                if must_be_alone(write.commands) or (renews and is_applying):
                     self._forward(address, [write])
+                elif renews:
+                    keepalives.append(write)
                 else:
                     groups[is_crowded and bool(self._exceeded_limit(write))].append(write)
-            for group in groups:
+            for group in filter(None, (keepalives, *groups)):
                 for batch in self._batches(group, min(self._limits.max_batch_commands, MAX_ITEMS)):
                     self._forward(address, batch)
 

@@ -140,9 +140,13 @@ class LeaseExpiry(LeaderTask):
     ) -> None:
         super().__init__(node=node, store=store, submit=submit)
         self._now_ms = now_ms
+        self._proposed_ms = 0
 
     def tick(self) -> None:
         """Check for expired leases."""
+        if self._under_way and self._node.role is Role.LEADER and self._store().is_applying:
+            # The last command waits for a long entry. Without another one, leases would outlast the next long entry.
+            self._under_way = self._now_ms() < self._proposed_ms + _TIME_MARK_MS
         if not self._may_propose:
             return
         store = self._store()
@@ -151,6 +155,7 @@ class LeaseExpiry(LeaderTask):
             return
         now_ms = self._now_ms()
         if now_ms >= deadline_ms or now_ms >= store.cluster_time_ms + _TIME_MARK_MS:
+            self._proposed_ms = now_ms
             self._propose(expire(_ENDED_AT_ONCE), self._expired)
 
     def _expired(self, result: Result) -> None:
