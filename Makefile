@@ -10,7 +10,7 @@ SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional components acceptance simulate rehearsal mutants bench docs lint format clean distclean
+.PHONY: help cluster test unit functional long components acceptance simulate rehearsal mutants bench docs lint format clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -30,14 +30,17 @@ $(VENV)/.installed: $(VENV)/.product
 cluster: $(VENV)/.product ## Run a cluster of three nodes on this machine until Ctrl-C
 	@$(BIN)/raftkv cluster
 
-test: $(VENV)/.installed ## Run all tests; the last line is "N passed, N failed"
+test: $(VENV)/.installed ## Run the tests, except the long ones; the last line is "N passed, N failed"
 	@$(BIN)/python tests/run.py -j $(JOBS)
 
 unit: $(VENV)/.installed ## Run only the unit tests
 	@$(BIN)/python tests/run.py -j $(JOBS) --unit
 
 functional: $(VENV)/.installed ## Run only the tests with real processes
-	@$(BIN)/python tests/run.py --functional
+	@$(BIN)/python tests/run.py -j $(JOBS) --functional
+
+long: $(VENV)/.installed ## Run the tests that are listed in tests/long_tests.txt
+	@$(BIN)/python tests/run.py -j $(JOBS) --long
 
 # Without them, these tests are skipped.
 components: ## Install programs that some tests need (as root)
@@ -48,8 +51,8 @@ components: ## Install programs that some tests need (as root)
 	@command -v consul >/dev/null || test -x .components/bin/consul || \
 		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul || echo "tests with Consul are skipped"
 
-acceptance: $(VENV)/.installed components ## Run the long tests: upgrades, other programs, browsers
-	@$(BIN)/python tests/run.py --acceptance
+acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
+	@$(BIN)/python tests/run.py -j $(JOBS) --acceptance
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
 	@$(BIN)/python -m raftkv.testing --seeds $(SEEDS) --jobs 0 $(FLAGS)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 
-from twisted.trial.unittest import SkipTest, SynchronousTestCase
+from twisted.trial.runner import TestLoader
+from twisted.trial.unittest import SynchronousTestCase
 
-from tests.run import SIMULATION_DEADLINE, describe_seeds, parse_verdict, summarize, unit_modules
-from tests.seeds import test_seeds
+from tests.run import PLANS, TierResult, describe_times, parse_verdict, summarize
+from tests.tiers import TESTS, long_names, modules_of, select
 
 
 class VerdictTests(SynchronousTestCase):
@@ -33,37 +33,33 @@ class VerdictTests(SynchronousTestCase):
         self.assertEqual(summarize(Counter()), ("0 passed, 0 failed", 1))
         self.assertEqual(summarize(Counter(skips=5)), ("0 passed, 0 failed", 1))
 
+    def test_missing_component(self) -> None:
+        """Among the acceptance tests, a skipped one is a failure."""
+        self.assertEqual(summarize(Counter(successes=3, skips=2), may_skip=False), ("3 passed, 2 failed", 1))
+
+    def test_times(self) -> None:
+        """The table has each tier and the ten slowest tests, the slowest first."""
+        times = "".join(f"{number}.0 test_{number}\n" for number in range(12))
+        rows = describe_times([TierResult("unit", Counter(successes=12), 66.0)], times).splitlines()
+        self.assertEqual(rows[1:4], ["    66 s  unit: 12 tests", "== slowest tests", "    11 s  test_11"])
+        self.assertEqual(rows[-1], "     2 s  test_2")
+
+
+class TierTests(SynchronousTestCase):
+    """The division of the tests into tiers."""
+
     def test_nothing_is_left_out(self) -> None:
-        """Every part of the tests is run, and the simulated seeds and the functional tests apart."""
-        modules = unit_modules()
-        self.assertIn("tests.test_run", modules)
-        self.assertIn("tests.raft", modules)
-        self.assertNotIn("tests.functional", modules)
-        self.assertNotIn("tests.seeds", modules)
+        """Each test is in exactly one tier of ``make test``, ``make long`` or ``make acceptance``."""
+        names = [".".join(path.relative_to(TESTS.parent).with_suffix("").parts) for path in TESTS.rglob("test_*.py")]
+        long = [name for name in names[::2] if not name.startswith("tests.acceptance")]
+        selected = []
+        for tier in (tier for plan in ("test", "long", "acceptance") for step in PLANS[plan] for tier in step):
+            modules = tuple(f"{module}." for module in modules_of(tier))
+            selected += select(tier, [name for name in names if f"{name}.".startswith(modules)], long)
+        self.assertCountEqual(selected, names)
 
-
-class SeedsTests(SynchronousTestCase):
-    """The summary of the simulated seeds."""
-
-    def test_all_of_them(self) -> None:
-        """The summary has the number of seeds, the simulated time, the duration and the cost of a seed."""
-        report = "".join(f"[{seed}, 36.0, 0.{seed}]\n" for seed in range(1, 6))
-        self.assertEqual(
-            "simulated 5 of 5 seeds (0.1 simulated hours) in 2 s; median 0.30 s of CPU a seed",
-            describe_seeds(report, 5, 1.9),
-        )
-
-    def test_time_was_over(self) -> None:
-        """Seeds that there was no time for are not passed over in silence."""
-        self.assertIn("simulated 1 of 1,000 seeds", describe_seeds("[0, 36.0, 0.3]\n", 1000, 300.0))
-        self.assertIn("; 999 were NOT run", describe_seeds("[0, 36.0, 0.3]\n", 1000, 300.0))
-        self.assertIn("simulated 0 of 20 seeds", describe_seeds("", 20, 300.0))
-
-    def test_skipped_when_time_is_over(self) -> None:
-        """A test that had no time for all its seeds is skipped, and names the missing ones."""
-        self.patch(os, "environ", {SIMULATION_DEADLINE: "0.0"})
-        told: list[int] = []
-        self.patch(test_seeds, "run_seed", told.append)
-        skipped = self.assertRaises(SkipTest, test_seeds.SeedTests("test_from_0000").simulate, range(20, 40))
-        self.assertIn("seeds 20 to 39", str(skipped))
-        self.assertEqual([], told)
+    def test_long_names(self) -> None:
+        """Each line of the list names tests that exist, and none of the acceptance tests."""
+        for name in long_names():
+            self.assertNotIn("acceptance", name)
+            self.assertTrue(TestLoader().findByName(name).countTestCases(), name)

@@ -1,0 +1,84 @@
+"""Selects the tests of a tier, and runs them with trial. ``tests/run.py`` starts this module once for each tier.
+
+``python -m tests.tiers TIER TIMES_FILE [OPTION OF TRIAL...]`` also writes the duration of each test to a file.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+from unittest import TestCase, TestSuite
+
+from twisted.scripts import trial
+from twisted.trial._dist import disttrial
+from twisted.trial._dist.distreporter import DistReporter
+from twisted.trial.runner import TestLoader
+
+TESTS = Path(__file__).resolve().parent
+LONG_TESTS = TESTS / "long_tests.txt"
+
+_OWN_TIER = ("functional", "acceptance", "seeds")  # packages; the tests of all others are unit tests
+
+
+def modules_of(tier: str) -> list[str]:
+    """Return the packages and modules in which the tests of a tier are."""
+    kind = tier.removeprefix("long-")
+    if kind in _OWN_TIER:
+        return [f"tests.{kind}"]
+    packages = {path.parent.name for path in TESTS.glob("*/__init__.py")} - set(_OWN_TIER)
+    return sorted(f"tests.{name}" for name in (*packages, *(path.stem for path in TESTS.glob("test_*.py"))))
+
+
+def long_names() -> list[str]:
+    """Return the modules, classes and tests that belong to the long tiers."""
+    return [name for line in LONG_TESTS.read_text().splitlines() if (name := line.partition("#")[0].strip())]
+
+
+def select(tier: str, ids: Iterable[str], long: Iterable[str]) -> list[str]:
+    """Return those of the tests in :func:`modules_of` that belong to a tier."""
+    prefixes = tuple(f"{name}." for name in long)
+    return [each for each in ids if f"{each}.".startswith(prefixes) == tier.startswith("long-")]
+
+
+def _tests_in(suite: Any) -> Iterator[TestCase]:
+    if isinstance(suite, TestSuite):
+        for each in suite:
+            yield from _tests_in(each)
+    else:
+        yield suite
+
+
+class _TimingReporter(DistReporter):
+    """Records how long each test takes in its worker; trial's own reporters are called only after its end."""
+
+    path = ""
+
+    def __init__(self, original: Any) -> None:
+        super().__init__(original)
+        self.began: dict[str, float] = {}
+
+    def startTest(self, test: TestCase) -> None:
+        self.began[test.id()] = time.monotonic()
+        super().startTest(test)
+
+    def stopTest(self, test: TestCase) -> None:
+        super().stopTest(test)
+        with open(self.path, "a") as file:
+            file.write(f"{time.monotonic() - self.began.pop(test.id()):.2f} {test.id()}\n")
+
+
+def main(tier: str, times_path: str, *options: str) -> None:
+    """Run trial, which ends the process."""
+    loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
+    _TimingReporter.path = times_path
+    disttrial.DistReporter = _TimingReporter
+    # A module that cannot be imported has its name as id, and so fails again in trial.
+    sys.argv = ["trial", *options, *select(tier, (test.id() for test in _tests_in(loaded)), long_names())]
+    trial.run()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
