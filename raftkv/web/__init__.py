@@ -1,6 +1,7 @@
 """The HTTP API: JSON over HTTP/1.1, on one port of each node.
 
-- :mod:`raftkv.web.http_api`: :class:`Api`, which connects the routes to the node, and the Klein application.
+- :mod:`raftkv.web.http_api`: :class:`Api`, which connects the routes to the node.
+- :mod:`raftkv.web.klein_app`: the Klein application, which routes and dispatches.
 - The modules ``*_routes`` hold the routes of one topic each, with the functions that serve them.
 - :mod:`raftkv.web.http` reads requests from connections and writes the responses.
 """

@@ -1,24 +1,19 @@
 """The HTTP API of a node: its routes, the rules for all requests, and the Klein application that serves them.
 
-The modules ``*_routes`` declare the routes. Klein serves all of them. Connections serve the most frequent ones
-directly, without Klein's routing, through the same :meth:`Api.serve`.
+The modules ``*_routes`` declare the routes, and the application routes and dispatches all of them to :meth:`Api.serve`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
-from klein import Klein
-from klein.resource import KleinResource
 from prometheus_client.registry import Collector
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from twisted.web.iweb import IRequest
 from werkzeug.exceptions import HTTPException
-from werkzeug.routing import BaseConverter
 
 from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer
 from raftkv.access.caller_access import Access
@@ -41,7 +36,8 @@ from raftkv.web.http.exchange import BODILESS, REASONS, CommonHeaders, Exchange,
 from raftkv.web.http.request_parser import body_too_large, shown
 from raftkv.web.http.response_body import OpenBodies, StreamedResponse
 from raftkv.web.http.twisted_request import RequestBody
-from raftkv.web.key_routes import KEY_PREFIX, KeyRoutes
+from raftkv.web.key_routes import KEY_PREFIX, KEY_ROUTE, KeyRoutes
+from raftkv.web.klein_app import ApiKlein
 from raftkv.web.lease_routes import LeaseRoutes
 from raftkv.web.lock_routes import ElectionRoutes, LockRoutes
 from raftkv.web.openapi import OpenApiRoute
@@ -122,21 +118,8 @@ class Api:
         if etcd is not None:
             routes += tuple(EtcdGateway(etcd, limits, clock, self.open_bodies).routes())
         by_template = {route.template: route for route in routes}
-        self._key_route = by_template["/v1/kv/{key}"]
-        self.routes = (*routes, with_slash(by_template["/v1/kv"], self._key_route))
-        self._direct_routes = {route.template.encode("ascii"): route for route in routes if route.is_direct}
+        self.routes = (*routes, with_slash(by_template["/v1/kv"], by_template[KEY_ROUTE]))
         self.app = _make_app(self)
-
-    def direct_route(self, path: bytes) -> HttpRoute | None:
-        """Return the route for a raw path if connections serve it directly."""
-        if path.startswith(KEY_PREFIX) and path != KEY_PREFIX:
-            return self._key_route
-        route = self._direct_routes.get(path)
-        if route is None:
-            namespace, rest = split_namespace(path)
-            if namespace and not rest.startswith(NAMESPACE_PATH):
-                return self.direct_route(rest)
-        return route
 
     def max_body_bytes(self, method: bytes, path: bytes) -> tuple[int, str]:
         """Return the maximum size of a request's body, and the setting that defines it.
@@ -240,50 +223,8 @@ def _admitted(method: RouteMethod, exchange: Exchange, credentials: Credentials,
 # -- Klein ------------------------------------------------------------------------------------------------------------
 
 
-class _RestOfPath(BaseConverter):
-    """Matches the rest of a path, which can be empty or begin with a slash."""
-
-    regex = ".*"
-    part_isolating = False
-
-
-class ApiResource(KleinResource):
-    """Klein's resource, with the path as the client sent it, and errors in JSON."""
-
-    def render(self, request: IRequest) -> Any:
-        """Route a request by its raw path.
-
-        Twisted's decoded path does not distinguish ``%2F`` from a slash, and Klein answers a path that is not UTF-8
-        with a plain text of its own.
-        """
-        _, path = split_namespace(request.uri.partition(b"?")[0])
-        request.prepath = []
-        request.postpath = path[1:].decode("latin-1").encode("utf-8").split(b"/")
-        if path == b"*":  # OPTIONS for the whole server
-            request.postpath = [b""]
-        elif path.startswith(b"//") or not path.startswith(b"/"):
-            request.postpath = [b"*"]  # matches no route; werkzeug would treat //get as /get
-        return super().render(request)
-
-
-class ApiKlein(Klein):
-    """A Klein application that uses :class:`ApiResource`."""
-
-    def resource(self) -> ApiResource:
-        return ApiResource(self)
-
-
 def _make_app(api: Api) -> ApiKlein:
-    app = ApiKlein()
-    app.url_map.converters["rest"] = _RestOfPath
-    for route in api.routes:
-        rule = (
-            route.template.replace("{key}", "<rest:key>")
-            .replace("{name}", "<rest:name>")
-            .replace("{id}", "<string:id>")
-        )
-        # Accepts an additional slash at the end. That of a key or name belongs to it.
-        app.route(rule, endpoint=route.template, strict_slashes=False)(_handler(api, route))
+    app = ApiKlein(api.routes, partial(_handler, api))
 
     @app.handle_errors(HTTPException)
     def unrouted(request: IRequest, failure: Failure) -> Deferred[bytes]:
@@ -293,9 +234,12 @@ def _make_app(api: Api) -> ApiKlein:
     return app
 
 
-def _handler(api: Api, route: HttpRoute) -> Callable[..., Deferred[bytes]]:
-    def handle(request: IRequest, **path_parameters: str) -> Deferred[bytes]:
-        return _answered(request, api, lambda exchange: api.serve(route, exchange))
+def _handler(api: Api, route: HttpRoute) -> Callable[..., Deferred[bytes] | None]:
+    def handle(request: Exchange | IRequest, **path_parameters: str) -> Deferred[bytes] | None:
+        if isinstance(request, Exchange):
+            api.serve(route, request)
+            return None
+        return _answered(request, api, partial(api.serve, route))
 
     return handle
 

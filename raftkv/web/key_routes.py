@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from raftkv.kvstore.store import Store
 
 KEY_PREFIX: Final = b"/v1/kv/"
+KEY_ROUTE: Final = KEY_PREFIX.decode() + "{key}"
 
 _RAW: Final[Headers] = ((b"Content-Type", b"application/octet-stream"), (b"X-Content-Type-Options", b"nosniff"))
 # A cache keeps the two representations apart, and asks before each use whether its copy is current.
@@ -113,7 +114,7 @@ class KeyRoutes:
                 },
             ),
             HttpRoute(
-                template="/v1/kv/{key}",
+                template=KEY_ROUTE,
                 is_direct=True,
                 methods={
                     b"GET": RouteMethod(

@@ -26,13 +26,11 @@ from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, STATUS_LINES, Exchan
 from raftkv.web.http.response_body import StreamedResponse
 from raftkv.web.http_api import Api
 from raftkv.web.json_documents import record_document
-from raftkv.web.key_routes import KEY_PREFIX, REVALIDATED
+from raftkv.web.key_routes import KEY_ROUTE, REVALIDATED
 from raftkv.web.request_credentials import credentials_of
 from raftkv.web.request_parameters import CONSISTENCIES, percent_decoded, wants_raw_bytes
 from raftkv.web.store_access import raise_refusal, staleness_header
 
-_ROUTE: Final = "/v1/kv/{key}"
-_TARGET: Final = re.compile(rb"%b([^?]++)(.*)" % KEY_PREFIX)
 _QUERIES: Final[Mapping[bytes, Consistency]] = {
     b"": "linearizable",
     **{b"?consistency=" + name.encode(): name for name in CONSISTENCIES},
@@ -55,13 +53,13 @@ _Request = tuple[bytes, str, float]  # the key as bytes and as text, and the tim
 
 
 class PlainKeys:
-    """Serves the plain requests of one connection, one at a time.
+    """Serves the plain requests of one connection, one at a time, after Klein has dispatched one to their route.
 
     :param send_success: takes the head, without ``Connection`` and the empty line, and the body.
     :param respond: takes any other response.
     """
 
-    __slots__ = ("_api", "_credentials", "_headers", "_peer", "_pending", "_respond", "_send_success")
+    __slots__ = ("_api", "_credentials", "_headers", "_match", "_peer", "_pending", "_respond", "_send_success")
 
     def __init__(
         self,
@@ -71,6 +69,7 @@ class PlainKeys:
         respond: Callable[[HttpResponse | StreamedResponse], None],
     ) -> None:
         self._api = api
+        self._match = re.compile(rb"%b([^?]++)(.*)" % api.app.prefix_of(KEY_ROUTE)).match
         self._send_success = send_success
         self._respond = respond
         self._pending: _Request | None = None  # so that a late or second callback cannot answer the next request
@@ -85,7 +84,7 @@ class PlainKeys:
                 headers.keys() <= _PLAIN_HEADERS and not is_from_browser(headers) and not wants_raw_bytes(headers)
             )
             self._headers, self._credentials = headers, credentials_of(headers) if is_plain else None
-        if self._credentials is None or (found := _TARGET.match(target)) is None:
+        if self._credentials is None or (found := self._match(target)) is None:
             return False
         api, (key, query), is_read = self._api, found.groups(), method == b"GET"
         if is_read:
@@ -131,7 +130,7 @@ class PlainKeys:
             if record is None:
                 raise KeyNotFound(key)
             body = orjson.dumps(record_document(text, record), None, LINE)
-            api.metrics.record(_ROUTE, b"GET", 200, api.seconds() - started)
+            api.metrics.record(KEY_ROUTE, b"GET", 200, api.seconds() - started)
             if request is self._pending:
                 self._pending = None
                 age = b"%b: %b\r\n" % staleness[0] if staleness else b""
@@ -148,7 +147,7 @@ class PlainKeys:
             if result[0] != OK:
                 raise_refusal(plain_put(key, b""), result)
             body = orjson.dumps({"key": text, "revision": result[1]}, None, LINE)
-            api.metrics.record(_ROUTE, b"PUT", 200, api.seconds() - started)
+            api.metrics.record(KEY_ROUTE, b"PUT", 200, api.seconds() - started)
             if request is self._pending:
                 self._pending = None
                 self._send_success(_WRITTEN_HEAD % (api.common_headers.lines(200), len(body)), body)
@@ -157,7 +156,7 @@ class PlainKeys:
 
     def _fail(self, request: _Request, method: bytes, error: Exception, headers: Headers = ()) -> None:
         exchange = Exchange(method, b"", b"", {}, b"", request[2], self._respond, self._peer)
-        exchange.route = _ROUTE
+        exchange.route = KEY_ROUTE
         exchange.observed_by(self._api.metrics.observe)
         if request is self._pending:
             self._pending = None

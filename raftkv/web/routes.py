@@ -63,7 +63,7 @@ class HttpRoute:
 
     :ivar template: the path. ``{key}`` and ``{name}`` match the rest of a path with its slashes, ``{id}`` one segment.
     :ivar methods: HEAD is served as GET, and OPTIONS lists the methods unless it has an entry.
-    :ivar is_direct: whether connections serve it without Klein, for routes whose speed matters.
+    :ivar is_direct: whether connections execute its endpoint without a request of ``twisted.web``, for speed.
     """
 
     template: str

@@ -68,8 +68,9 @@ class LinkToWorker(TunnelLink):
         if not offered:
             return
         first, access = next(iter(offered)), None
-        if not self._unconfirmed_settings:
-            access = first.site.api.authorizer.readmit(first.connection_facts, Credentials(kind.token), kind.namespace)
+        api = first.site.api
+        if not self._unconfirmed_settings and kind.route in api.app.direct_endpoints:
+            access = api.authorizer.readmit(first.connection_facts, Credentials(kind.token), kind.namespace)
         if access is None:
             for tunnel in offered:
                 tunnel.send("decline")

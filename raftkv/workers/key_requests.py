@@ -10,16 +10,18 @@ from functools import lru_cache
 from typing import Any, Final, cast
 
 from raftkv.config import Limits
-from raftkv.errors import KeyNotFound, RaftKVError
+from raftkv.errors import KeyNotFound, MethodNotAllowed, RaftKVError
 from raftkv.interfaces import Command, Consistency, Record
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.web.host_check import is_from_browser
 from raftkv.web.http.error_responses import error_response
 from raftkv.web.http.exchange import Exchange, HttpResponse
 from raftkv.web.http.request_parser import parse_headers, parse_request_line
-from raftkv.web.key_routes import KEY_PREFIX, KeyRoutes
+from raftkv.web.key_routes import KeyRoutes
+from raftkv.web.klein_app import ApiKlein
 from raftkv.web.request_credentials import NAMESPACE_PATH, credentials_of, split_namespace
 from raftkv.web.request_parameters import Parameters, consistency_of, max_stale_of, number_of, query_parameters
+from raftkv.web.routes import HttpRoute
 from raftkv.web.store_access import Render, StoreAccess
 
 MAX_REQUEST_BYTES: Final = 64 * 1024  #: the node reads larger ones, and counts them against its limit on buffers
@@ -42,9 +44,10 @@ class KeyRequest(Exchange):
     operation: tuple[Any, ...]
     render: Callable[[Any], HttpResponse]
 
-    def __init__(self, method: bytes, path: bytes, headers: Mapping[bytes, bytes], body: bytes) -> None:
+    def __init__(self, method: bytes, path: bytes, query: bytes, headers: Mapping[bytes, bytes], body: bytes) -> None:
         self.method = method
         self.path = path
+        self.query = query
         self.headers = headers
         self.body = body
         self.consistency: Consistency | None = None
@@ -57,13 +60,22 @@ class _RecordingStore(StoreAccess):
         request.operation, request.render = self._wrapped(exchange, command), render
 
 
+def _handler(route: HttpRoute) -> Callable[[KeyRequest], None]:
+    def handle(request: KeyRequest) -> None:
+        method = route.methods.get(request.method)
+        if method is None:
+            raise MethodNotAllowed(request.method.decode("ascii"), route.allowed())
+        method.serve(request, query_parameters(request.query, method.query))
+
+    return handle
+
+
 class KeyRequestParser(KeyRoutes):
     """The routes for single keys, with reads and writes that are recorded instead of executed."""
 
     def __init__(self, limits: Limits) -> None:
         super().__init__(_RecordingStore(limits))
-        self._by_path = {route.template.encode("ascii"): route for route in self.routes()}
-        self._key_route = self._by_path[KEY_PREFIX + b"{key}"]
+        self._app = ApiKlein(self.routes(), _handler)
         self._max_head_bytes = min(_MAX_HEAD_BYTES, limits.max_header_bytes)
         self._max_body_bytes = min(MAX_REQUEST_BYTES, limits.max_value_bytes, limits.max_body_bytes)
 
@@ -76,11 +88,11 @@ class KeyRequestParser(KeyRoutes):
         try:
             verb, target, minor, _ = parse_request_line(data, 0, line_end)
             path, _, query = target.partition(b"?")
+            endpoint = self._app.direct_endpoint(path)
+            if endpoint is None or minor != b"1":
+                return False
             if path.startswith(NAMESPACE_PATH):
                 namespace, path = split_namespace(path)
-            route = self._key_route if path.startswith(KEY_PREFIX) else self._by_path.get(path)
-            if route is None or minor != b"1" or (method := route.methods.get(verb)) is None:
-                return False
             head = _plain_head(data[line_end + 2 : end])
             if head is None or head[0] > self._max_body_bytes:
                 return False
@@ -88,11 +100,11 @@ class KeyRequestParser(KeyRoutes):
             body = data[end + 4 :]
             if len(body) != length:
                 return len(body) < length and len(data) <= _MAX_HEAD_BYTES
-            request = KeyRequest(verb, path, headers, body)
-            method.serve(request, query_parameters(query, method.query))
+            request = KeyRequest(verb, path, query, headers, body)
+            self._app.execute_endpoint(endpoint, request)  # type: ignore[arg-type]  # our endpoints take this request
         except RaftKVError:
             return False  # the node reports it, after it has checked the credentials
-        request.kind = token, namespace, route.template, verb, request.consistency, request.max_stale_seconds
+        request.kind = token, namespace, endpoint, verb, request.consistency, request.max_stale_seconds
         return request
 
     def _read(

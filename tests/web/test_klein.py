@@ -1,7 +1,8 @@
-"""The Klein application as a resource of Twisted's own server."""
+"""The Klein application as the only table of routes, and as a resource of Twisted's own server."""
 
 from __future__ import annotations
 
+from klein import Klein
 from treq.testing import StubTreq
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -9,7 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.web import Api
+from tests.web.api_test_case import ApiServer, parse_responses, request
 from tests.web.fakes import FakeKeyValue, FakeNode
+from tests.workers.memory_worker import WorkerServer
 
 URL = "http://localhost:8080"
 
@@ -92,3 +95,59 @@ class ResourceTests(SynchronousTestCase):
         for route in self.api.routes:
             for operation in route.methods.values():
                 self.assertTrue(operation.summary)
+
+
+class RouteTableTests(SynchronousTestCase):
+    """Every path of a request follows Klein's URL map."""
+
+    requests = (
+        ("/set", "POST", "/set", b'{"key":"a","value":"1"}'),
+        ("/get", "GET", "/get?key=a", None),
+        ("/v1/kv/{key}", "PUT", "/v1/kv/a", b"1"),
+        ("/v1/kv/{key}", "GET", "/v1/kv/a", None),
+        ("/v1/kv/{key}", "GET", "/ns/default/v1/kv/a", None),
+        ("/delete", "DELETE", "/delete?key=a", None),
+    )
+
+    def servers(self, route):
+        """Return a server for each path, built with another ``Klein.route``. Its workers keep the original one."""
+        patch = self.patch(Klein, "route", route)
+        servers = [ApiServer(uses_direct_path=each, limits=Limits()) for each in (True, False)]
+        restore = patch.restore
+
+        class Server(WorkerServer):
+            def connect(self, *arguments):
+                restore()
+                super().connect(*arguments)
+
+        return [*servers, Server(limits=Limits())]
+
+    def ask(self, server, method, target, body):
+        server.connection.dataReceived(request(method, target, body=body))
+        return parse_responses(server.received(), [method.encode()])[0]
+
+    def test_removed_route(self):
+        """A route that is not in the application is 404, also for a known caller, and the others still work."""
+        original = Klein.route
+        for removed in ("/get", "/set", "/delete", "/v1/kv/{key}"):
+
+            def route(app, url, removed=removed, **options):
+                return (lambda handler: handler) if options["endpoint"] == removed else original(app, url, **options)
+
+            for server in self.servers(route):
+                for endpoint, method, target, body in self.requests * 2:
+                    response = self.ask(server, method, target, body)
+                    is_unknown = response.status == 404 and response.error["code"] == "not_found"
+                    self.assertEqual(is_unknown, endpoint == removed, (removed, target, response.body))
+            self.assertGreater(server.operations, 0)
+
+    def test_route_among_keys(self):
+        """A more specific rule takes its path from the route for keys."""
+        original = Klein.route
+
+        def route(app, url, **options):
+            return original(app, "/v1/kv/live" if url == "/health/live" else url, **options)
+
+        for server in self.servers(route):
+            self.assertEqual([self.ask(server, "PUT", "/v1/kv/a", b"1").status for _ in range(2)], [200, 200])
+            self.assertEqual(self.ask(server, "GET", "/v1/kv/live", None).status, 200)

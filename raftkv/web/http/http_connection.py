@@ -1,7 +1,7 @@
 """One HTTP/1.1 connection: it reads requests, has them served one after the other, and writes the responses.
 
-Frequent routes are served directly from here; all others go through Klein as a request of ``twisted.web``
-(:mod:`raftkv.web.http.twisted_request`). :class:`raftkv.web.http_api.Api` processes the requests.
+The Klein application routes and dispatches them. Its frequent endpoints get an exchange directly; all others get a
+request of ``twisted.web`` (:mod:`raftkv.web.http.twisted_request`).
 
 This class replaces Twisted's ``HTTPChannel``. That one rejects malformed requests with a 400 without a body, sends
 ``100 Continue`` for bodies that will be rejected, restarts its time-out with every byte, and takes more than half of
@@ -54,10 +54,11 @@ from raftkv.web.http.request_parser import (
 )
 from raftkv.web.http.response_body import ResponseBody, StreamedResponse
 from raftkv.web.http.twisted_request import RequestChannel
-from raftkv.web.http_api import Api, ApiResource
-from raftkv.web.key_routes import KEY_PREFIX
+from raftkv.web.http_api import Api
+from raftkv.web.key_routes import KEY_ROUTE
+from raftkv.web.klein_app import ApiResource
 from raftkv.web.plain_keys import PlainKeys
-from raftkv.web.request_credentials import without_secrets
+from raftkv.web.request_credentials import NAMESPACE_PATH, without_secrets
 
 MAX_PIPELINED_BYTES: Final = 64 * 1024  #: read ahead while a request is served
 MAX_UNSENT_BYTES: Final = 64 * 1024  #: of responses, gathered for one write; the transport buffers as much
@@ -108,8 +109,8 @@ class ConnectionSite(typing.Protocol):
     """What a connection uses of its site, which enforces the limits on all connections together.
 
     :ivar api: serves the requests.
-    :ivar resource: the Klein application, for routes that are not served directly.
-    :ivar uses_direct_path: if false, Klein serves all routes; tests compare the two.
+    :ivar resource: the Klein application, for requests of ``twisted.web``.
+    :ivar uses_direct_path: if false, all requests are those of ``twisted.web``; tests compare the two.
     :ivar now_seconds: time of the last sweep. It is precise enough for deadlines, and cheaper than reading the clock.
     :ivar is_stopping: whether connections close after their next response.
     :ivar unread: bytes of responses that clients do not read.
@@ -525,15 +526,16 @@ class HttpConnection(Protocol):
         if plain and self._block is not _FORGOTTEN and plain.serve(self._method, target, self._head.headers, body):
             return
         path, _, query = target.partition(b"?")
-        route = site.api.direct_route(path) if site.uses_direct_path else None
-        if route is not None:
+        app = site.api.app
+        endpoint = app.direct_endpoint(path) if site.uses_direct_path else None
+        if endpoint is not None:
             peer = self._peer = self._peer or facts_of(self.transport)
-            if plain is None and path.startswith(KEY_PREFIX):
+            if plain is None and endpoint == KEY_ROUTE and not path.startswith(NAMESPACE_PATH):
                 self._plain_keys = PlainKeys(site.api, peer, self._send_success, self._respond)
             exchange = self._exchange = Exchange(
                 self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer
             )
-            site.api.serve(route, exchange)
+            app.execute_endpoint(endpoint, exchange)  # type: ignore[arg-type]  # our endpoints take an exchange too
             return
         self._klein_requests += 1
         channel = self._channel = RequestChannel(self)

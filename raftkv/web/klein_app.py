@@ -1,0 +1,101 @@
+"""The Klein application of the HTTP API. Its URL map is the only table of routes, also for the frequent requests.
+
+For those, a connection looks up the endpoint and executes it with an exchange. That skips the request object and the
+rendering of ``twisted.web``, which take several times as long as the rest of a small request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from klein import Klein
+from klein.resource import KleinResource
+from twisted.web.iweb import IRequest
+from werkzeug.routing import BaseConverter
+
+from raftkv.web.request_credentials import NAMESPACE_PATH, split_namespace
+from raftkv.web.routes import HttpRoute
+
+
+class _RestOfPath(BaseConverter):
+    """Matches the rest of a path, which can be empty or begin with a slash."""
+
+    regex = ".*"
+    part_isolating = False
+
+
+class ApiResource(KleinResource):
+    """Klein's resource, with the path as the client sent it."""
+
+    def render(self, request: IRequest) -> Any:
+        """Route a request by its raw path.
+
+        Twisted's decoded path does not distinguish ``%2F`` from a slash, and Klein answers a path that is not UTF-8
+        with a plain text of its own.
+        """
+        _, path = split_namespace(request.uri.partition(b"?")[0])
+        request.prepath = []
+        request.postpath = path[1:].decode("latin-1").encode("utf-8").split(b"/")
+        if path == b"*":  # OPTIONS for the whole server
+            request.postpath = [b""]
+        elif path.startswith(b"//") or not path.startswith(b"/"):
+            request.postpath = [b"*"]  # matches no route; werkzeug would treat //get as /get
+        return super().render(request)
+
+
+class ApiKlein(Klein):
+    """A Klein application for declared routes. The name of an endpoint is the template of its route.
+
+    :param handler_of: returns the function of a route's endpoint, which takes an exchange or an ``IRequest``.
+    :ivar direct_endpoints: those in the URL map that connections execute themselves.
+    """
+
+    def __init__(self, routes: Iterable[HttpRoute], handler_of: Callable[[HttpRoute], Callable[..., Any]]) -> None:
+        super().__init__()
+        self.url_map.converters["rest"] = _RestOfPath
+        self.direct_endpoints: set[str] = set()
+        # Matches of the URL map, in which a search takes half as long as a whole read: by path, and by its beginning.
+        self._matches: dict[bytes, str] = {}
+        self._prefix_matches: list[tuple[bytes, str]] = []
+        direct = set()
+        for route in routes:
+            rule = route.template
+            for parameter, converter in (("key", "rest"), ("name", "rest"), ("id", "string")):
+                rule = rule.replace(f"{{{parameter}}}", f"<{converter}:{parameter}>")
+            # Accepts an additional slash at the end. That of a key or name belongs to it.
+            self.route(rule, endpoint=route.template, strict_slashes=False)(handler_of(route))
+            if route.is_direct:
+                direct.add(route.template)
+        self._cache_matches(direct)
+
+    def _cache_matches(self, endpoints: set[str]) -> None:
+        """Remember the paths that the URL map gives to these endpoints. Any other path is routed with its request."""
+        match, rules = self.url_map.bind("").match, [*self.url_map.iter_rules()]
+        for rule in rules:
+            if rule.endpoint not in endpoints:
+                continue
+            path, _, parameter = rule.rule.partition("<rest:")
+            if not rule.arguments:
+                self._matches[path.encode("ascii")] = match(path)[0]
+            elif parameter.endswith(">") and len(rule.arguments) == 1:
+                if any(other.rule.startswith(path) and other.rule not in (path, rule.rule) for other in rules):
+                    continue  # not all paths with this beginning have the same endpoint
+                self._prefix_matches.append((path.encode("ascii"), match(f"{path}x")[0]))
+            self.direct_endpoints.add(rule.endpoint)
+
+    def direct_endpoint(self, path: bytes) -> str | None:
+        """Return the endpoint for a raw path, with or without ``/ns/NAME``, if connections execute it themselves."""
+        if path.startswith(NAMESPACE_PATH):
+            _, path = split_namespace(path)
+        for prefix, endpoint in self._prefix_matches:
+            if path.startswith(prefix) and path != prefix:
+                return endpoint
+        return self._matches.get(path)
+
+    def prefix_of(self, endpoint: str) -> bytes:
+        """Return the beginning of all paths of a direct endpoint whose parameter is the rest of the path."""
+        return next(prefix for prefix, found in self._prefix_matches if found == endpoint)
+
+    def resource(self) -> ApiResource:
+        return ApiResource(self)
