@@ -9,16 +9,15 @@ from __future__ import annotations
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
 from prometheus_client import ProcessCollector
 from twisted.application.service import IService
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from raftkv import checksums
 from raftkv.access.authorizer import Authorizer
@@ -27,7 +26,7 @@ from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import GarbageCollector
 from raftkv.daemon.listening_ports import BoundEndpoint
-from raftkv.daemon.lock_files import DirectoryLock, PidFile, StopStep
+from raftkv.daemon.lock_files import DirectoryLock, PidFile
 from raftkv.daemon.machine_figures import MachineFigures
 from raftkv.daemon.node_process import (
     Supervisor,
@@ -39,9 +38,6 @@ from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connection
 from raftkv.engine.engine_directory import load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.interfaces import Identity, INode, IPeerTransport
-from raftkv.membership import Founding, Joining, join_request
-from raftkv.membership.discovered_founding import DiscoveredFounding
-from raftkv.membership.founding import ClusterSearch
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
@@ -51,7 +47,6 @@ from raftkv.persistence.data_directory import (
     REMOVED_FILE,
     SNAPSHOT_FOLDER,
     refuse_removed,
-    store_joined,
 )
 from raftkv.persistence.disk import LOCK_FILE, LocalDisk
 from raftkv.persistence.disk_reserve import RESERVE_FILE
@@ -63,12 +58,12 @@ from raftkv.persistence.worker import SyncLatency, ThreadWorker
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.server.background_work import ProgressLog
-from raftkv.server.bootstrap import Bootstrap, OrderedServices, add_parts
+from raftkv.server.bootstrap import Bootstrap, OrderedServices, SearchEnvironment, StopStep, add_parts
 from raftkv.server.environment import Environment
 from raftkv.server.log_repair_service import assemble_repair
 from raftkv.server.node import assemble
 from raftkv.server.node_discovery import NodeDiscovery
-from raftkv.server.node_identity import founding_agreement, has_begun, identity_of_new_node
+from raftkv.server.node_identity import has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
@@ -171,16 +166,9 @@ def compose_node(
             for setting, address in listeners(config).items():
                 endpoints.append(BoundEndpoint(reactor=reactor, setting=setting, address=address))
         add_parts(services, [DirectoryLock(disk), *process_services()])
-        _add_node(
-            services,
-            live,
-            reactor,
-            fatal,
-            disk=disk,
-            endpoints=endpoints,
-            open_files=open_files,
-            node_changed=node_changed,
-        )
+        _NodeServices(
+            live, reactor, fatal, disk=disk, endpoints=endpoints, open_files=open_files, node_changed=node_changed
+        ).add_to(services)
     except BaseException:  # the process may continue without the node
         for endpoint in endpoints:
             endpoint.close()
@@ -188,209 +176,158 @@ def compose_node(
         raise
 
 
-def _add_node(
-    services: OrderedServices,
-    live: LiveConfig,
-    reactor: Any,
-    fatal: Callable[[BaseException], None],
-    *,
-    disk: LocalDisk,
-    endpoints: Iterable[BoundEndpoint],
-    open_files: Callable[[], int],
-    node_changed: Callable[[INode], object],
-) -> None:
-    config = live.current
-    tls = NodeTls(
-        config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
-    )
-    live.subscribe_checked(tls.prepare)
-    keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
-    live.subscribe_checked(lambda config: keyring.prepare(_master_keys(config)))
-    raft_socket, rpc_socket, http_socket = endpoints
-    raft_port = TlsListener(tls, raft_socket, "raft")
-    rpc_port = TlsListener(tls, rpc_socket, "rpc")
-    workers = HttpWorkerPool(lambda: live.current, tls, reactor)
-    quota = _connection_quota(live, open_files)
-    network = PeerNetwork(
-        live, reactor, raft_port, max_connections=peer_connections(open_files()), secure=partial(MemberDialer, tls)
-    )
-    log_writes = DurationMetric("raftkv_log_write_duration_seconds")
-    sync_latency = SyncLatency(limit_seconds=config.quick_sync_seconds, observe=log_writes.observe)
+class _NodeServices:
+    """Creates the services for each state of a node, from what lasts as long as the process: TLS, keys and sockets."""
 
-    authorizer: Authorizer | None = None
+    def __init__(
+        self,
+        live: LiveConfig,
+        reactor: Any,
+        fatal: Callable[[BaseException], None],
+        *,
+        disk: LocalDisk,
+        endpoints: Iterable[BoundEndpoint],
+        open_files: Callable[[], int],
+        node_changed: Callable[[INode], object],
+    ) -> None:
+        config = self._config = live.current
+        self._live, self._reactor, self._fatal, self._disk = live, reactor, fatal, disk
+        self._open_files, self._node_changed = open_files, node_changed
+        tls = self._tls = NodeTls(
+            config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
+        )
+        live.subscribe_checked(tls.prepare)
+        self._keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
+        live.subscribe_checked(lambda config: self._keyring.prepare(_master_keys(config)))
+        raft_socket, rpc_socket, self._http_socket = endpoints
+        self._raft_port = TlsListener(tls, raft_socket, "raft")
+        self._rpc_port = TlsListener(tls, rpc_socket, "rpc")
+        self._workers = HttpWorkerPool(lambda: live.current, tls, reactor)
+        self._quota = _connection_quota(live, open_files)
+        self._network = PeerNetwork(
+            live,
+            reactor,
+            self._raft_port,
+            max_connections=peer_connections(open_files()),
+            secure=partial(MemberDialer, tls),
+        )
+        self._log_writes = DurationMetric("raftkv_log_write_duration_seconds")
+        self._sync_latency = SyncLatency(limit_seconds=config.quick_sync_seconds, observe=self._log_writes.observe)
+        self._authorizer: Authorizer | None = None  # of the present state
+        self._discovery: NodeDiscovery | None = None
+        if config.discovery_source:
+            self._discovery = NodeDiscovery(live, self._network, run_blocking=self._run_blocking, clock=reactor)
 
-    def run_blocking(work: Callable[[], Any]) -> Deferred[Any]:
-        return deferToThreadPool(reactor, reactor.getThreadPool(), work)
+    def add_to(self, services: OrderedServices) -> None:
+        """Add the services of the process, and those of the node's first state."""
+        config, network, discovery = self._config, self._network, self._discovery
+        add_parts(services, [self._tls, network.make_self_check(config)])
+        add_parts(services, discovery.make_registrations() if discovery else ())
+        add_parts(services, [self._workers] if config.http_workers else ())
+        bootstrap = Bootstrap(
+            config,
+            services=services,
+            clock=self._reactor,
+            make_node=self._running,
+            make_repair=self._repairing,
+            fatal=self._fatal,
+        )
+        if config.is_alone or has_begun(self._disk):
+            bootstrap.run_node()
+        else:
+            identity = identity_of_new_node(config, self._disk, make_id=_make_id)
+            bootstrap.find_cluster(identity, self._search_environment(identity))
+        log_configuration(config, port_limit=self._quota.port_limit, open_files=self._open_files())
 
-    discovery = (
-        NodeDiscovery(live, network, run_blocking=run_blocking, clock=reactor) if config.discovery_source else None
-    )
+    def _search_environment(self, identity: Identity) -> SearchEnvironment:
+        network = self._network
+        port = partial(
+            EmptyNodePort, identity=identity, endpoint=self._raft_port, clock=self._reactor, limits=network.frame_limits
+        )
+        return SearchEnvironment(
+            disk=self._disk,
+            client_ports=self._client_ports,
+            raft_port=lambda report: [port(report=report)],
+            ask=partial(network.ask, identity),
+            make_client=network.make_client,
+            make_finder=partial(self._discovery.make_finder, identity) if self._discovery else None,
+        )
 
-    def peer_services(identity: Identity, transport: IPeerTransport) -> list[Any]:
-        searches = [discovery.make_search(identity, transport)] if discovery else []
-        return [transport, *searches, StopStep(network.stop_forwarding)]
+    def _repairing(self, damage: DamagedLog, repaired: Callable[[], None]) -> list[Any]:
+        repair = assemble_repair(self._config, self._environment(), damage, repaired=repaired)
+        return [*self._peer_services(repair.identity, repair.transport), repair, *self._client_ports(repair.waiting)]
 
-    def security_status() -> dict[str, Any]:
-        status = tls.status()
-        return {**status, "alarms": [*status.get("alarms", ()), *(authorizer.alarms() if authorizer else ())]}
+    def _running(self) -> list[Any]:
+        node = assemble(self._config, self._environment())
+        return [
+            *self._peer_services(node.identity, node.transport),
+            node,
+            *self._client_ports(node),
+            OpenClusterWarning(self._config, node, self._reactor),
+            StopStep(node.hand_over),
+        ]
 
-    def environment() -> Environment:
+    def _peer_services(self, identity: Identity, transport: IPeerTransport) -> list[Any]:
+        searches = [self._discovery.make_search(identity, transport)] if self._discovery else []
+        return [transport, *searches, StopStep(self._network.stop_forwarding)]
+
+    def _client_ports(self, node: Replica | UnavailableNode) -> list[Any]:
+        self._node_changed(node)
+        environment = PortEnvironment(
+            clock=self._reactor,
+            wall_seconds=time.time,
+            run_blocking=self._run_blocking,
+            rpc_endpoint=self._rpc_port,
+            quota=self._quota,
+            collectors=(ProcessCollector(registry=None), self._log_writes, self._workers),
+        )
+        ports = client_ports(node, self._live, environment)
+        self._authorizer = ports.authorizer
+        site, socket, control = ports.site, self._http_socket, self._config.control_socket_path
+        http_port = WorkerEndpoint(self._workers, socket, site) if self._config.http_workers else socket
+        return [
+            ports.authorizer,
+            ports.rpc,
+            HttpService(endpoint=TlsListener(self._tls, http_port, "http"), site=site),
+            *([ControlSocket(control, site=site, reactor=self._reactor)] if control else []),
+        ]
+
+    def _environment(self) -> Environment:
+        config, reactor = self._config, self._reactor
         return Environment(
             clock=reactor,
             random=random.Random(secrets.randbits(64)),
             steady_seconds=steady_seconds,
             wall_seconds=time.time,
-            disk=disk,
-            log_worker=ThreadWorker(reactor, "raftkv-log", latency=sync_latency),
+            disk=self._disk,
+            log_worker=ThreadWorker(reactor, "raftkv-log", latency=self._sync_latency),
             log_reader=ThreadWorker(reactor, "raftkv-log-reader"),
             snapshot_worker=ThreadWorker(reactor, "raftkv-snapshot"),
-            engine=lambda name: _engine(name, config, reactor, open_files()),
-            transport=network.make_transport,
-            forwarder=network.make_forwarder,
+            engine=lambda name: _engine(name, config, reactor, self._open_files()),
+            transport=self._network.make_transport,
+            forwarder=self._network.make_forwarder,
             make_id=_make_id,
-            fatal=fatal,
+            fatal=self._fatal,
             progress=ProgressLog("read {percent} % of the log, {count} of {total} bytes", seconds=reactor.seconds),
             log_settings=LogSettings.sized(config.log_segment_bytes),
             unreadable=_log_unreadable_snapshot,
             machine=MachineFigures(
                 config.data_dir,
-                max_open_files=open_files,
-                log_write_seconds=lambda: sync_latency.recent_seconds,
+                max_open_files=self._open_files,
+                log_write_seconds=lambda: self._sync_latency.recent_seconds,
             ),
-            tls_status=security_status,
+            tls_status=self._security_status,
             archive=_archive(config, reactor),
-            keyring=keyring,
+            keyring=self._keyring,
         )
 
-    def port_services(node: Replica | UnavailableNode) -> list[Any]:
-        nonlocal authorizer
-        node_changed(node)
-        ports = client_ports(
-            node,
-            live,
-            PortEnvironment(
-                clock=reactor,
-                wall_seconds=time.time,
-                run_blocking=run_blocking,
-                rpc_endpoint=rpc_port,
-                quota=quota,
-                collectors=(ProcessCollector(registry=None), log_writes, workers),
-            ),
-        )
-        authorizer, site, control = ports.authorizer, ports.site, config.control_socket_path
-        http_port = WorkerEndpoint(workers, http_socket, site) if config.http_workers else http_socket
-        return [
-            authorizer,
-            ports.rpc,
-            HttpService(endpoint=TlsListener(tls, http_port, "http"), site=site),
-            *([ControlSocket(control, site=site, reactor=reactor)] if control else []),
-        ]
+    def _security_status(self) -> dict[str, Any]:
+        status = self._tls.status()
+        of_accounts = self._authorizer.alarms() if self._authorizer else ()
+        return {**status, "alarms": [*status.get("alarms", ()), *of_accounts]}
 
-    def node_services() -> list[Any]:
-        try:
-            node = assemble(config, environment())
-        except DamagedLog as damage:
-            return [repair_services(damage)]
-        return [
-            *peer_services(node.identity, node.transport),
-            node,
-            *port_services(node),
-            OpenClusterWarning(config, node, reactor),
-            StopStep(node.hand_over),
-        ]
-
-    def repair_services(damage: DamagedLog) -> IService:
-        parts = OrderedServices()
-        repair = assemble_repair(
-            config, environment(), damage, repaired=lambda: reactor.callLater(0, replace_repair, parts)
-        )
-        ports = port_services(repair.waiting)
-        add_parts(parts, (*peer_services(repair.identity, repair.transport), repair, *ports))
-        return parts
-
-    def replace_repair(repair: OrderedServices) -> None:
-        if not services.running:
-            return
-
-        def failed(failure: Failure) -> None:
-            fatal(failure.value or RuntimeError("the repaired node cannot be assembled"))
-
-        stopped: Deferred[Any] = maybeDeferred(repair.disownServiceParent)
-        stopped.addCallback(lambda _: add_parts(services, node_services())).addErrback(failed)
-
-    add_parts(services, [tls, network.make_self_check(config), *(discovery.make_registrations() if discovery else ())])
-    if config.http_workers:
-        add_parts(services, [workers])
-    if config.is_alone or has_begun(disk):
-        add_parts(services, node_services())
-    else:
-        bootstrap = Bootstrap(
-            services=services,
-            clock=reactor,
-            store=lambda joined: store_joined(disk, joined),
-            make_node=node_services,
-            fatal=fatal,
-        )
-        identity = identity_of_new_node(config, disk, make_id=_make_id)
-        unavailable = UnavailableNode(
-            identity=identity,
-            reason=lambda: bootstrap.reason,
-            seconds=reactor.seconds,
-            may_have_accounts=bool(config.auth_initial),
-        )
-        bootstrap.run_until_start(*port_services(unavailable))
-        port = partial(EmptyNodePort, identity=identity, endpoint=raft_port, clock=reactor, limits=network.frame_limits)
-        search: Callable[..., ClusterSearch] | None = None  # with raft.join: no other node asks for its state
-        if discovery and config.discovers_cluster:
-            agreement = founding_agreement(config, identity, disk)
-            bootstrap.run_until_start(port(report=lambda: agreement.report))
-            search = partial(DiscoveredFounding, agreement=agreement, finder=discovery.make_finder(identity))
-        elif not config.join:
-            bootstrap.run_until_start(port())
-            search = partial(
-                Founding,
-                own=identity,
-                peers=config.initial_peers(),
-                ask=partial(network.ask, identity),
-                patience_seconds=3 * config.election_timeout_seconds,
-            )
-        _find_cluster(config, reactor, identity, network, bootstrap, fatal, search)
-    log_configuration(config, port_limit=quota.port_limit, open_files=open_files())
-
-
-def _find_cluster(
-    config: NodeConfig,
-    reactor: Any,
-    identity: Identity,
-    network: PeerNetwork,
-    bootstrap: Bootstrap,
-    fatal: Callable[[BaseException], None],
-    search: Callable[..., ClusterSearch] | None,
-) -> None:
-    """Let a node without data join its cluster, or found one together with the other peers."""
-
-    def joining(addresses: Callable[[], Sequence[str]]) -> Joining:
-        return Joining(
-            request=join_request(config, identity.incarnation, feature_level=identity.feature_level),
-            addresses=addresses,
-            forwarder=forwarder,
-            clock=reactor,
-            joined=bootstrap.start_node,
-            refused=fatal,
-        )
-
-    forwarder = network.make_client()
-    bootstrap.run_until_start(StopStep(forwarder.stop))
-    if search is None:
-        bootstrap.ask(joining(lambda: config.join))
-        return
-    founding: ClusterSearch = search(
-        clock=reactor,
-        founded=bootstrap.start_node,
-        rejoin=lambda: bootstrap.find_cluster_too(lambda: joining(lambda: founding.addresses)),
-        failed=fatal,
-    )
-    bootstrap.ask(founding)
+    def _run_blocking(self, work: Callable[[], Any]) -> Deferred[Any]:
+        return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), work)
 
 
 def _make_id() -> str:

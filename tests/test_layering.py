@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -252,6 +253,20 @@ class LayeringTests(SynchronousTestCase):
             if path.name != "__main__.py":
                 used = {name for name in imported_by(path) if name.startswith("raftkv.simulation")}
                 self.assertEqual(used, set(), str(path))
+
+    def test_short_functions(self) -> None:
+        """No function has more than 100 lines: a longer one has stages that can be named."""
+        for path in modules(PACKAGE):
+            for node in ast.walk(ast.parse(path.read_text(), str(path))):
+                if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+                    self.assertLessEqual((node.end_lineno or 0) - node.lineno + 1, 100, f"{path}: {node.name}")
+
+    def test_ports_are_built_once(self) -> None:
+        """Only ``client_ports`` builds the APIs, so that the simulator and the fakes run what a process runs."""
+        built = re.compile(r"(?<!class )\b(?:Api|EtcdApi|Authorizer|RpcService)\(")
+        self.assertEqual(
+            [path.name for path in modules(PACKAGE) if built.search(path.read_text())], ["client_ports.py"]
+        )
 
     def test_no_pickle(self) -> None:
         """No module imports a library that may execute received data (B72)."""

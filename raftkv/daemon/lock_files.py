@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Callable
 from typing import Protocol
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred
 
 from raftkv.daemon.service_user import open_for_service
 from raftkv.errors import ConfigurationError
@@ -109,17 +107,3 @@ class DirectoryLock(Service):
     def stopService(self) -> None:
         super().stopService()
         self._disk.release()
-
-
-class StopStep(Service):
-    """Stops a component that is not a service itself.
-
-    :param stop: stops it; the Deferred fires when it has stopped.
-    """
-
-    def __init__(self, stop: Callable[[], Deferred[None]]) -> None:
-        self._stop = stop
-
-    def stopService(self) -> Deferred[None]:
-        super().stopService()
-        return self._stop()

@@ -93,6 +93,11 @@ class NodeKeyring(Keyring):
     def is_rotating(self) -> bool:
         return bool(self.in_use - {self.keys.active})
 
+    def alarms(self) -> list[str]:
+        """Return the active alarms."""
+        raised = {"encryption_key": self.lacks_key, "encryption_delayed": self.is_delayed}
+        return [name for name, is_raised in raised.items() if is_raised]
+
     def status(self) -> dict[str, Any]:
         """Return the ids of the keys, as a JSON object."""
         return {"active": self.keys.active, "known": list(self.keys.by_id), "in_use": sorted(self.in_use)}

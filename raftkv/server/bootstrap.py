@@ -1,24 +1,33 @@
-"""Runs a process whose node has no data yet, until the node has found its cluster.
+"""The states of a starting node: it finds its cluster if it has no data, repairs its log if that is damaged, and runs.
 
-Until :mod:`raftkv.membership.founding` or :mod:`raftkv.membership.joining` has found out how to start, the process
-listens on all ports: on the Raft port it answers that it has no data, and on the others it reports why it waits.
-Then these services are stopped, and the node starts on the same ports.
+In the first two states the process listens on all ports, and reports why it waits. Then the services of that state are
+stopped, and those of the next one start on the same ports.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from twisted.application.service import IService, IServiceCollection, MultiService, Service
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
-from raftkv.interfaces import Joined
-from raftkv.membership import Joining
+from raftkv.config import NodeConfig
+from raftkv.errors import DamagedLog
+from raftkv.interfaces import FoundingReport, Identity, IDisk, IForwarder, Joined, Standing
+from raftkv.membership import Founding, Joining, join_request
+from raftkv.membership.discovered_founding import DiscoveredFounding
+from raftkv.membership.discovery_services import NodeFinder
 from raftkv.membership.founding import ClusterSearch
+from raftkv.persistence.data_directory import store_joined
+from raftkv.server.node_identity import founding_agreement
+from raftkv.server.unavailable_node import UnavailableNode
+
+Services = Iterable[Any]
+Report = Callable[[], FoundingReport | None]
 
 
 class OrderedServices(MultiService):
@@ -72,81 +81,166 @@ def add_parts(services: IServiceCollection, parts: Iterable[Any]) -> None:
         IService(part).setServiceParent(services)
 
 
-class Bootstrap:
-    """Runs the services of a process until its node can start.
+class StopStep(Service):
+    """Stops a component that is not a service itself.
 
-    :param services: of the whole process.
-    :param store: writes to disk how the node starts.
-    :param make_node: creates the services of the node from that.
+    :param stop: stops it; the Deferred fires when it has stopped.
+    """
+
+    def __init__(self, stop: Callable[[], Deferred[None]]) -> None:
+        self._stop = stop
+
+    def stopService(self) -> Deferred[None]:
+        super().stopService()
+        return self._stop()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchEnvironment:
+    """The disk and the connections of a node that looks for its cluster.
+
+    :ivar client_ports: creates the services that tell clients why the node waits.
+    :ivar raft_port: creates those that tell other nodes that it has no data, with its progress in a discovery.
+    :ivar ask: asks a node of ``raft.peers``, given its name and address, whether it has data.
+    :ivar make_client: creates the client that asks a cluster to accept this node.
+    :ivar make_finder: creates the finder for ``discovery.source``; ``None`` without one.
+    :ivar found: notified of the cluster, before it is written to disk.
+    """
+
+    disk: IDisk
+    client_ports: Callable[[UnavailableNode], Services]
+    raft_port: Callable[[Report], Services]
+    ask: Callable[[str, str], Deferred[Standing]]
+    make_client: Callable[[], IForwarder]
+    make_finder: Callable[[], NodeFinder] | None = None
+    found: Callable[[Joined], None] = lambda joined: None
+
+
+class Bootstrap:
+    """Takes a node through the states of its start. A process and the simulator differ only in what they pass.
+
+    :param services: of the whole process; those of the present state are added.
+    :param make_node: creates the services of a running node from its data directory.
+    :param make_repair: creates those that repair the log, if ``make_node`` raises :exc:`~raftkv.errors.DamagedLog`.
+        They call its second argument when they have finished.
     :param fatal: called with an error that makes a start impossible.
     """
 
     def __init__(
         self,
+        config: NodeConfig,
         *,
-        services: IServiceCollection,
+        services: MultiService,
         clock: IReactorTime,
-        store: Callable[[Joined], None],
-        make_node: Callable[[], Iterable[Any]],
+        make_node: Callable[[], Services],
+        make_repair: Callable[[DamagedLog, Callable[[], None]], Services] | None = None,
         fatal: Callable[[BaseException], None],
     ) -> None:
+        self._config = config
         self._services = services
         self._clock = clock
-        self._store = store
         self._make_node = make_node
+        self._make_repair = make_repair
         self._fatal = fatal
-        self._parts: list[Any] = []
+        self._waiting = OrderedServices()  # the services of the present state, until the node runs
         self._asking: ClusterSearch | Joining | None = None
 
-    @property
-    def reason(self) -> str:
-        """The event that the node waits for, as a text for operators."""
-        return self._asking.reason if self._asking is not None else "the node is about to begin"
+    def run_node(self) -> None:
+        """Add the services of a node that knows its cluster; if its log is damaged, those of the repair first."""
+        try:
+            parts = self._make_node()
+        except DamagedLog as damage:
+            if self._make_repair is None:
+                raise
+            self._wait_with(self._make_repair(damage, self._end_waiting))
+        else:
+            add_parts(self._services, parts)
 
-    def run_until_start(self, *parts: Any) -> None:
-        """Run services until the node starts."""
-        self._parts += parts
-        add_parts(self._services, parts)
+    def find_cluster(self, identity: Identity, environment: SearchEnvironment) -> None:
+        """Add the services with which a node without data founds a cluster or joins one. Then the node runs."""
+        config, clock = self._config, self._clock
 
-    def ask(self, asking: ClusterSearch | Joining) -> None:
-        """Run the service that finds the cluster."""
-        self._asking = asking
-        self.run_until_start(asking)
+        def found(joined: Joined) -> None:
+            self._try(lambda: self._begin(environment, joined))
 
-    def find_cluster_too(self, asking: Callable[[], ClusterSearch | Joining]) -> None:
-        """Run another service that finds the cluster, created from the result of the first one."""
-        # In a separate turn, since the first one is still running its own code and could be stopped by this.
-        self._clock.callLater(0, self._try, lambda: self.ask(asking()))
+        def joining(addresses: Callable[[], Sequence[str]]) -> Services:
+            client = environment.make_client()
+            self._asking = Joining(
+                request=join_request(config, identity.incarnation, feature_level=identity.feature_level),
+                addresses=addresses,
+                forwarder=client,
+                clock=clock,
+                joined=found,
+                refused=self._fatal,
+            )
+            return [StopStep(client.stop), self._asking]
 
-    def start_node(self, joined: Joined) -> None:
-        """Start the node. How it starts is written to disk before anything else happens."""
-        self._try(lambda: self._begin(joined))
+        def rejoin() -> None:
+            # In a separate turn, since the search is still running its own code. It goes on, to update the addresses.
+            clock.callLater(0, self._try, lambda: add_parts(self._waiting, joining(lambda: search.addresses)))
 
-    def _begin(self, joined: Joined) -> None:
-        self._store(joined)
-        self._clock.callLater(0, self._make_room)
+        ports = environment.client_ports(
+            UnavailableNode(
+                identity=identity,
+                reason=lambda: self._asking.reason if self._asking else "the node is about to begin",
+                seconds=clock.seconds,
+                may_have_accounts=bool(config.auth_initial),
+            )
+        )
+        if config.join:  # no other node asks for its state, so it needs no Raft port
+            self._wait_with([*ports, *joining(lambda: config.join)])
+            return
+        search: ClusterSearch
+        if config.discovers_cluster and environment.make_finder is not None:
+            agreement = founding_agreement(config, identity, environment.disk)
+            raft_port = environment.raft_port(lambda: agreement.report)
+            search = DiscoveredFounding(
+                agreement=agreement,
+                finder=environment.make_finder(),
+                clock=clock,
+                founded=found,
+                rejoin=rejoin,
+                failed=self._fatal,
+            )
+        else:
+            raft_port = environment.raft_port(lambda: None)
+            search = Founding(
+                own=identity,
+                peers=config.initial_peers(),
+                ask=environment.ask,
+                clock=clock,
+                patience_seconds=3 * config.election_timeout_seconds,
+                founded=found,
+                rejoin=rejoin,
+                failed=self._fatal,
+            )
+        self._asking = search
+        self._wait_with([*ports, *raft_port, search])
 
-    def _make_room(self) -> None:
-        making_room: Deferred[None] = ensureDeferred(self._hand_over())
-        making_room.addErrback(self._failed)
+    def _begin(self, environment: SearchEnvironment, joined: Joined) -> None:
+        """Write to disk how the node starts, before anything else happens."""
+        environment.found(joined)
+        store_joined(environment.disk, joined)
+        self._end_waiting()
 
-    async def _hand_over(self) -> None:
-        parts, self._parts = self._parts, []
-        for part in reversed(parts):
-            stopping = part.disownServiceParent()
-            if stopping is not None:
-                await stopping
-        if IService(self._services).running:
-            add_parts(self._services, self._make_node())
+    def _wait_with(self, parts: Services) -> None:
+        self._waiting = OrderedServices()
+        add_parts(self._waiting, parts)
+        add_parts(self._services, [self._waiting])
+
+    def _end_waiting(self) -> None:
+        """Replace the services of the present state by the node; in a separate turn, since one of them calls this."""
+
+        def stop() -> None:
+            stopped: Deferred[Any] = maybeDeferred(self._waiting.disownServiceParent)
+            stopped.addCallback(lambda _: self._try(self.run_node))
+
+        self._clock.callLater(0, self._try, stop)
 
     def _try(self, step: Callable[[], object]) -> None:
-        if not IService(self._services).running:
+        if not self._services.running:
             return
         try:
             step()
         except Exception as error:  # any error must stop the process, or it would seem to wait forever
             self._fatal(error)
-
-    def _failed(self, failure: Failure) -> None:
-        if failure.value is not None:
-            self._fatal(failure.value)

@@ -141,6 +141,26 @@ class Driver(Service):
         self.messages_sent = 0
         self.leaders_gone = 0
 
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {
+            "messages_sent": self.messages_sent,
+            "messages_received": self.messages_received,
+            "leaders_gone": self.leaders_gone,
+        }
+
+    def alarms(self) -> list[str]:
+        """Return the active alarms of the Raft core."""
+        raft = self.node.status()
+        raised = {
+            "disk_stalled": raft.disk_stalled,
+            "disk_nearly_full": raft.disk_lacks_room,
+            "disk_full": raft.disk_is_full,
+            "cluster_full": raft.cluster_lacks_room,
+            "log_incomplete": raft.may_lack_entries,
+        }
+        return [name for name, is_raised in raised.items() if is_raised]
+
     def add_participant(self, participant: Participant) -> None:
         """Call ``participant`` at each tick, and in each turn if it is a :class:`Gatherer`. They are called in the
         order in which they were added.

@@ -1,4 +1,4 @@
-"""Assembles a node: recovers its data directory, builds all parts from the bottom up, and connects them.
+"""Assembles a node in stages: recovers its data directory, builds all parts from the bottom up, and connects them.
 
 The same function serves a process and the simulator; they differ only in the :class:`Environment` that they pass.
 """
@@ -6,17 +6,19 @@ The same function serves a process and the simulator; they differ only in the :c
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.errors import ConfigurationError
-from raftkv.interfaces import Recovered
+from raftkv.interfaces import Identity, IDisk, IForwarder, IPeerTransport, IStorage, Joined, Recovered
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import AUTHORS_HEAD
 from raftkv.kvstore.commit_chunks import OverlayRecords
@@ -33,6 +35,7 @@ from raftkv.offline.cluster_recovery import finish_recovery
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENCRYPTED_FORMAT_VERSION,
+    Meta,
     RemovedNode,
     load_fence,
     refuse_removed,
@@ -48,7 +51,7 @@ from raftkv.raft.log import SPARE_CACHE_DIVISOR
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.background_work import BackgroundWork
 from raftkv.server.disk_space import DiskSpaceMonitor, look
-from raftkv.server.driver import Driver
+from raftkv.server.driver import Driver, Participant
 from raftkv.server.environment import Environment
 from raftkv.server.log_repair_service import LogEntriesSource
 from raftkv.server.node_identity import (
@@ -64,6 +67,7 @@ from raftkv.server.requests.level_changes import LevelChanges
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.server.requests.proposals import ClusterClock, Proposals
 from raftkv.server.requests.read_barriers import Reads, StateAge
+from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.engine_state_store import EngineStateStore
 from raftkv.server.snapshots.engine_upkeep import EngineUpkeep
 from raftkv.server.snapshots.log_archiver import Archiver, ArchiveSettings
@@ -79,8 +83,101 @@ from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.watching import Watches
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
+from raftkv.snapshot.snapshot_file import SnapshotInfo
 
 _log = Logger()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Data:
+    """The recovered data directory.
+
+    :ivar engine: ``None`` if the state is in memory.
+    :ivar calls: run in the snapshot thread.
+    """
+
+    disk: IDisk
+    identity: Identity
+    joined: Joined | None
+    meta: Meta
+    snapshots: SnapshotDirectory
+    saved: SavedStates
+    engine: EngineEnvironment | None
+    reserve: DiskReserve
+    storage: IStorage
+    recovered: Recovered
+    calls: BlockingCalls
+
+    def write_short(self, write: Callable[[], None]) -> Deferred[None]:
+        """Write a small file in the snapshot thread, on a full disk with space from the reserve."""
+        return self.calls.run(partial(self.reserve.write_with_reserve, write))
+
+
+class _State(NamedTuple):
+    """The state machine, and the parts that save its state."""
+
+    machine: StateMachine
+    snapshotter: Snapshotter
+    engine: EngineStateStore | None
+    archiver: Archiver | None
+    export: Callable[..., Deferred[SnapshotInfo]] | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeContext:
+    """What most parts of a node need.
+
+    :ivar store: returns the current state, which a restored snapshot replaces.
+    :ivar replica: returns the assembled node. Only callbacks may use it; none runs before the last stage.
+    """
+
+    config: NodeConfig
+    environment: Environment
+    clock: IReactorTime
+    identity: Identity
+    raft: RaftNode
+    driver: Driver
+    state_machine: StateMachine
+    store: Callable[[], Store]
+    transport: IPeerTransport
+    forwarder: IForwarder
+    directory: MemberDirectory
+    newer_configuration: NewerConfiguration
+    replica: Callable[[], Replica]
+
+    def applied_index(self) -> int:
+        """Return the index of the last applied entry."""
+        return self.state_machine.store.applied_index
+
+
+class _Requests(NamedTuple):
+    """The parts that hold pending writes, reads and lock requests."""
+
+    reachability: Reachability
+    levels: LevelChanges
+    proposals: Proposals
+    initial_accounts: InitialAccounts
+    reads: Reads
+    lock_waiters: LockWaiters
+    catch_up_check: CatchUpCheck
+
+
+class _Members(NamedTuple):
+    """The parts that change the members of the cluster, in the order of their ticks."""
+
+    announcer: AddressAnnouncer
+    promoter: LearnerPromoter
+    membership: Membership
+    removal: RemovalWatch
+
+
+class _Checks(NamedTuple):
+    """The parts that check the state, the disk and the storage engine."""
+
+    space: DiskSpaceMonitor
+    quarantine: Quarantine
+    resync: Resync
+    upkeep: EngineUpkeep | None
 
 
 def assemble(config: NodeConfig, environment: Environment) -> Replica:
@@ -91,28 +188,28 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         :func:`~raftkv.server.log_repair_service.assemble_repair` may help.
     :raises raftkv.errors.CorruptData: the data directory cannot be trusted.
     """
-    clock, disk, limits, election_ticks = environment.clock, environment.disk, config.limits, config.election_ticks
 
-    # The parts refer to each other in circles: callbacks of early parts use these, which are built later. No callback
-    # runs before the node is started.
-    archiver: Archiver | None
-    state_machine: StateMachine
-    driver: Driver
-    quarantine: Quarantine
-    resync: Resync
-    replica: Replica
+    def assembled() -> Replica:
+        """The parts refer to each other in circles. Callbacks of early parts reach later ones only through this."""
+        return replica
 
-    def fail(error: BaseException) -> None:
-        driver.fail(error)
+    data = _recover_data(config, environment)
+    raft = _create_raft(config, environment, data)
+    state = _create_state(config, environment, data, raft, assembled)
+    context = _create_driver(config, environment, data, raft, state, assembled)
+    requests = _create_requests(context, data)
+    members = _create_members(context, data, requests)
+    checks = _create_checks(context, data, state, requests)
+    parts = _complete_parts(context, data, state, requests, members, checks)
+    replica: Replica = Replica(config, environment.clock, parts)
+    checks.space.begin()
+    _connect(parts, checks)
+    return replica
 
-    def is_trusted() -> bool:
-        return not quarantine.is_fenced
 
-    def applied_index() -> int:
-        return state_machine.store.applied_index
-
-    # -- the data directory --------------------------------------------------------------------------------------
-
+def _recover_data(config: NodeConfig, environment: Environment) -> _Data:
+    """Open the data directory, finish what a crash interrupted, and read the log."""
+    disk = environment.disk
     refuse_removed(disk)
     joined = joined_cluster(disk)
     meta = load_or_create_identity(config, joined, disk, make_id=environment.make_id, settings=environment.log_settings)
@@ -151,15 +248,25 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     )
     recovered = storage.recover()
     check_members(config, joined, meta, recovered, root=disk.root)
-    calls = BlockingCalls(environment.snapshot_worker)
+    return _Data(
+        disk=disk,
+        identity=identity,
+        joined=joined,
+        meta=meta,
+        snapshots=snapshots,
+        saved=saved,
+        engine=engine_environment,
+        reserve=reserve,
+        storage=storage,
+        recovered=recovered,
+        calls=BlockingCalls(environment.snapshot_worker),
+    )
 
-    def write_short(write: Callable[[], None]) -> Deferred[None]:
-        """Write a small file in the snapshot thread, on a full disk with space from the reserve."""
-        return calls.run(partial(reserve.write_with_reserve, write))
 
-    # -- Raft, the state machine, the network and the driver that connects them ----------------------------------
-
-    raft = RaftNode(
+def _create_raft(config: NodeConfig, environment: Environment, data: _Data) -> RaftNode:
+    """Create the Raft core from the recovered data."""
+    identity, joined, recovered, election_ticks = data.identity, data.joined, data.recovered, config.election_ticks
+    return RaftNode(
         node_id=config.node_id,
         incarnation=identity.incarnation,
         settings=RaftSettings(
@@ -183,21 +290,34 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         joined=joined is not None and not joined.is_founder,
         lost_term=recovered.lost_term,
     )
+
+
+def _create_state(
+    config: NodeConfig, environment: Environment, data: _Data, raft: RaftNode, replica: Callable[[], Replica]
+) -> _State:
+    """Create the state machine with its snapshots and its archive."""
+    clock, is_trusted = environment.clock, partial(_is_trusted, replica)
+    state_machine: StateMachine
+    archiver: Archiver | None
+
+    def fail(error: BaseException) -> None:
+        replica().driver.fail(error)
+
     background_work = BackgroundWork(clock)
     snapshot_settings = SnapshotSettings(
         interval_seconds=config.snapshot_interval_seconds,
         threshold_bytes=config.snapshot_threshold_bytes,
         trailing_entries=environment.trailing_entries,
-        relief_bytes=segment_bytes // 8,
+        relief_bytes=environment.log_settings.segment_bytes // 8,
     )
     engine = None
-    if engine_environment is not None:
+    if data.engine is not None:
         engine = EngineStateStore(
-            engine_environment,
-            saved=saved,
+            data.engine,
+            saved=data.saved,
             node_id=config.node_id,
-            cluster_id=meta.cluster_id,
-            calls=calls,
+            cluster_id=data.meta.cluster_id,
+            calls=data.calls,
             clock=clock,
             background_work=background_work,
             make_id=environment.make_id,
@@ -207,9 +327,9 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     snapshotter = Snapshotter(
         node=raft,
         state_machine=lambda: state_machine,
-        storage=storage,
-        states=engine or FileStateStore(snapshots, calls=calls, clock=clock, max_kept=config.max_snapshots),
-        calls=calls,
+        storage=data.storage,
+        states=engine or FileStateStore(data.snapshots, calls=data.calls, clock=clock, max_kept=config.max_snapshots),
+        calls=data.calls,
         clock=clock,
         background_work=background_work,
         settings=snapshot_settings,
@@ -222,11 +342,11 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     if environment.archive is not None:
         archiver = Archiver(
             node=raft,
-            storage=storage,
+            storage=data.storage,
             archive=environment.archive,
-            cluster_id=identity.cluster_id,
-            directory=snapshots,
-            snapshot_calls=calls,
+            cluster_id=data.identity.cluster_id,
+            directory=data.snapshots,
+            snapshot_calls=data.calls,
             clock=clock,
             settings=ArchiveSettings(
                 interval_seconds=config.archive_interval_seconds, max_lag_bytes=config.archive_max_lag_bytes
@@ -245,21 +365,45 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         step_keys=environment.step_keys,
         step_seconds=environment.step_seconds,
     )
+    return _State(state_machine, snapshotter, engine, archiver, export)
 
-    # The current state, which a restored snapshot replaces. Without a Python frame, since each write reads it often.
-    store: Callable[[], Store] = partial(attrgetter("store"), state_machine)
+
+def _is_trusted(replica: Callable[[], Replica]) -> bool:
+    return not replica().quarantine.is_fenced
+
+
+def _create_driver(
+    config: NodeConfig,
+    environment: Environment,
+    data: _Data,
+    raft: RaftNode,
+    state: _State,
+    replica: Callable[[], Replica],
+) -> NodeContext:
+    """Create the network, and the driver that connects it with Raft, the log and the state machine."""
+    clock, is_trusted = environment.clock, partial(_is_trusted, replica)
+
+    def fail(error: BaseException) -> None:
+        driver.fail(error)
 
     def is_snapshot_wanted(snapshot: SnapshotMeta) -> bool:
-        return snapshot.index > raft.commit_index or resync.wants(snapshot)
+        return snapshot.index > raft.commit_index or replica().resync.wants(snapshot)
 
     transport = environment.transport(
-        identity,
-        SnapshotSource(snapshots, calls, found=snapshotter.found, may_send=is_trusted, fatal=fail, export=export),
+        data.identity,
+        SnapshotSource(
+            data.snapshots,
+            data.calls,
+            found=state.snapshotter.found,
+            may_send=is_trusted,
+            fatal=fail,
+            export=state.export,
+        ),
         SnapshotSink(
-            snapshots,
-            calls,
+            data.snapshots,
+            data.calls,
             is_wanted=is_snapshot_wanted,
-            received=lambda snapshot: resync.received(snapshot),
+            received=lambda snapshot: replica().resync.received(snapshot),
             fatal=fail,
         ),
         lambda: raft.current_term,
@@ -267,67 +411,86 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
     transport.suggest(config.peers)
     newer_configuration = NewerConfiguration(
         node=raft,
-        configuration=joined.configuration if joined is not None else None,
-        index=joined.configuration_index if joined is not None else 0,
+        configuration=data.joined.configuration if data.joined is not None else None,
+        index=data.joined.configuration_index if data.joined is not None else 0,
     )
     transport.trust(newer_configuration.members)
-    forwarder = environment.forwarder(identity)
-    driver = Driver(
+    forwarder = environment.forwarder(data.identity)
+    driver: Driver = Driver(
         node=raft,
         clock=clock,
-        storage=storage,
+        storage=data.storage,
         transport=transport,
-        applier=state_machine,
+        applier=state.machine,
         random=environment.random,
         tick_interval_seconds=config.tick_interval_seconds,
         steady_seconds=environment.steady_seconds,
         fatal=environment.fatal,
     )
-    directory = MemberDirectory(identity=identity, configuration=lambda: raft.configuration, met=transport.known_peers)
+    directory = MemberDirectory(
+        identity=data.identity, configuration=lambda: raft.configuration, met=transport.known_peers
+    )
+    return NodeContext(
+        config=config,
+        environment=environment,
+        clock=clock,
+        identity=data.identity,
+        raft=raft,
+        driver=driver,
+        state_machine=state.machine,
+        store=partial(attrgetter("store"), state.machine),  # without a Python frame, since each write calls it often
+        transport=transport,
+        forwarder=forwarder,
+        directory=directory,
+        newer_configuration=newer_configuration,
+        replica=replica,
+    )
 
-    # -- requests: writes, reads and locks -----------------------------------------------------------------------
 
+def _create_requests(context: NodeContext, data: _Data) -> _Requests:
+    config, environment, limits, clock = context.config, context.environment, context.config.limits, context.clock
+    raft, store, directory = context.raft, context.store, context.directory
     reachability = Reachability(
         node=raft,
         directory=directory,
-        transport=transport,
-        forwarder=forwarder,
-        newer_configuration=newer_configuration,
+        transport=context.transport,
+        forwarder=context.forwarder,
+        newer_configuration=context.newer_configuration,
         join_addresses=config.join,
-        election_ticks=election_ticks,
+        election_ticks=config.election_ticks,
     )
     levels = LevelChanges(store=store, members_without=directory.members_without)
-    transport.require_level(levels.required_level)
+    context.transport.require_level(levels.required_level)
     proposals = Proposals(
         node=raft,
         store=store,
-        forwarder=forwarder,
+        forwarder=context.forwarder,
         leader_rpc_addr=lambda: directory.addresses(raft.leader).rpc_addr,
         cluster_clock=ClusterClock(
             monotonic=clock.seconds,
             wall=environment.wall_seconds,
-            applied_ms=partial(attrgetter("store.cluster_time_ms"), state_machine),
+            applied_ms=partial(attrgetter("store.cluster_time_ms"), context.state_machine),
         ),
         seconds=clock.seconds,
-        wake=driver.wake,
+        wake=context.driver.wake,
         limits=limits,
         no_leader=reachability.error,
         levels=levels,
-        barrier=lambda consistency, done: replica.barrier(consistency, done),
+        barrier=lambda consistency, done: context.replica().barrier(consistency, done),
     )
     initial_accounts = InitialAccounts(
         node=raft,
         store=store,
         proposals=proposals,
         read=partial(initial_commands, config.auth_initial) if config.auth_initial else None,
-        is_new=not raft.last_index and (joined is None or joined.is_founder),
+        is_new=not raft.last_index and (data.joined is None or data.joined.is_founder),
     )
     reads = Reads(
         node=raft,
-        state_machine=state_machine,
+        state_machine=context.state_machine,
         seconds=clock.seconds,
         state_age=StateAge(steady_seconds=environment.steady_seconds, drift_bound=config.clock_drift_bound),
-        wake=driver.wake,
+        wake=context.driver.wake,
         limits=limits,
         ask_again_seconds=config.election_timeout_seconds,
         first_context=environment.random.getrandbits(48),
@@ -340,172 +503,127 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
         seconds=clock.seconds,
         patience_seconds=lambda: limits.request_timeout_seconds,
     )
-    catch_up_check = CatchUpCheck(node=raft, barrier=reads.barrier, applied_index=applied_index, seconds=clock.seconds)
+    catch_up_check = CatchUpCheck(
+        node=raft, barrier=reads.barrier, applied_index=context.applied_index, seconds=clock.seconds
+    )
+    return _Requests(reachability, levels, proposals, initial_accounts, reads, lock_waiters, catch_up_check)
 
-    # -- members of the cluster ----------------------------------------------------------------------------------
 
+def _create_members(context: NodeContext, data: _Data, requests: _Requests) -> _Members:
+    identity, raft, driver, directory = context.identity, context.raft, context.driver, context.directory
+    election_ticks = context.config.election_ticks
     promoter = LearnerPromoter(node=raft, directory=directory, wake=driver.wake, election_ticks=election_ticks)
     membership = Membership(
         identity=identity,
         node=raft,
         directory=directory,
         promoter=promoter,
-        forwarder=forwarder,
-        describe=lambda: replica.local_cluster(),
-        required_level=levels.required_level,
-        seconds=clock.seconds,
+        forwarder=context.forwarder,
+        describe=lambda: context.replica().local_cluster(),
+        required_level=requests.levels.required_level,
+        seconds=context.clock.seconds,
         wake=driver.wake,
         in_next_turn=driver.in_next_turn,
-        request_timeout_seconds=lambda: limits.request_timeout_seconds,
+        request_timeout_seconds=lambda: context.config.limits.request_timeout_seconds,
         election_ticks=election_ticks,
     )
     announcer = AddressAnnouncer(node=raft, directory=directory, wake=driver.wake, interval_ticks=election_ticks)
 
     def store_removal(index: int) -> Deferred[None]:
         note = RemovedNode(node_id=identity.node_id, cluster_id=identity.cluster_id, configuration_index=index)
-        return write_short(partial(store_removed, disk, note))
+        return data.write_short(partial(store_removed, data.disk, note))
 
     removal = RemovalWatch(
         identity=identity,
         node=raft,
         directory=directory,
-        forwarder=forwarder,
-        first_index=joined.configuration_index if joined is not None else 0,
+        forwarder=context.forwarder,
+        first_index=data.joined.configuration_index if data.joined is not None else 0,
         store=store_removal,
-        removed=lambda: replica.retire(),
-        fatal=fail,
+        removed=lambda: context.replica().retire(),
+        fatal=driver.fail,
         election_ticks=election_ticks,
     )
+    return _Members(announcer, promoter, membership, removal)
 
-    # -- checks of the state and the disk ------------------------------------------------------------------------
 
+def _create_checks(context: NodeContext, data: _Data, state: _State, requests: _Requests) -> _Checks:
+    raft, driver, snapshotter = context.raft, context.driver, state.snapshotter
+    election_ticks, log_settings = context.config.election_ticks, context.environment.log_settings
     quarantine = Quarantine(
-        identity=identity,
+        identity=context.identity,
         node=raft,
-        directory=directory,
-        forwarder=forwarder,
-        applied_index=applied_index,
-        interrupt=lambda reason: replica.interrupt(reason),
-        store=lambda index: write_short(partial(store_fence, disk, index)),
-        erase=lambda: calls.run(partial(remove_fence, disk)),
-        checkpoint=proposals.checkpoint,
+        directory=context.directory,
+        forwarder=context.forwarder,
+        applied_index=context.applied_index,
+        interrupt=lambda reason: context.replica().interrupt(reason),
+        store=lambda index: data.write_short(partial(store_fence, data.disk, index)),
+        erase=lambda: data.calls.run(partial(remove_fence, data.disk)),
+        checkpoint=requests.proposals.checkpoint,
         wake=driver.wake,
-        fatal=fail,
+        fatal=driver.fail,
         election_ticks=election_ticks,
-        fenced_index=load_fence(disk),
-        recovered_index=recovered.snapshot.index if recovered.snapshot is not None else 0,
+        fenced_index=load_fence(data.disk),
+        recovered_index=data.recovered.snapshot.index if data.recovered.snapshot is not None else 0,
     )
     resync = Resync(
-        identity=identity,
+        identity=context.identity,
         node=raft,
         quarantine=quarantine,
-        directory=directory,
-        forwarder=forwarder,
+        directory=context.directory,
+        forwarder=context.forwarder,
         snapshotter=snapshotter,
-        send_snapshot=transport.send_snapshot,
-        rebuild=state_machine.rebuild,
+        send_snapshot=context.transport.send_snapshot,
+        rebuild=context.state_machine.rebuild,
         wake=driver.wake,
-        checkpoint=proposals.checkpoint,
-        fatal=fail,
+        checkpoint=requests.proposals.checkpoint,
+        fatal=driver.fail,
         election_ticks=election_ticks,
     )
-    upkeep = engine and EngineUpkeep(
-        node=raft,
-        state_machine=state_machine,
-        snapshotter=snapshotter,
-        engine=engine,
-        overlay_bytes=config.engine_overlay_bytes,
-        quarantine=quarantine.state_lost,
-    )
+    upkeep = None
+    if state.engine is not None:
+        upkeep = EngineUpkeep(
+            node=raft,
+            state_machine=context.state_machine,
+            snapshotter=snapshotter,
+            engine=state.engine,
+            overlay_bytes=context.config.engine_overlay_bytes,
+            quarantine=quarantine.state_lost,
+        )
     space = DiskSpaceMonitor(
         node=raft,
-        calls=calls,
-        look=partial(look, disk, storage, reserve),
-        log_bytes=storage.room_bytes,
-        reserve=reserve,
-        segment_bytes=segment_bytes,
-        batch_bytes=environment.log_settings.max_batch_bytes,
+        calls=data.calls,
+        look=partial(look, data.disk, data.storage, data.reserve),
+        log_bytes=data.storage.room_bytes,
+        reserve=data.reserve,
+        segment_bytes=log_settings.segment_bytes,
+        batch_bytes=log_settings.max_batch_bytes,
         snapshot_in_progress=lambda: snapshotter.is_writing,
         is_overlay_full=upkeep.is_overlay_full if upkeep else bool,
         snapshot_bytes=lambda: snapshotter.expected_bytes,
         snapshot_lacks_room=lambda: snapshotter.lacked_room,
         free_disk_space=snapshotter.free_disk_space,
         wake=driver.wake,
-        fatal=fail,
+        fatal=driver.fail,
         election_ticks=election_ticks,
     )
-    space.begin()
+    return _Checks(space, quarantine, resync, upkeep)
 
-    # -- what clients and operators use --------------------------------------------------------------------------
 
-    watches = Watches(
-        store=store,
-        barrier=lambda done: replica.barrier("linearizable", done),
-        refusal=lambda: quarantine.refusal() or initial_accounts.refusal(),
-        has_leader=lambda: raft.leader is not None,
-        clock=clock,
-        limits=limits,
-    )
-    backups = Backups(
-        node=raft,
-        store=store,
-        barrier=lambda consistency, done: replica.barrier(consistency, done),
-        snapshotter=snapshotter,
-        directory=snapshots,
-        calls=calls,
-        may_give=is_trusted,
-        times_quarantined=lambda: quarantine.closed,
-        archiver=archiver,
-        export=export,
-    )
-    replica = Replica(
-        config,
-        clock,
-        NodeParts(
-            identity=identity,
-            raft=raft,
-            driver=driver,
-            transport=transport,
-            forwarder=forwarder,
-            state_machine=state_machine,
-            snapshotter=snapshotter,
-            archiver=archiver,
-            backups=backups,
-            proposals=proposals,
-            initial_accounts=initial_accounts,
-            reads=reads,
-            lock_waiters=lock_waiters,
-            watches=watches,
-            catch_up_check=catch_up_check,
-            reachability=reachability,
-            directory=directory,
-            membership=membership,
-            removal=removal,
-            quarantine=quarantine,
-            resync=resync,
-            entries=LogEntriesSource(node=raft, storage=storage, is_removed=lambda: removal.is_removed),
-            reserve=reserve,
-            keyring=keyring,
-            recovered_snapshot=recovered.snapshot,
-            accounts_index=_accounts_index(recovered, saved),
-            machine=environment.machine,
-            tls_status=environment.tls_status,
-        ),
-    )
-
-    # -- connections; each list is called in its order -----------------------------------------------------------
-
-    leader_tasks = (
+def _create_leader_tasks(context: NodeContext, requests: _Requests) -> tuple[Participant, ...]:
+    """Create the parts that propose entries by themselves while the node leads."""
+    config, raft, store, proposals = context.config, context.raft, context.store, requests.proposals
+    return (
         SessionExpiry(
             node=raft,
             store=store,
             submit=proposals.submit,
-            session_ttl_seconds=lambda: limits.session_ttl_seconds,
+            session_ttl_seconds=lambda: config.limits.session_ttl_seconds,
             tick_interval_seconds=config.tick_interval_seconds,
         ),
         LeaseExpiry(node=raft, store=store, now_ms=proposals.cluster_time_ms, submit=proposals.submit),
-        initial_accounts,
-        AccountCleanup(node=raft, store=store, wall_seconds=environment.wall_seconds, submit=proposals.submit),
+        requests.initial_accounts,
+        AccountCleanup(node=raft, store=store, wall_seconds=context.environment.wall_seconds, submit=proposals.submit),
         Compaction(
             node=raft,
             store=store,
@@ -516,34 +634,102 @@ def assemble(config: NodeConfig, environment: Environment) -> Replica:
             max_age_seconds=config.history_max_age_seconds,
             tick_interval_seconds=config.tick_interval_seconds,
         ),
+        EncryptionLevel(
+            node=raft,
+            store=store,
+            proposals=proposals,
+            keyring=context.environment.keyring,
+            election_ticks=config.election_ticks,
+        ),
     )
-    for participant in (
-        *(proposals, reads, lock_waiters, catch_up_check, reachability),
-        *(announcer, promoter, membership, removal),
-        *(space, quarantine, resync),
-        *leader_tasks,
-        EncryptionLevel(node=raft, store=store, proposals=proposals, keyring=keyring, election_ticks=election_ticks),
-    ):
+
+
+def _complete_parts(
+    context: NodeContext, data: _Data, state: _State, requests: _Requests, members: _Members, checks: _Checks
+) -> NodeParts:
+    """Create what clients and operators use, and collect all parts."""
+    watches = Watches(
+        store=context.store,
+        barrier=lambda done: context.replica().barrier("linearizable", done),
+        refusal=lambda: checks.quarantine.refusal() or requests.initial_accounts.refusal(),
+        has_leader=lambda: context.raft.leader is not None,
+        clock=context.clock,
+        limits=context.config.limits,
+    )
+    backups = Backups(
+        node=context.raft,
+        store=context.store,
+        barrier=lambda consistency, done: context.replica().barrier(consistency, done),
+        snapshotter=state.snapshotter,
+        directory=data.snapshots,
+        calls=data.calls,
+        may_give=partial(_is_trusted, context.replica),
+        times_quarantined=lambda: checks.quarantine.closed,
+        archiver=state.archiver,
+        export=state.export,
+    )
+    return NodeParts(
+        identity=context.identity,
+        raft=context.raft,
+        driver=context.driver,
+        transport=context.transport,
+        forwarder=context.forwarder,
+        directory=context.directory,
+        state_machine=state.machine,
+        snapshotter=state.snapshotter,
+        archiver=state.archiver,
+        backups=backups,
+        proposals=requests.proposals,
+        initial_accounts=requests.initial_accounts,
+        reads=requests.reads,
+        lock_waiters=requests.lock_waiters,
+        catch_up_check=requests.catch_up_check,
+        reachability=requests.reachability,
+        watches=watches,
+        membership=members.membership,
+        removal=members.removal,
+        quarantine=checks.quarantine,
+        resync=checks.resync,
+        participants=(
+            *(requests.proposals, requests.reads, requests.lock_waiters, requests.catch_up_check),
+            *(requests.reachability, *members, checks.space, checks.quarantine, checks.resync),
+            *_create_leader_tasks(context, requests),
+            *([checks.upkeep] if checks.upkeep else []),
+        ),
+        entries=LogEntriesSource(
+            node=context.raft, storage=data.storage, is_removed=lambda: members.removal.is_removed
+        ),
+        reserve=data.reserve,
+        keyring=context.environment.keyring,
+        recovered_snapshot=data.recovered.snapshot,
+        accounts_index=_accounts_index(data.recovered, data.saved),
+        machine=context.environment.machine,
+        tls_status=context.environment.tls_status,
+    )
+
+
+def _connect(parts: NodeParts, checks: _Checks) -> None:
+    """Subscribe the parts to each other's events. Listeners are called in this order."""
+    driver, state_machine, snapshotter = parts.driver, parts.state_machine, parts.snapshotter
+    proposals, watches, quarantine = parts.proposals, parts.watches, parts.quarantine
+    for participant in parts.participants:
         driver.add_participant(participant)
-    if upkeep:
-        driver.add_participant(upkeep)
-    driver.in_each_turn(space.check_log_room)
-    driver.on_configuration(removal.check_configuration)
-    driver.deliver_reads_to(reads.resolved)
+    driver.in_each_turn(checks.space.check_log_room)
+    driver.on_configuration(parts.removal.check_configuration)
+    driver.deliver_reads_to(parts.reads.resolved)
     state_machine.on_applied(proposals.applied)
     state_machine.on_applied(watches.applied)
     state_machine.on_paused(watches.applied)
     state_machine.after_long_entry(snapshotter.take_postponed)
-    state_machine.on_changed_tickets(lock_waiters.tickets_changed)
+    state_machine.on_changed_tickets(parts.lock_waiters.tickets_changed)
     state_machine.on_restored(proposals.restored)
-    state_machine.on_restored(lock_waiters.restored)
+    state_machine.on_restored(parts.lock_waiters.restored)
     state_machine.on_restored(watches.restored)
     state_machine.on_restored(lambda index: snapshotter.tidy())
     state_machine.on_restored(quarantine.replaced)
     state_machine.when_caught_up(driver.wake)
     state_machine.on_digest(quarantine.note)
     quarantine.on_lifted(snapshotter.tidy)
-    return replica
 
 
 def _accounts_index(recovered: Recovered, saved: SavedStates) -> int:

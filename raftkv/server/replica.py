@@ -6,9 +6,10 @@ starts and stops these services in order, and reports the status of the node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, fields
+from functools import cached_property
+from typing import Any, Final, Protocol, runtime_checkable
 
 from twisted.application.service import Service
 from twisted.internet import defer
@@ -21,7 +22,7 @@ from zope.interface import implementer
 
 from raftkv import __version__
 from raftkv.config import NodeConfig
-from raftkv.errors import BadRequest, Conflict, DigestTie, RaftKVError, Removed
+from raftkv.errors import BadRequest, Conflict, DigestTie, RaftKVError, Removed, ShuttingDown
 from raftkv.interfaces import (
     Command,
     Consistency,
@@ -46,7 +47,7 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
-from raftkv.server.driver import Driver
+from raftkv.server.driver import Driver, Participant
 from raftkv.server.log_repair_service import LogEntriesSource
 from raftkv.server.readiness import CatchUpCheck, Reachability
 from raftkv.server.requests.lock_waiters import LockWaiters
@@ -64,9 +65,28 @@ from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 _STATUS_SECONDS: Final = 1.0  # how long another member may take to report its status
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@runtime_checkable
+class HasAlarms(Protocol):
+    """A part whose alarms appear in the status."""
+
+    def alarms(self) -> list[str]:
+        """Return the names of the active ones, from the table in :mod:`raftkv.alarms`."""
+
+
+@runtime_checkable
+class HasCounters(Protocol):
+    """A part whose counters appear in the metrics."""
+
+    def counters(self) -> Mapping[str, float]:
+        """Return them by their keys in the table of :mod:`raftkv.web.metric_descriptions`."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class NodeParts:
-    """The parts of one node; :func:`raftkv.server.node.assemble` builds and connects them."""
+    """The parts of one node; :func:`raftkv.server.node.assemble` builds and connects them.
+
+    :ivar participants: those that the driver calls at each tick, in this order.
+    """
 
     identity: Identity
     raft: RaftNode
@@ -91,11 +111,26 @@ class NodeParts:
     removal: RemovalWatch
     quarantine: Quarantine
     resync: Resync
+    participants: tuple[Participant, ...]
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
     accounts_index: int  # the last entry of feature level 2 at the start, in the log or the snapshot; 0 for none
     machine: Callable[[], dict[str, Any]]
     tls_status: Callable[[], dict[str, Any]]
+
+    @cached_property
+    def with_alarms(self) -> list[HasAlarms]:
+        """The parts that report alarms."""
+        return [part for part in self._all() if isinstance(part, HasAlarms)]
+
+    @cached_property
+    def with_counters(self) -> list[HasCounters]:
+        """The parts that report counters."""
+        return [part for part in self._all() if isinstance(part, HasCounters)]
+
+    def _all(self) -> Iterable[object]:
+        parts = (*(getattr(self, each.name) for each in fields(self)), *self.participants)
+        return {id(part): part for part in parts}.values()
 
 
 @implementer(IKeyValue, INode)
@@ -117,6 +152,7 @@ class Replica(Service):
         self.backups = parts.backups
         self.reserve = parts.reserve
         self.quarantine = parts.quarantine
+        self.resync = parts.resync
         self._config = config
         self._clock = clock
         self._parts = parts
@@ -169,12 +205,16 @@ class Replica(Service):
 
     def _give_up(self) -> None:
         """Fail all pending requests: the node has failed, so nothing will complete and its state must not be read."""
-        self._parts.proposals.abandon()
-        self._parts.lock_waiters.interrupt("the node stopped")
-        self._parts.reads.refuse()
-        self._parts.watches.refuse()
+        self._end_requests(ShuttingDown, "the node stopped")
         self.state_machine.stop()
         self.snapshotter.give_up()
+
+    def _end_requests(self, reason: type[RaftKVError], text: str) -> None:
+        """Fail all pending requests, and all later ones."""
+        self._parts.proposals.abandon(reason)
+        self._parts.lock_waiters.interrupt(text)
+        self._parts.reads.refuse(reason)
+        self._parts.watches.refuse(reason)
 
     def hand_over(self) -> Deferred[None]:
         """Transfer leadership to another voter, if there is one. Call it before any service is stopped.
@@ -217,10 +257,7 @@ class Replica(Service):
         with ``Removed``.
         """
         self.driver.leave_cluster()
-        self._parts.proposals.abandon(Removed)
-        self._parts.lock_waiters.interrupt("the node was removed from the cluster")
-        self._parts.reads.refuse(Removed)
-        self._parts.watches.refuse(Removed)
+        self._end_requests(Removed, "the node was removed from the cluster")
 
     def interrupt(self, reason: type[RaftKVError]) -> None:
         """Fail all pending requests: the state of this node cannot be trusted."""
@@ -360,31 +397,22 @@ class Replica(Service):
             "version": __version__,
             "encryption": self._parts.keyring.status(),
             **tls,
-            "alarms": [*self._alarms(raft), *tls.get("alarms", ())],
+            "alarms": [*self._alarms(), *tls.get("alarms", ())],
             "unreachable": self._parts.reachability.problems(),
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }
 
-    def _alarms(self, raft: RaftStatus) -> list[str]:
+    def _alarms(self) -> list[str]:
         raised = {
-            "disk_stalled": raft.disk_stalled,
-            "disk_nearly_full": raft.disk_lacks_room,
-            "disk_full": raft.disk_is_full,
-            "cluster_full": raft.cluster_lacks_room,
             "snapshot_failed": self.snapshotter.has_failed,
             "engine_damaged": self.snapshotter.states.is_damaged,
-            "log_incomplete": raft.may_lack_entries,
-            "encryption_key": self._parts.keyring.lacks_key,
-            "encryption_delayed": self._parts.keyring.is_delayed,
         }
-        of_archive = self.archiver.alarms() if self.archiver is not None else ()
         return [
             *(name for name, is_raised in raised.items() if is_raised),
             *self._parts.proposals.alarms,
-            *self.quarantine.alarms(),
-            *of_archive,
+            *(name for part in self._parts.with_alarms if callable(part.alarms) for name in part.alarms()),
         ]
 
     def _role(self, raft: RaftStatus) -> str:
@@ -570,13 +598,6 @@ class Replica(Service):
             "pending_commands": self._parts.proposals.pending_commands,
             "applied_entries": self.state_machine.applied_entries,
             "applied_commands": self.state_machine.applied_commands,
-            "read_barriers": self._parts.reads.barriers,
-            "read_rounds": self._parts.reads.rounds_asked,
-            "lease_reads": self._parts.reads.served_by_lease,
-            "stale_reads": self._parts.reads.served_stale,
-            "messages_sent": self.driver.messages_sent,
-            "messages_received": self.driver.messages_received,
-            "leaders_gone": self.driver.leaders_gone,
             "sessions": self.state_machine.store.session_count,
             "leases": self.state_machine.store.lease_count,
             "lock_waiters": self.state_machine.store.ticket_count,
@@ -587,9 +608,5 @@ class Replica(Service):
             "watch_events": self._parts.watches.sent_events,
             "snapshots_taken": self.snapshotter.taken,
             "snapshots_failed": self.snapshotter.failed,
-            **(self.archiver.counters() if self.archiver is not None else {}),
-            "states_noted": self.quarantine.recorded,
-            "states_diverged": self.quarantine.closed,
-            "states_fetched": self._parts.resync.fetched,
-            "states_lent": self._parts.resync.sent,
+            **{name: value for part in self._parts.with_counters for name, value in part.counters().items()},
         }

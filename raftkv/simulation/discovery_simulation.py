@@ -21,16 +21,14 @@ from twisted.logger import Logger
 from raftkv.config import NodeConfig
 from raftkv.discovery.source_model import usable_addresses
 from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
-from raftkv.membership import Joining, join_request
-from raftkv.membership.discovered_founding import DiscoveredFounding, FoundingAgreement
 from raftkv.membership.discovery_services import LATER_QUERY_SECONDS, MemberSearch, NodeFinder
-from raftkv.persistence.data_directory import store_joined
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort, probe_state
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.server.bootstrap import Report, SearchEnvironment, Services
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
-from raftkv.server.node_identity import founding_agreement, has_begun, identity_of_new_node
+from raftkv.server.node_identity import has_begun
 from raftkv.server.replica import Replica
 from raftkv.simulation.address_changes import with_real_transport
 from raftkv.simulation.checked_cluster import CheckedCluster
@@ -38,8 +36,8 @@ from raftkv.simulation.checkers import Violation
 from raftkv.simulation.outcome import Outcome, count_disks
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterSettings, Life
-from raftkv.testing.network import NetworkSettings
+from raftkv.testing.cluster import ClusterSettings, Life, SimulatedNode
+from raftkv.testing.network import NetworkSettings, ProcessConnections
 from raftkv.testing.streams import StreamNetwork
 from raftkv.testing.transport import SimulatedForwarder
 
@@ -114,12 +112,12 @@ class DiscoveringCluster(CheckedCluster):
         self.network.block(name, self.random.choice([each for each in self.names if each != name]))
         self.clock.callLater(self.random.uniform(0, 4), self.network.heal)
 
-    def _report(self, agreement: FoundingAgreement) -> FoundingReport:
+    def _report(self, name: str, report: Report) -> FoundingReport | None:
         """Return the response to a probe. The first promise of a set may not arrive."""
-        if agreement.report.promised not in self._promised:
-            self._promised.add(agreement.report.promised)
-            self._maybe_isolate(agreement.own.node_id)
-        return agreement.report
+        if (progress := report()) is not None and progress.promised not in self._promised:
+            self._promised.add(progress.promised)
+            self._maybe_isolate(name)
+        return progress
 
     def _maybe_isolate(self, name: str) -> None:
         """Let the others see a complete set without the node that is one step ahead of them."""
@@ -157,48 +155,39 @@ class DiscoveringCluster(CheckedCluster):
         if node.is_running or has_begun(node.disk):
             super().start(name)
             return
-        config, clock = self.config(name), NodeClock(self.clock, name=name, rate=node.rate)
-        life = node.life = Life(clock=clock)
-        self._owners[clock] = (name, life)
-        identity = identity_of_new_node(config, node.disk, make_id=lambda: f"{node.random.getrandbits(128):032x}")
-        process = life.process = self.network.join(identity, clock)
-        agreement = founding_agreement(config, identity, node.disk)
-        begin, failed = partial(self._begin, name, life), partial(self.node_failed, name)
-        founding: DiscoveredFounding = DiscoveredFounding(
-            agreement=agreement,
-            finder=self._finder(identity, clock),
-            clock=clock,
-            founded=begin,
-            rejoin=lambda: joining.startService(),
-            failed=failed,
-        )
-        joining = Joining(
-            request=join_request(config, identity.incarnation, feature_level=identity.feature_level),
-            addresses=lambda: founding.addresses,
-            forwarder=SimulatedForwarder(self.network, process),
-            clock=clock,
-            joined=begin,
-            refused=failed,
-        )
-        endpoint = self._streams.server(identity.raft_addr, clock)
-        EmptyNodePort(
-            identity=identity,
-            endpoint=endpoint,
-            clock=clock,
-            limits=FrameLimits(),
-            report=partial(self._report, agreement),
-        ).startService()
-        clock.run(founding.startService)
+        life = node.life = Life(clock=NodeClock(self.clock, name=name, rate=node.rate))
+        self._owners[life.clock] = (name, life)
+        self._find_cluster(node, life)
 
-    def _begin(self, name: str, life: Life, joined: Joined) -> None:
+    def _search_environment(
+        self, node: SimulatedNode, life: Life, identity: Identity, process: ProcessConnections
+    ) -> SearchEnvironment:
+        def raft_port(report: Report) -> Services:
+            port = EmptyNodePort(
+                identity=identity,
+                endpoint=self._streams.server(identity.raft_addr, life.clock),
+                clock=life.clock,
+                limits=FrameLimits(),
+                report=partial(self._report, node.name, report),
+            )
+            return [port]
+
+        return replace(
+            super()._search_environment(node, life, identity, process),
+            client_ports=lambda waiting: (),
+            raft_port=raft_port,
+            make_client=lambda: SimulatedForwarder(self.network, process),
+            make_finder=lambda: self._finder(identity, life.clock),
+            found=partial(self._begin, node.name),
+        )
+
+    def _begin(self, name: str, joined: Joined) -> None:
         self.trace.note(f"{name} begins in {joined.cluster_id}")
         if self._cluster_id not in ("", joined.cluster_id):
             raise Violation("two clusters", f"{name} belongs to {joined.cluster_id}, others to {self._cluster_id}")
         if not self._cluster_id:
             self._maybe_isolate(name)
         self._cluster_id = joined.cluster_id
-        store_joined(self.nodes[name].disk, joined)
-        self.clock.callLater(0, self._bootstrapped, name, life)
 
     def _assemble(self, config: NodeConfig, environment: Environment) -> Replica:
         node, clock = assemble(config, with_real_transport(environment, self._streams)), environment.clock

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import os
 
-from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.daemon.lock_files import DirectoryLock, PidFile, StopStep
+from raftkv.daemon.lock_files import DirectoryLock, PidFile
 from raftkv.errors import ConfigurationError
 
 
@@ -96,13 +95,3 @@ class StepTests(SynchronousTestCase):
         self.assertEqual(directory.calls, ["prepare", "write_holder"])
         lock.stopService()
         self.assertEqual(directory.calls[2:], ["release"])
-
-    def test_stop_step(self) -> None:
-        """Stopping the service waits for the component."""
-        stopping: Deferred[None] = Deferred()
-        step = StopStep(lambda: stopping)
-        step.startService()
-        stopped = step.stopService()
-        self.assertNoResult(stopped)
-        stopping.callback(None)
-        self.successResultOf(stopped)

@@ -311,7 +311,7 @@ MUTANTS = (
         name="no-budget-before-the-first-measurement",
         rule="A node measures its space for the log before it accepts entries.",
         reference="B50",
-        edits=(Edit(NODE, "    space.begin()\n", ""),),
+        edits=(Edit(NODE, "    checks.space.begin()\n", ""),),
         hints=("tests.simulation.test_storage_faults",),
     ),
     Mutant(

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.server.bootstrap import OrderedServices
+from raftkv.config import NodeConfig
+from raftkv.errors import DamagedLog
+from raftkv.server.bootstrap import Bootstrap, OrderedServices, StopStep
 
 
 class Part(Service):
@@ -97,3 +100,65 @@ class OrderedServicesTests(SynchronousTestCase):
         for stopped in stops:
             self.successResultOf(stopped)
         self.assertEqual(self.events[3:], ["stop c", "stop b", "stop a"])
+
+    def test_stop_step(self) -> None:
+        """Stopping the service waits for the component."""
+        stopping: Deferred[None] = Deferred()
+        step = StopStep(lambda: stopping)
+        step.startService()
+        stopped = step.stopService()
+        self.assertNoResult(stopped)
+        stopping.callback(None)
+        self.successResultOf(stopped)
+
+
+class RepairStateTests(SynchronousTestCase):
+    """A process whose log is damaged at its start."""
+
+    def setUp(self) -> None:
+        self.events: list[str] = []
+        self.errors: list[BaseException] = []
+        self.clock, self.services = Clock(), OrderedServices()
+        self.repair = Part("repair", self.events)
+        self.problem: Exception | None = DamagedLog("log/1", 0, "a record is damaged")
+        Bootstrap(
+            NodeConfig(node_id="n1", data_dir="n1"),
+            services=self.services,
+            clock=self.clock,
+            make_node=self.make_node,
+            make_repair=self.make_repair,
+            fatal=self.errors.append,
+        ).run_node()
+        self.services.startService()
+
+    def make_node(self):
+        if self.problem is not None:
+            raise self.problem
+        return [Part("node", self.events)]
+
+    def make_repair(self, damage, repaired):
+        self.problem, self.repaired = None, repaired
+        return [self.repair]
+
+    def test_node_follows_the_repair(self) -> None:
+        """The node starts only after the repair has stopped, since both use the same ports."""
+        self.repaired()
+        self.clock.advance(0)
+        self.assertEqual(self.events, ["start repair", "stop repair"])
+        self.repair.stopping.callback(None)
+        self.assertEqual((self.events[2:], self.errors), (["start node"], []))
+
+    def test_stopped_between_the_states(self) -> None:
+        """A process that stops while its repair ends does not start the node."""
+        self.repaired()
+        self.clock.advance(0)
+        self.services.stopService()
+        self.repair.stopping.callback(None)
+        self.assertEqual((self.events, self.errors), (["start repair", "stop repair"], []))
+
+    def test_node_cannot_be_assembled(self) -> None:
+        """An error after the repair stops the process, which would otherwise seem to wait."""
+        self.problem, self.repair.stopping = OSError("no space"), None
+        self.repaired()
+        self.clock.advance(0)
+        self.assertEqual(self.errors, [self.problem])

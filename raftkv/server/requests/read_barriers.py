@@ -130,6 +130,15 @@ class Reads:
         self.served_by_lease = 0
         self.served_stale = 0
 
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {
+            "read_barriers": self.barriers,
+            "read_rounds": self.rounds_asked,
+            "lease_reads": self.served_by_lease,
+            "stale_reads": self.served_stale,
+        }
+
     def barrier(self, consistency: Consistency, done: Done, *, max_stale_seconds: float | None = None) -> None:
         """Wait until a read can be served; see :meth:`raftkv.interfaces.IKeyValue.barrier`."""
         self.barriers += 1

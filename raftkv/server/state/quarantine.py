@@ -202,6 +202,10 @@ class Quarantine:
         self._stopped = False
         self._opened: list[Callable[[], None]] = []
 
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {"states_noted": self.recorded, "states_diverged": self.closed}
+
     # -- consequences for requests -------------------------------------------------------------------------------
 
     def refusal(self, consistency: Consistency | None = None) -> RaftKVError | None:

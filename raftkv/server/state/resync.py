@@ -80,6 +80,10 @@ class Resync:
         self._differences = 0
         self._trusted_index = 0  # up to which the leader's snapshots can be trusted, by its latest response
 
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {"states_fetched": self.fetched, "states_lent": self.sent}
+
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make."""
         return {SEND_STATE: self.send_state}

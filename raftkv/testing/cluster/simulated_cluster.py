@@ -18,21 +18,22 @@ from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import Entry, EntryKind, Message
 from raftkv.raft.ready import Role
+from raftkv.server.bootstrap import Bootstrap, OrderedServices, SearchEnvironment, Services
 from raftkv.server.environment import Environment
 from raftkv.server.log_repair_service import assemble_repair
 from raftkv.server.node import assemble
-from raftkv.server.node_identity import has_begun, initial_configuration
+from raftkv.server.node_identity import has_begun, identity_of_new_node, initial_configuration
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.clock import NodeClock, VirtualClock
-from raftkv.testing.cluster.bootstrap import SimulatedBootstrap
+from raftkv.testing.cluster.bootstrap import search_environment
 from raftkv.testing.cluster.observer import ClusterObserver, ObservedStorage
 from raftkv.testing.cluster.settings import ClusterSettings, make_config
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.cluster.simulated_node import Life, SimulatedNode
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
+from raftkv.testing.network import NetworkSettings, ProcessConnections, SimulatedNetwork, Trace
 from raftkv.testing.transport import SimulatedForwarder, SimulatedTransport
 from raftkv.testing.worker import ClockWorker
 
@@ -120,14 +121,7 @@ class SimulatedCluster:
         node.disk.on_error = partial(self._disk_failed, name, life)
         try:
             if node.is_founder and (self.settings.asks_first or node.was_wiped) and not has_begun(node.disk):
-                SimulatedBootstrap(
-                    self.config(name),
-                    node,
-                    life,
-                    self.network,
-                    finished=partial(self._bootstrapped, name, life),
-                    failed=partial(self.node_failed, name),
-                )
+                self._find_cluster(node, life)
                 return
             replica = life.replica = self._compose(self.config(name), self._environment(node, life))
         except DamagedLog as error:
@@ -207,6 +201,30 @@ class SimulatedCluster:
             ),
             archive=self.archive_of(name, life.clock),
         )
+
+    def _find_cluster(self, node: SimulatedNode, life: Life) -> None:
+        """Let a process without data look for its cluster. The node then runs in a new process."""
+        config, services = self.config(node.name), OrderedServices()
+        identity = identity_of_new_node(
+            config, node.disk, make_id=lambda: f"{node.random.getrandbits(128):032x}", feature_level=node.feature_level
+        )
+        process = life.process = self.network.join(identity, life.clock)
+
+        def restart() -> Services:
+            self.clock.callLater(0, self._bootstrapped, node.name, life)
+            return ()
+
+        def fatal(error: BaseException) -> None:
+            self.node_failed(node.name, error)
+
+        bootstrap = Bootstrap(config, services=services, clock=life.clock, make_node=restart, fatal=fatal)
+        bootstrap.find_cluster(identity, self._search_environment(node, life, identity, process))
+        life.clock.run(services.startService)
+
+    def _search_environment(
+        self, node: SimulatedNode, life: Life, identity: Identity, process: ProcessConnections
+    ) -> SearchEnvironment:
+        return search_environment(node, identity, self.network, process)
 
     def _bootstrapped(self, name: str, life: Life) -> None:
         """Start a node whose disk now says how."""
