@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import base64
 import json
+import math
 import shutil
 import signal
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 from raftkv import errors
@@ -19,10 +21,13 @@ from tests.rehearsal.cluster_setup import DISK_BYTES, ENGINES, MIB
 from tests.rehearsal.connections import CALL_SECONDS, EtcdConnection
 from tests.rehearsal.journal import Fault
 from tests.rehearsal.ledger import Batch
+from tests.rehearsal.monitors import KEY_FILE, PERMANENT_ALARMS
 from tests.rehearsal.scenario import Rehearsal, action
 
 _TIMEOUT = ("--timeout", CALL_SECONDS)
 _MANY_KEYS = {"count": 40_000, "value_bytes": 16}  # their delete is a long command, and fills the overlay
+_VERY_MANY_KEYS = {"count": 120_000, "value_bytes": 1}  # their delete outlasts the short lease
+_SHORT_LEASE_SECONDS = 1
 _LARGE_VALUES = {"count": 160, "value_bytes": 250_000}  # several times the overlay and the history
 
 # -- data ------------------------------------------------------------------------------------------------------------
@@ -41,7 +46,11 @@ def _load_bulk(run: Rehearsal, shape: dict[str, int]) -> Batch:
         _delete_bulk(run)
     run.bulk = Batch(prefix=BULK_PREFIX, seed=run.random.getrandbits(32), **shape)
     run.journal.say(f"  loading {run.bulk.count:,} values of {run.bulk.value_bytes:,} bytes")
-    load(run, run.bulk)
+    try:
+        load(run, run.bulk)
+    except Fault:
+        _delete_bulk(run)  # a part of the keys would fail all later checks
+        raise
     return run.bulk
 
 
@@ -97,6 +106,27 @@ def delete_large_values(run: Rehearsal) -> None:
 
 
 @action()
+def renew_during_delete(run: Rehearsal) -> None:
+    """A client that renews in time keeps its lease, also if a delete takes longer than its time to live."""
+    _load_bulk(run, _VERY_MANY_KEYS)
+    with ThreadPoolExecutor(1) as pool:
+        sent = time.monotonic()
+        lease = run.client.grant_lease(_SHORT_LEASE_SECONDS)
+        deleting, end = pool.submit(_delete_bulk, run), math.inf
+        while time.monotonic() < end and run.pause(_SHORT_LEASE_SECONDS / 10):
+            before, sent = sent, time.monotonic()
+            try:
+                run.client.keep_alive(lease)
+            except errors.LeaseNotFound:
+                message = f"{_SHORT_LEASE_SECONDS} s to live, keepalives sent {sent - before:.1f} s apart"
+                run.journal.late("a delete ended a lease that was renewed", message, time.monotonic() - before)
+                break
+            if deleting.done():
+                end = min(end, time.monotonic() + _SHORT_LEASE_SECONDS)
+        deleting.result()
+
+
+@action()
 def compact(run: Rehearsal) -> None:
     """Compact all of the history."""
     with run.journal.disturbing(COMPACTION):
@@ -140,10 +170,6 @@ def fill_disks(run: Rehearsal) -> None:
             return False
         return True
 
-    def has_recovered() -> bool:
-        alarms = {alarm for node in cluster.nodes for alarm in cluster.call(node, "GET", "/v1/status")["alarms"]}
-        return alarms <= {"certificate"}
-
     run.backup = None  # a full disk may overrun the archive
     with run.journal.disturbing(FULL_DISK, COMPACTION):
         try:
@@ -159,7 +185,7 @@ def fill_disks(run: Rehearsal) -> None:
         finally:
             for disk in cluster.disks.values():
                 disk.resize(str(DISK_BYTES))
-            write_until(run, has_recovered, lambda: "the end of the alarms on enlarged disks")
+            _wait_for_no_alarm(run)
             cluster.wait_ready(*cluster.nodes)
 
 
@@ -244,6 +270,32 @@ def rotate_key(run: Rehearsal) -> None:
             return cluster.call(node, "GET", "/v1/status")["encryption"]["in_use"] == [key]
 
         run.journal.wait_until(has_only_new_key, f"{node.name} to use only the key {key}")
+
+
+@action(needs=lambda setup: setup.encryption)
+def lose_key_file(run: Rehearsal) -> None:
+    """A missing key file raises an alarm, which ends when the file is back."""
+    cluster = run.cluster
+    path, aside = cluster.folder / "raftkv.keys", cluster.folder / "aside.keys"
+    with run.journal.disturbing(KEY_FILE):
+        path.rename(aside)
+        try:
+            run.journal.wait_until(lambda: all(_alarms(run, node) for node in cluster.nodes), "an alarm on each node")
+        finally:
+            aside.rename(path)
+        _wait_for_no_alarm(run)
+
+
+def _alarms(run: Rehearsal, node: Node) -> set[str]:
+    return set(run.cluster.call(node, "GET", "/v1/status")["alarms"]) - PERMANENT_ALARMS
+
+
+def _wait_for_no_alarm(run: Rehearsal) -> None:
+    def raised() -> list[str]:
+        _archive(run)
+        return [f"{alarm} on {node.name}" for node in run.cluster.nodes for alarm in _alarms(run, node)]
+
+    run.journal.wait_until(lambda: not raised(), lambda: f"the end of the alarms: {', '.join(raised())}")
 
 
 # -- members ---------------------------------------------------------------------------------------------------------

@@ -12,8 +12,9 @@ from tests.rehearsal.scenario import Rehearsal, background
 
 KEY_FILE = "key file"  #: the disturbance while the key file is missing
 _PROBE_SECONDS = 10
+_GAP_SECONDS = 30  # in which a node that has caught up by a snapshot archives one; it tries every ten seconds
 #: A certificate that ends within 30 days raises this alarm, however short its lifetime is.
-_PERMANENT_ALARMS = {"certificate"}
+PERMANENT_ALARMS = {"certificate"}
 
 _PROBES = counted("readiness probes")
 _CERTIFICATE_ENDED = counted("lifetime: certificate")
@@ -51,7 +52,11 @@ def probe(run: Rehearsal, node: Node) -> None:
             seconds = time.monotonic() - began + 2 * ELECTION_SECONDS
             if problem:
                 journal.late("a healthy node is not ready", f"{node.name}: {problem}", seconds)
-            for alarm in () if journal.was_disturbed(KEY_FILE, since=began) else alarms - _PERMANENT_ALARMS:
+            if journal.was_disturbed(
+                node.name, since=began - _GAP_SECONDS - journal.stalls.since(began - _GAP_SECONDS)
+            ):
+                alarms -= {"archive_gap", "archive_failed"}
+            for alarm in () if journal.was_disturbed(KEY_FILE, since=began) else alarms - PERMANENT_ALARMS:
                 if alarm == "disk_stalled":
                     journal.late("an alarm without a cause", f"{node.name}: {alarm}", seconds)
                 else:
