@@ -235,9 +235,9 @@ class HTTPCall(Generic[T]):
         self.heard(answer.headers)
         try:
             result = self._operation.interpret(answer)
-        except KeyNotFound as error:
-            return Finished(None) if self._none_if_missing else GiveUp(error)
         except RaftKVError as error:
+            if self._none_if_missing and isinstance(error, KeyNotFound):
+                return Finished(None)
             if isinstance(error, Unauthenticated) and self._token and self._core.credentials.is_renewable:
                 if self._core.token == self._token:  # otherwise another call has replaced it
                     self._core.token = None

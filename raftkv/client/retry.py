@@ -22,7 +22,6 @@ from raftkv.errors import (
     AnswerNotKept,
     BadRequest,
     Compacted,
-    Conflict,
     FutureRevision,
     LeaseNotFound,
     LockHeld,
@@ -38,16 +37,9 @@ from raftkv.errors import (
 
 # A session expires an hour after its last write. A write that is repeated after that would be applied twice.
 MAX_TIMEOUT_SECONDS: Final = 600.0
-# Results of the state machine, which are recorded with the sequence number and returned to a repeated write.
-_RECORDED_RESULTS: Final = (
-    PreconditionFailed,
-    Conflict,
-    LeaseNotFound,
-    LockHeld,
-    LockNotHeld,
-    Compacted,
-    FutureRevision,
-)
+# Results of the state machine, which are recorded with the sequence number and returned to a repeated write. A subclass
+# does not inherit this guarantee. Conflict lacks it: nodes also use its code to refuse a write before the log.
+_RECORDED_RESULTS: Final = (PreconditionFailed, LeaseNotFound, LockHeld, LockNotHeld, Compacted, FutureRevision)
 _RETRIED_STATUSES: Final = frozenset({502, 503, 504})  # from a proxy whose node is unavailable
 AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it failed
 
@@ -419,7 +411,7 @@ class RetryState:
             # The server did not apply this attempt, because an earlier one was applied.
             error.outcome = "unknown"
             return error
-        if isinstance(error, _RECORDED_RESULTS) and error.outcome == "not_applied":
+        if type(error) in _RECORDED_RESULTS and error.outcome == "not_applied":
             return error  # the recorded result of this write, whichever attempt was applied
         what = "it" if error.outcome == "unknown" else "an earlier attempt was lost after it was sent, and"
         unknown = OutcomeUnknown(

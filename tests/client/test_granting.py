@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.client.sync import KVClient, worker
 from tests.client.fakecluster import FakeCluster
+from tests.client.fakes import Sent
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.client.test_interrupted import Interrupt, at_moment, interrupt
 from tests.client.test_kvclient import ClientTestCase
@@ -96,19 +97,49 @@ class CancelledTests(ClientTestCase):
         self.treq.last.answer(200, {"name": "l", "token": 7, "lease": 8})
         self.answer_release()
 
-    def test_asked_again_with_the_same_lease(self) -> None:
-        """A lease gets its lock with the same token again, but not while that is being given back."""
-        first, second = (self.client.lock("l", lease=5, wait=0).acquire for _ in range(2))
-        taking = first()
-        self.clock.pump([0.1] * 130)
-        self.error_of(taking, errors.RequestTimeout)
-        taking = second()
-        sent = len(self.treq.sent)
-        self.treq.last.answer(200, {"name": "l", "token": 7, "lease": 5})
+    def grant(self, sent: Sent, token: int) -> None:
+        sent.answer(200, {"name": "l", "token": token, "lease": 5})
+
+    def check_asks_again(self, taking: Deferred[Any], asked: Sent) -> None:
+        """The token 7 does not reach the caller. It is released, and the lock is requested again."""
+        self.grant(asked, 7)
+        self.assertNoResult(taking)
         self.answer_release()
-        self.assertEqual(len(self.treq.sent), sent + 2, "the release, and only then the other request")
-        self.treq.last.answer(200, {"name": "l", "token": 9, "lease": 5})
-        self.successResultOf(taking)
+        self.clock.advance(0.1)
+        self.grant(self.treq.last, 9)
+        self.assertEqual(self.successResultOf(taking).token, 9)
+
+    def test_granted_while_it_is_given_back(self) -> None:
+        """A lease gets its lock with the same token again. A token that is being given back is not accepted."""
+        cancelled, taking = (self.client.lock("l", lease=5).acquire() for _ in range(2))
+        asked = self.treq.last
+        cancelled.cancel()
+        self.grant(self.treq.last, 7)
+        self.answer_release()
+        self.failureResultOf(cancelled, CancelledError)
+        self.check_asks_again(taking, asked)
+
+    def test_granted_after_a_lost_release(self) -> None:
+        """A token whose release has an unknown outcome is not accepted again, since the release may still arrive."""
+        lock = self.client.lock("l", lease=5)
+        taking = lock.acquire()
+        self.grant(self.treq.last, 7)
+        releasing = lock.release()
+        self.clock.pump([0.5] * 21)
+        self.error_of(releasing, errors.OutcomeUnknown)
+        taking = lock.acquire()
+        self.check_asks_again(taking, self.treq.last)
+
+    def test_not_given_back_while_held(self) -> None:
+        """A cancelled request does not release the lock that the program holds with the same lease."""
+        holding = self.client.lock("l", lease=5).acquire()
+        self.grant(self.treq.last, 7)
+        self.successResultOf(holding)
+        taking = self.client.lock("l", lease=5).acquire()
+        taking.cancel()
+        self.grant(self.treq.last, 7)
+        self.assertEqual([sent.method for sent in self.treq.sent], ["POST"] * 3)
+        self.failureResultOf(taking, CancelledError)
 
     def test_releasing(self) -> None:
         """field-A7: a release is completed although its caller is cancelled."""
@@ -184,6 +215,13 @@ class InterruptedTests(SynchronousTestCase):
                 lock.release()
                 break
         self.assertGreater(moment, 0)
+
+    def test_interrupted_while_held(self) -> None:
+        """An interrupted request does not release the lock that the program holds with the same lease."""
+        with self.client.lease(60) as lease, self.client.lock("l", lease=lease) as lock:
+            with self.assertRaises(Interrupt):
+                at_moment(0, interrupt, self.client.lock("l", lease=lease).acquire, after="get")
+            self.assertEqual(self.client.lock_info("l").token, lock.token)
 
     def test_no_thread(self) -> None:
         """field-A8: a lock is released if no thread can be started to keep it alive."""

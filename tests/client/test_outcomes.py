@@ -42,9 +42,14 @@ TABLE: Final[tuple[tuple[tuple[str, ...], type[Exception], str, type[Exception] 
     (("no leader", "too large"), errors.TooLarge, "not_applied", None),
     (("lost", "too large"), errors.OutcomeUnknown, "unknown", errors.TooLarge),
     (("lost", "condition"), errors.PreconditionFailed, "not_applied", None),
+    (("conflict",), errors.Conflict, "not_applied", None),
+    (("lost", "conflict"), errors.OutcomeUnknown, "unknown", errors.Conflict),
+    (("silent", "conflict"), errors.OutcomeUnknown, "unknown", errors.Conflict),
 )
+NATIVE_TABLE: Final = (*TABLE, (("lost", "feature level"), errors.OutcomeUnknown, "unknown", errors.LevelNotSupported))
 HTTP_TABLE: Final = (
     *TABLE,
+    (("lost", "no such key"), errors.OutcomeUnknown, "unknown", errors.KeyNotFound),
     (("doubtful conflict",), errors.OutcomeUnknown, "unknown", errors.Conflict),
     (("too old",), errors.SequenceTooOld, "unknown", None),
     (("not raftkv",), UnexpectedWriteAnswer, "unknown", None),
@@ -80,6 +85,8 @@ class OverHTTPTests(SynchronousTestCase):
             "overloaded": (0.0, 429, "overloaded", "not_applied"),
             "not committed": (LEADER_WAIT, 504, "timeout", "unknown"),
             "too large": (0.0, 413, "too_large", "not_applied"),
+            "conflict": (0.0, 409, "conflict", "not_applied"),  # such as a feature level that a member lacks
+            "no such key": (0.0, 404, "key_not_found", "not_applied"),
             "doubtful conflict": (0.0, 409, "conflict", "unknown"),
             "too old": (0.0, 409, "sequence_too_old", "unknown"),
         }
@@ -177,6 +184,8 @@ class TroubledNode(OneNode):
             "not committed": (LEADER_WAIT, errors.RequestTimeout("not committed", "unknown")),
             "too large": (0.0, errors.TooLarge("so large")),
             "condition": (0.0, errors.PreconditionFailed(2)),
+            "conflict": (0.0, errors.Conflict("not now")),
+            "feature level": (0.0, errors.LevelNotSupported(1, ("node4",))),
         }
         if what in answers:
             seconds, error = answers[what]
@@ -194,7 +203,7 @@ class NativeOutcomeTests(SynchronousTestCase):
 
     def test_writes(self) -> None:
         """field-B7: the table holds for the native client."""
-        for attempts, kind, outcome, cause in TABLE:
+        for attempts, kind, outcome, cause in NATIVE_TABLE:
             if "unconnected" in attempts:
                 continue  # its connection is made apart from the attempts
             error = self.call(attempts)

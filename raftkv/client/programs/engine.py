@@ -10,9 +10,10 @@ import os
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
 
 from raftkv.client.answers import Answer
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
@@ -29,6 +30,19 @@ T = TypeVar("T")
 
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
 _MAX_ERROR_BYTES: Final = 1024 * 1024  # of a response that is not a stream
+_RECENT_TENURES: Final = 10_000
+
+
+@dataclass(kw_only=True)
+class Tenure:
+    """One token of a lock that is held with a lease of the caller. All requests with that lease get the same token.
+
+    :ivar holders: how many requests have returned it to the program.
+    :ivar is_released: whether its release was sent, and so may be applied at any time.
+    """
+
+    holders: int = 0
+    is_released: bool = False
 
 
 class Engine:
@@ -166,10 +180,12 @@ class Engine:
 
     # -- for locks and leases that may have to be returned, see `grants` -----------------------------------------------
 
-    @property
-    def returning(self) -> dict[object, Flag]:
-        """The claims that are being returned, each with a flag that is set afterwards."""
-        return self._here().returning
+    def tenure(self, lock: str, token: int) -> Tenure:
+        """Return what the client knows about a token of a lock."""
+        parts = self._here()
+        tenure = parts.tenures.setdefault((lock, token), Tenure())
+        parts.recent_tenures.append(tenure)
+        return tenure
 
     def begin(
         self, operation: Operation[T], *, none_if_missing: bool = False, timeout_seconds: float | None = None
@@ -407,7 +423,7 @@ class _Parts:
 
     :ivar running: a flag for each running call, which cancels it.
     :ivar unsettled: a flag for each block that :meth:`Engine.close` waits for, set at its end.
-    :ivar returning: see :attr:`Engine.returning`.
+    :ivar tenures: by lock and token. Those in ``recent_tenures`` stay even if the program drops its lock object.
     :ivar over: set when :meth:`Engine.close` stops waiting.
     """
 
@@ -418,7 +434,8 @@ class _Parts:
         self.admission = _Admission(max_running)
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
-        self.returning: dict[object, Flag] = {}
+        self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()
+        self.recent_tenures: deque[Tenure] = deque(maxlen=_RECENT_TENURES)
         self.over = Flag()
         self.login: _Login | None = None
 

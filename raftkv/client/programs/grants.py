@@ -7,7 +7,6 @@ request again, which returns the lock or lease, and then releases it. Both reque
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, TypeVar
@@ -27,21 +26,17 @@ async def take(
     make: Callable[[], Operation[T]],
     *,
     keep: Callable[[T], Awaitable[R]],
-    give_back: Callable[[T], Operation[object]],
-    claim: object = None,
+    give_back: Callable[[T], Operation[object] | None],
     timeout_seconds: float | None = None,
 ) -> R:
     """Carry out an operation that grants a lock or a lease, and return the result of ``keep``.
 
     :param keep: starts to keep the grant alive.
     :param give_back: makes the operation that releases the grant, for the case that it does not reach the caller.
-    :param claim: equal for all requests that would get the same grant. They wait while it is being returned; otherwise
-        it could be released after they got it.
+        It returns ``None`` if the program has the same grant from another request.
     :param timeout_seconds: as for :meth:`Engine.begin`.
     """
     with engine.settling():
-        while (returned := engine.returning.get(claim)) is not None:
-            await engine.runtime.wait(returned, math.inf)
         call = engine.begin(make(), timeout_seconds=timeout_seconds)
         granted: list[T] = []
         try:
@@ -52,7 +47,7 @@ async def take(
         except BaseException as error:
             if granted or (error.outcome == "unknown" if isinstance(error, RaftKVError) else call.is_doubtful):
                 returning = _give_back(engine, call.repeated(engine.runtime.now()), granted, give_back)
-                await _see_through(engine, returning, claim)
+                await _see_through(engine, returning)
             raise
         finally:
             engine.end(call)
@@ -74,21 +69,19 @@ async def give_back(engine: Engine, make: Callable[[], Operation[T]], *, timeout
 
 
 async def _give_back(
-    engine: Engine, repeat: HTTPCall[T], granted: list[T], give_back: Callable[[T], Operation[object]]
+    engine: Engine, repeat: HTTPCall[T], granted: list[T], give_back: Callable[[T], Operation[object] | None]
 ) -> None:
     if granted:
         engine.end(repeat)
     else:
         granted.append(await engine.insist(repeat))
-    operation = give_back(granted[0])
-    await engine.insist(engine.core.call(operation, now=engine.runtime.now()))
+    if (operation := give_back(granted[0])) is not None:
+        await engine.insist(engine.core.call(operation, now=engine.runtime.now()))
 
 
-async def _see_through(engine: Engine, program: Coroutine[Any, Any, Any], claim: object = None) -> None:
+async def _see_through(engine: Engine, program: Coroutine[Any, Any, Any]) -> None:
     """Run a coroutine in the background, and wait up to two seconds for its end. Its errors are ignored."""
     ended = Flag()
-    if claim is not None:
-        engine.returning[claim] = ended
 
     async def run() -> None:
         with engine.settling():
@@ -96,7 +89,6 @@ async def _see_through(engine: Engine, program: Coroutine[Any, Any, Any], claim:
                 with suppress(RaftKVError):  # nothing was granted, or it ends after its time to live
                     await program
             finally:
-                engine.returning.pop(claim, None)
                 ended.set()
 
     try:

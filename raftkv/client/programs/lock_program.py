@@ -7,6 +7,9 @@ A request for a lock is answered when the lock is free. If its connection breaks
 number, and so finds its place in the queue, or the lock. If the server has removed it from the queue, because it took
 the broken connection for the end of the client, it is sent again as a new request with the remaining time.
 
+A release names its token, so a late one cannot end a later tenure. But all requests with one lease of the caller get
+the same token. So the client does not give back a token that the program holds, nor accept one whose release was sent.
+
 An election is a lock named ``elections/NAME``. The cluster shows its leader as a key of the same name.
 """
 
@@ -25,7 +28,7 @@ from raftkv.client.operations import Operation
 from raftkv.client.operations.lease_operations import ELECTIONS
 from raftkv.client.operations.operation import seconds_number
 from raftkv.client.process import this_process
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.engine import Engine, Tenure
 from raftkv.client.programs.grants import give_back, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
@@ -98,6 +101,7 @@ class LockProgram:
         self._owners_keeper: LeaseKeeper | None = None  # of `lease`, which may be started again as another one
         self._process = this_process()
         self._is_in_use = False
+        self._tenure = Tenure()
         self.held: HeldLock | None = None
 
     @property
@@ -149,6 +153,7 @@ class LockProgram:
         was_lost = self._keeper is not None and self._keeper.is_lost
         if self._keeper is not None:
             self._keeper.stop()
+        self._tenure.is_released = True
         try:
             await give_back(self._engine, lambda: self._give_back(held.token), timeout_seconds=self._timeout)
         except (LockNotHeld, LeaseNotFound):
@@ -205,7 +210,27 @@ class LockProgram:
         except BaseException:
             self._is_in_use = False
             raise
-        self._engine.runtime.if_lost(self.release)
+        self._engine.runtime.if_lost(partial(self._revert, self.taken))
+
+    async def _revert(self, held: HeldLock) -> None:
+        """Revert an acquisition whose caller was interrupted."""
+        if self.held is not held:
+            return  # the program has acquired it again
+        self._tenure.holders -= 1
+        if self._tenure.holders:
+            self._is_in_use = False
+        else:
+            await self.release()
+
+    def _tenure_of(self, held: HeldLock) -> Tenure:
+        return Tenure() if self._lease is None else self._engine.tenure(self._lock_name, held.token)
+
+    def _give_back_unless_held(self, held: HeldLock) -> Operation[object] | None:
+        tenure = self._tenure_of(held)
+        if tenure.holders and not tenure.is_released:
+            return None
+        tenure.is_released = True
+        return self._give_back(held.token)
 
     async def _acquire(self, persists: bool) -> None:
         now = self._engine.runtime.now
@@ -217,9 +242,7 @@ class LockProgram:
                     self._engine,
                     partial(self._ask, wait),
                     keep=partial(self._keep, sent=now(), persists=persists),
-                    give_back=lambda held: self._give_back(held.token),
-                    # The same lease acquires the same lock again, with the same token.
-                    claim=None if self._lease is None else (self._lock_name, lease_number(self._lease)),
+                    give_back=self._give_back_unless_held,
                     timeout_seconds=self._timeout,
                 ):
                     return
@@ -234,8 +257,11 @@ class LockProgram:
     async def _keep(self, held: HeldLock, *, sent: float, persists: bool) -> bool:
         """Start to keep the lock alive; return whether it is still held.
 
-        :raises _NotConfirmed: the cluster did not respond.
+        :raises _NotConfirmed: the cluster did not respond, or may still apply a release of this token.
         """
+        tenure = self._tenure_of(held)
+        if tenure.is_released:
+            raise _NotConfirmed
         if self._lease is None:
             granted = GrantedLease(id=held.lease, ttl=self._ttl)
             now = self._engine.runtime.now()
@@ -252,12 +278,13 @@ class LockProgram:
         else:
             found = getattr(self._lease, "keeper", None)
             self._owners_keeper = found if isinstance(found, LeaseKeeper) else None
-        self.held = held
+        tenure.holders += 1
+        self.held, self._tenure = held, tenure
         return True
 
 
 class _NotConfirmed(Exception):
-    """A lock was granted after a long wait, but the keepalive that has to follow failed."""
+    """A lock was granted, but may end at any time. It is given back, and requested again."""
 
 
 class ElectionProgram:
