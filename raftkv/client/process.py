@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 import threading
+from collections.abc import Callable
 from typing import Protocol
 from weakref import ref
 
@@ -69,4 +71,10 @@ def _enter_child() -> None:
     parent.leave()
 
 
-os.register_at_fork(after_in_child=_enter_child)
+def on_fork(**hooks: Callable[[], object]) -> None:
+    """Call :func:`os.register_at_fork`, if the system can fork."""
+    if sys.platform != "win32" and hasattr(os, "register_at_fork"):
+        os.register_at_fork(**hooks)
+
+
+on_fork(after_in_child=_enter_child)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from typing import Any
+
+from raftkv.client.process import on_fork
 
 _is_copy_of_running = False
 
@@ -41,4 +42,4 @@ def _enter_child() -> None:
     _is_copy_of_running = getattr(_global_reactor(), "running", False)
 
 
-os.register_at_fork(after_in_child=_enter_child)
+on_fork(after_in_child=_enter_child)

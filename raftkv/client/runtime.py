@@ -200,7 +200,7 @@ def monotonic_clock() -> Callable[[], float]:
     With a clock that can be set back or stops, a write could be repeated after its session expired, and an expired
     lease would count as valid.
     """
-    if hasattr(time, "CLOCK_BOOTTIME"):
+    if sys.platform == "linux" and hasattr(time, "CLOCK_BOOTTIME"):
         return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
     return time.monotonic
 

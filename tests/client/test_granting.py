@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 from collections.abc import Callable
 from random import Random
@@ -11,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client.sync import KVClient, worker
+from raftkv.client.sync import KVClient
 from tests.client.fakecluster import FakeCluster
 from tests.client.fakes import Sent
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -229,7 +230,7 @@ class InterruptedTests(SynchronousTestCase):
         def start(*_: object) -> None:
             raise RuntimeError("can't start new thread")
 
-        self.patch(worker, "start_new_thread", start)
+        self.patch(_thread, "start_new_thread", start)
         for take in (
             self.client.lock("l").acquire,
             self.client.lease(30).start,

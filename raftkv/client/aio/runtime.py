@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import math
 import ssl
+import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
@@ -130,6 +131,8 @@ class AsyncioRuntime:
         try:
             async with asyncio.timeout(self._connect_timeout_seconds):
                 if origin.scheme == UNIX_SCHEME:
+                    if sys.platform == "win32":
+                        raise OSError("this system has no UNIX sockets")
                     return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
                 reader, writer = await asyncio.open_connection(origin.host, origin.port, ssl=tls, limit=_READ_BYTES)
         except TimeoutError:

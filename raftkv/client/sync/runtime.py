@@ -5,36 +5,36 @@ The coroutines are interleaved only at their waits, as on any event loop. So any
 
 from __future__ import annotations
 
+import _socket
+import _thread
 import inspect
 import math
 import os
-import select
 import socket
 import ssl
-from _thread import start_new_thread
+import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
-from errno import EINPROGRESS
-from functools import partial
-from queue import Empty, SimpleQueue
+from queue import Empty
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
-from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
+from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, WireStream
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
+from raftkv.client.sync.waiting import READABLE, WRITABLE, make_mailbox
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
+from raftkv.client.tls_pipe import TlsPipe
 from raftkv.errors import RaftKVError
 
 T = TypeVar("T")
 
 _READ_BYTES: Final = 64 * 1024
-_WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class BlockingRuntime:
@@ -135,7 +135,7 @@ class BlockingRuntime:
                 errors.append(error)
             done.set()
 
-        start_new_thread(run, ())
+        _thread.start_new_thread(run, ())
         self._callbacks[done] = errors
         try:
             await self.wait(done, math.inf)
@@ -195,7 +195,7 @@ class BlockingRuntime:
         raise ExchangeFailed("no response in time", maybe_received=progress.is_sent, timed_out=True) from reason
 
     async def until(self, connected: socket.socket, event: int, deadline: float = math.inf) -> None:
-        """Wait for an event of :func:`select.poll`, within the limit of the current exchange. It may not have happened.
+        """Wait for an event of a socket, within the limit of the current exchange. It may not have happened.
 
         :raises OSError: the time is over, or the exchange was stopped.
         """
@@ -217,7 +217,7 @@ class BlockingRuntime:
 
     # -- connections ---------------------------------------------------------------------------------------------------
 
-    async def _dial(self, origin: Origin) -> _SocketPipe:
+    async def _dial(self, origin: Origin) -> Pipe:
         deadline = self.now() + self._connect_timeout_seconds
         error = OSError(f"{origin.host}: no address")
         for family, kind, protocol, _, address in await self._look_up(origin):
@@ -225,16 +225,24 @@ class BlockingRuntime:
             try:
                 self._process.owns(connecting)
                 connecting.setblocking(False)
-                code = connecting.connect_ex(address)
-                if code == EINPROGRESS:
-                    await self.until(connecting, select.POLLOUT, deadline)
-                    code = connecting.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-                if code:
-                    raise OSError(code, os.strerror(code))
+                try:
+                    connecting.connect(address)
+                except BlockingIOError:
+                    if origin.scheme == UNIX_SCHEME:  # its backlog is full, and no attempt is in progress
+                        raise
+                    await self.until(connecting, WRITABLE, deadline)
+                    if code := connecting.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                        raise OSError(code, os.strerror(code)) from None
                 set_tcp_options(connecting)
-                if origin.scheme == "https":
-                    connecting = await self._start_tls(connecting, origin, deadline)
-                return _SocketPipe(self, connecting)
+                pipe = _SocketPipe(self, connecting)
+                if origin.scheme != "https":
+                    return pipe
+                self._tls = self._tls or ssl.create_default_context()
+                encrypted = TlsPipe(pipe, self._tls, origin.host)
+                pipe.deadline = deadline
+                await encrypted.handshake()
+                pipe.deadline = math.inf
+                return encrypted
             except OSError as failed:
                 connecting.close()
                 error = failed
@@ -246,22 +254,23 @@ class BlockingRuntime:
     async def _look_up(self, origin: Origin) -> list[Any]:
         """Return the addresses of a host. A name is resolved in a thread of its own."""
         if origin.scheme == UNIX_SCHEME:
+            if sys.platform == "win32":
+                raise OSError("this system has no UNIX sockets")
             return [(socket.AF_UNIX, socket.SOCK_STREAM, 0, "", origin.host)]
-        look_up = partial(socket.getaddrinfo, origin.host, origin.port, 0, socket.SOCK_STREAM)
-        with suppress(socket.gaierror):
-            return look_up(flags=socket.AI_NUMERICHOST)
+        with suppress(socket.gaierror):  # gevent's function would wait for its pool of threads
+            return _socket.getaddrinfo(origin.host, origin.port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
         found: list[list[Any] | OSError] = []
         done = Flag()
 
         def run() -> None:
             try:
-                found.append(look_up())
+                found.append(socket.getaddrinfo(origin.host, origin.port, 0, socket.SOCK_STREAM))
             except (OSError, UnicodeError) as error:
                 found.append(OSError(str(error)))
             done.set()
 
         try:
-            start_new_thread(run, ())
+            _thread.start_new_thread(run, ())
         except RuntimeError:  # the interpreter is shutting down, or there are too many threads
             run()
         job = self._job
@@ -278,21 +287,6 @@ class BlockingRuntime:
             raise found[0]
         return found[0]
 
-    async def _start_tls(self, connected: socket.socket, origin: Origin, deadline: float) -> ssl.SSLSocket:
-        self._tls = self._tls or ssl.create_default_context()
-        wrapped = self._tls.wrap_socket(connected, server_hostname=origin.host, do_handshake_on_connect=False)
-        try:
-            self._process.owns(wrapped)  # it took over the descriptor of the other
-            while True:
-                try:
-                    wrapped.do_handshake()
-                    return wrapped
-                except _WOULD_BLOCK as blocked:
-                    await self.until(wrapped, _event_of(blocked, select.POLLIN), deadline)
-        except BaseException:
-            wrapped.close()
-            raise
-
 
 def run(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run a coroutine of a blocking client to its end; see :meth:`BlockingRuntime.run`."""
@@ -305,7 +299,7 @@ def run(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
 def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run the coroutine that ends a ``with`` block, even if the caller is interrupted before it starts."""
     started: list[None] = []
-    ended: SimpleQueue[None] = SimpleQueue()
+    ended = make_mailbox(lambda: False)
 
     def make_noted() -> Coroutine[Any, Any, T]:
         started.append(None)
@@ -321,7 +315,7 @@ def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     except BaseException:
         if not started:
             try:
-                start_new_thread(run_later, ())
+                _thread.start_new_thread(run_later, ())
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 run_later()
             with suppress(Empty):
@@ -395,55 +389,46 @@ class BlockingStream:
 
 
 class _SocketPipe:
-    """A connection. Its waits end with the limit of the current exchange."""
+    """A connection. Its waits end with the limit of the current exchange.
+
+    :ivar deadline: an earlier end of the waits, on the clock of the runtime.
+    """
 
     def __init__(self, runtime: BlockingRuntime, connected: socket.socket) -> None:
         self._runtime = runtime
         self._socket = connected
-        self._poll = select.poll()
-        self._poll.register(connected, select.POLLIN)
+        self.deadline = math.inf
 
     async def write(self, data: bytes) -> None:
         rest = memoryview(data)
         while True:
             try:
                 sent = self._socket.send(rest)
-            except _WOULD_BLOCK as blocked:
-                await self._runtime.until(self._socket, _event_of(blocked, select.POLLOUT))
+            except BlockingIOError:
+                await self._runtime.until(self._socket, WRITABLE, self.deadline)
                 continue
             if sent == len(rest):
                 return
             rest = rest[sent:]
 
     async def read(self) -> bytes:
-        event = select.POLLIN
-        if not isinstance(self._socket, ssl.SSLSocket):  # that may have received data before, which poll does not see
-            await self._runtime.until(self._socket, event)
         while True:
+            await self._runtime.until(self._socket, READABLE, self.deadline)
             try:
                 return self._socket.recv(_READ_BYTES)
-            except _WOULD_BLOCK as blocked:
-                event = _event_of(blocked, select.POLLIN)
-            await self._runtime.until(self._socket, event)
+            except BlockingIOError:
+                continue
 
     def is_quiet(self) -> bool:
         try:
-            return self._socket.fileno() >= 0 and not self._poll.poll(0)
-        except OSError:
-            return False
+            self._socket.recv(1)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
 
     def close(self) -> None:
         this_process()  # in the child of a fork, this replaces the parent's connections first
-        self._runtime._worker.wake(self._socket.fileno())  # after that, the descriptor may belong to another socket
         with suppress(OSError):
-            # Not the method of a TLS socket: it would remove the TLS state that the worker may be reading with.
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+            self._socket.shutdown(socket.SHUT_RDWR)
         with suppress(OSError):
-            self._socket.close()
-
-
-def _event_of(blocked: OSError, otherwise: int) -> int:
-    """Return the event after which to repeat an operation; a TLS connection may have to write before it can read."""
-    if isinstance(blocked, ssl.SSLWantReadError):
-        return select.POLLIN
-    return select.POLLOUT if isinstance(blocked, ssl.SSLWantWriteError) else otherwise
+            self._runtime._worker.close_socket(self._socket)

@@ -8,27 +8,29 @@ once, and the call is cancelled: as in asyncio, it notices at its next wait.
 The code that runs in the caller's thread has to survive an exception at any point. It changes shared state only by
 single calls of functions written in C, which Python does not interrupt. ``threading.Event`` and ``Thread`` are written
 in Python.
+
+Under gevent or eventlet, the worker is a green thread; see :mod:`raftkv.client.sync.waiting`.
 """
 
 from __future__ import annotations
 
+import _thread
 import math
-import os
 import select
 import socket
 import sys
-from _thread import allocate_lock, get_ident, start_new_thread
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
+from queue import Empty
 from types import coroutine
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
-from raftkv.client.process import this_process
+from raftkv.client.process import on_fork, this_process
 from raftkv.client.runtime import monotonic_clock
+from raftkv.client.sync.waiting import READABLE, Mailbox, is_green, make_mailbox, make_poll
 
 T = TypeVar("T")
 
@@ -59,8 +61,8 @@ class Worker:
         self._process = this_process()
         self._ready: deque[Callable[[], object]] = deque()  # functions to call; any thread may append
         self._sockets: dict[int, tuple[Job[Any], int]] = {}  # which job waits for which event, by file descriptor
-        self._running = allocate_lock()  # held by the thread that runs the jobs
-        self._thread = 0  # that had it last
+        self._running = _thread.allocate_lock()  # held by the thread that runs the jobs
+        self._host: int | None = None  # the native thread, if the worker is a green one
         self._is_in_caller = False  # no thread could be started
         self._is_asleep = False
         self._is_ending = False
@@ -68,8 +70,7 @@ class Worker:
         for end in (self._alarm, self._bell):
             end.setblocking(False)
             self._process.owns(end)
-        self._poll = select.poll()  # unlike select(), it works with any number of open files
-        self._poll.register(self._alarm, select.POLLIN)
+        self._take_over()
         _workers.add(self)
 
     def __del__(self) -> None:
@@ -91,26 +92,34 @@ class Worker:
         if sys.is_finalizing():  # all other threads have stopped
             return False
         if not self._running.locked():
+            self._host = _thread.get_native_id() if is_green(_thread.start_new_thread) else None
             try:
-                start_new_thread(self._run, ())  # if another caller does the same, one of both threads ends at once
+                _thread.start_new_thread(
+                    self._run, ()
+                )  # if another caller does the same, one of both threads ends at once
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 return False
         return not self._is_in_caller
 
-    def run_until(self, told: SimpleQueue[Any]) -> None:
+    def mailbox(self) -> Mailbox:
+        """Make a queue for the calling thread to wait for."""
+        return make_mailbox(self._is_here)
+
+    def _is_here(self) -> bool:
+        return self._host == _thread.get_native_id()
+
+    def run_until(self, told: Mailbox) -> None:
         """Run the jobs in the calling thread until there is an item in the queue."""
         while told.empty():
             if sys.is_finalizing():
-                self._poll = select.poll()  # the thread that has stopped may have been using the other one
-                self._poll.register(self._alarm, select.POLLIN)
-                for descriptor, (_, event) in self._sockets.items():
-                    self._poll.register(descriptor, event)
+                self._take_over()  # the thread that has stopped may have been using the other one
             elif not self._running.acquire(timeout=_TAKE_OVER_SECONDS):
                 continue
             self._is_in_caller = True
             try:
                 while told.empty():
-                    self._turn()
+                    if not self._turn():
+                        raise RuntimeError("this is the child of a fork, and the call is the parent's")
             finally:
                 self._is_in_caller = False
                 with suppress(RuntimeError):  # not locked
@@ -131,10 +140,10 @@ class Worker:
     @property
     def is_caller(self) -> bool:
         """Whether this is called in the thread of the worker."""
-        return self._thread == get_ident() and self._running.locked()
+        return self._thread == self._identify() and self._running.locked()
 
     def watch(self, descriptor: int, event: int, job: Job[Any]) -> None:
-        """Resume a job when an event of :func:`select.poll` happens."""
+        """Resume a job when a socket is ``READABLE`` or ``WRITABLE``."""
         self._sockets[descriptor] = job, event
         self._poll.register(descriptor, event)
 
@@ -145,43 +154,68 @@ class Worker:
             del self._sockets[descriptor]
             self._poll.unregister(descriptor)
 
-    def wake(self, descriptor: int) -> None:
-        """Resume the job that waits for an event of a descriptor; from any thread."""
-        job, _ = self._sockets.get(descriptor, (None, 0))
+    def close_socket(self, connected: socket.socket) -> None:
+        """Close a socket, and resume the job that waits for it; from any thread."""
+        if connected.fileno() in self._sockets:
+            self.post(partial(self._close_watched, connected))  # select() fails if one of its sockets is closed
+        else:
+            connected.close()
+
+    def _close_watched(self, connected: socket.socket) -> None:
+        job, _ = self._sockets.get(connected.fileno(), (None, 0))
         if job is not None:
+            self.unwatch(connected.fileno(), job)
             job.wake()
+        connected.close()
 
     def _run(self) -> None:
         while self._running.acquire(False):
-            self._thread = get_ident()
+            self._take_over()  # a green one belongs to its native thread
             try:
-                while not self._is_ending or self.unfinished or self._ready:
-                    self._turn()
+                # A green thread is cheap to start, and the native thread that has it may never switch to it again.
+                while self.unfinished or self._ready or not (self._is_ending or self._host is not None):
+                    if not self._turn():
+                        return
                 self._is_ending = False
             finally:
                 self._running.release()
             if not self._ready:  # otherwise a caller has relied on this thread
                 return
 
-    def _turn(self) -> None:
-        """Wait until something can run, and run it."""
+    def _take_over(self) -> None:
+        """Prepare the calling thread to run the jobs, with the functions that the standard library has now."""
+        self._select, self._identify = select.select, _thread.get_ident
+        self._thread = self._identify()
+        self._poll = make_poll()
+        self._poll.register(self._alarm.fileno(), READABLE)
+        for descriptor, (_, event) in self._sockets.items():
+            self._poll.register(descriptor, event)
+
+    def _turn(self) -> bool:
+        """Wait until something can run, and run it; return ``False`` in the child of a fork."""
+        if self._select is not select.select:
+            self._take_over()  # gevent or eventlet has patched the process
         self._is_asleep = True  # before the check, so that no post() in between is missed
         seconds = 0.0
         if not self._ready:
             seconds = min(self.paused.values(), default=math.inf) - self.now()
         happened = self._poll.poll(math.ceil(1000 * max(0.0, min(seconds, _MAX_POLL_SECONDS))))
         self._is_asleep = False
+        if self._host is not None and self._process is not this_process():  # a fork copies green threads
+            return False
         for descriptor, _ in happened:
             if descriptor in self._sockets:
                 self._sockets[descriptor][0].resume()
             elif descriptor == self._alarm.fileno():
-                self._alarm.recv(4096)
+                with suppress(BlockingIOError):  # a green poll can report an old event
+                    self._alarm.recv(4096)
         now = self.now()
         if min(self.paused.values(), default=math.inf) <= now:
             for job in [job for job, until in self.paused.items() if until <= now]:
                 job.resume()
         for _ in range(len(self._ready)):
             self._ready.popleft()()
+        return True
 
 
 _workers: WeakSet[Worker] = WeakSet()
@@ -193,7 +227,7 @@ def _end_before_fork() -> None:
         worker.end_before_fork()
 
 
-os.register_at_fork(before=_end_before_fork)
+on_fork(before=_end_before_fork)
 
 
 class Job(Generic[T]):
@@ -215,7 +249,7 @@ class Job(Generic[T]):
         self._coroutine: Coroutine[Any, Any, T] | None = None
         self._is_cancelled = False
         self._is_over = False  # the caller has the result, or the error
-        self._for_caller: SimpleQueue[Callable[[], object] | None] = SimpleQueue()  # functions; None at the end
+        self._for_caller = worker.mailbox()  # functions; None at the end
         self._value: T | None = None
         self._error: BaseException | None = None
 
@@ -225,7 +259,7 @@ class Job(Generic[T]):
         """Run the job and return its result."""
         process = this_process()
         worker = self._worker
-        ended: SimpleQueue[None] = SimpleQueue()
+        ended = worker.mailbox()
         try:
             if worker.is_caller:
                 raise RuntimeError("the client cannot be called from its own thread, as by a __del__ method")
@@ -242,7 +276,7 @@ class Job(Generic[T]):
                     raise RuntimeError("this is the child of a fork; the call within which it was made is the parent's")
         except BaseException:
             try:
-                start_new_thread(self._cancel, (ended,))  # because another exception may interrupt this thread
+                _thread.start_new_thread(self._cancel, (ended,))  # because another exception may interrupt this thread
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 self._cancel(ended)
             with suppress(Empty):
@@ -257,7 +291,7 @@ class Job(Generic[T]):
         finally:
             self._error = None  # its traceback refers to this frame
 
-    def _cancel(self, ended: SimpleQueue[None]) -> None:
+    def _cancel(self, ended: Mailbox) -> None:
         self._worker.post(partial(self._abandon, ended))
         if not self._worker.start():
             self._worker.run_until(ended)
@@ -332,7 +366,7 @@ class Job(Generic[T]):
             self._at_end()
         self._for_caller.put(None)
 
-    def _abandon(self, ended: SimpleQueue[None]) -> None:
+    def _abandon(self, ended: Mailbox) -> None:
         """Cancel the job, or revert it if it has ended. Then put an item into the queue."""
         if self._coroutine is not None:
             self._at_end = partial(self._abandon, ended)

@@ -1,0 +1,143 @@
+"""How the blocking client waits, with native threads and with the green threads of gevent or eventlet.
+
+These libraries replace functions of the standard library at any time, also after a client was used. So each function is
+looked up when it is needed, and never imported by name.
+"""
+
+from __future__ import annotations
+
+import _thread
+import math
+import select
+import sys
+import time
+from _queue import Empty, SimpleQueue  # gevent replaces queue.SimpleQueue
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+READABLE: Final[int] = getattr(select, "POLLIN", 1)
+WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
+
+_FIRST_CHECK_SECONDS: Final = 0.0002  # between two checks for what cannot wake a green thread
+_LAST_CHECK_SECONDS: Final = 0.01
+_MAX_SLEEP_SECONDS: Final = 1.0
+
+
+def is_green(function: object) -> bool:
+    """Return whether a function of the standard library was replaced by one for green threads."""
+    return str(getattr(function, "__module__", "")).startswith(("gevent", "eventlet"))
+
+
+class Mailbox(Protocol):
+    """A queue that one caller waits for, and the worker fills."""
+
+    def put(self, item: Any, /) -> None:
+        """Add an item."""
+        ...
+
+    def get(self, *, timeout: float | None = None) -> Any:
+        """Wait for an item.
+
+        :raises queue.Empty: the time is over.
+        """
+        ...
+
+    def empty(self) -> bool:
+        """Return whether there is no item."""
+        ...
+
+
+def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
+    """Make a queue whose reader blocks no other green thread.
+
+    :param is_worker_here: returns whether the worker is a green thread in the current native thread.
+    """
+    return _GreenMailbox(is_worker_here) if is_green(time.sleep) or is_green(_thread.allocate_lock) else SimpleQueue()
+
+
+class _GreenMailbox:
+    """A green lock wakes only green threads of the same native thread. For items from another one, the reader polls."""
+
+    def __init__(self, is_worker_here: Callable[[], bool]) -> None:
+        self._is_worker_here = is_worker_here
+        self._items: deque[object] = deque()
+        self._reader = _thread.get_native_id()
+        self._signal = _thread.allocate_lock()
+        self._signal.acquire()
+
+    def put(self, item: object, /) -> None:
+        self._items.append(item)
+        if self._reader == _thread.get_native_id() and self._signal.locked():
+            self._signal.release()
+
+    def get(self, *, timeout: float | None = None) -> object:
+        until = math.inf if timeout is None else time.monotonic() + timeout
+        pause = _FIRST_CHECK_SECONDS
+        while not self._items:
+            if (left := until - time.monotonic()) <= 0:
+                raise Empty
+            if self._is_worker_here():
+                self._signal.acquire(timeout=min(left, _MAX_SLEEP_SECONDS))
+            else:
+                time.sleep(pause)
+                pause = min(2 * pause, _LAST_CHECK_SECONDS)
+        return self._items.popleft()
+
+    def empty(self) -> bool:
+        return not self._items
+
+
+class Poll(Protocol):
+    """The methods of :func:`select.poll`. :mod:`selectors` would add two system calls to each request."""
+
+    def register(self, descriptor: int, event: int, /) -> None:
+        """Wait for :data:`READABLE` or :data:`WRITABLE` of a socket."""
+        ...
+
+    def unregister(self, descriptor: int, /) -> None:
+        """Revert :meth:`register`."""
+        ...
+
+    def poll(self, milliseconds: int, /) -> list[tuple[int, int]]:
+        """Wait for events; return each with its descriptor."""
+        ...
+
+
+def make_poll() -> Poll:
+    """Make an object that waits for sockets."""
+    if sys.platform != "win32" and hasattr(select, "poll") and not _blocks_green_threads():
+        return select.poll()  # unlike select(), it works with any number of open files
+    return _SelectPoll()
+
+
+def _blocks_green_threads() -> bool:
+    return is_green(_thread.start_new_thread) and not is_green(select.select)
+
+
+class _SelectPoll:
+    """For Windows and eventlet, which have no :func:`select.poll`."""
+
+    def __init__(self) -> None:
+        self._events: dict[int, int] = {}
+
+    def register(self, descriptor: int, event: int, /) -> None:
+        self._events[descriptor] = event
+
+    def unregister(self, descriptor: int, /) -> None:
+        del self._events[descriptor]
+
+    def poll(self, milliseconds: int, /) -> list[tuple[int, int]]:
+        readers = [descriptor for descriptor, event in self._events.items() if event == READABLE]
+        writers = [descriptor for descriptor, event in self._events.items() if event == WRITABLE]
+        seconds = milliseconds / 1000
+        if _blocks_green_threads():
+            time.sleep(min(seconds, _LAST_CHECK_SECONDS))
+            seconds = 0
+        try:
+            # Windows reports a failed connection attempt in the third list.
+            found = select.select(readers, writers, writers if sys.platform == "win32" else [], seconds)
+        except OSError:  # another thread closed a socket just as its job began to wait
+            return list(self._events.items())
+        # eventlet can also return a descriptor of the previous call.
+        return [(each, self._events[each]) for each in {*found[0], *found[1], *found[2]} if each in self._events]

@@ -1,0 +1,32 @@
+"""A node for ``greenprograms``."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.functional.processes import FunctionalTestCase, environment
+
+CHECKS = ["calls", "waits", "renewal", "timeout", "interruption", "streams", "native_thread", "fork"]
+
+
+class GreenTestCase(FunctionalTestCase):
+    """Runs the program beside a node."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.node = self.make_node()
+        self.node.start()
+        self.wait_ready(self.node)
+        self.variables = {"RAFTKV_URL": self.node.url}
+
+    def check_program(self, library: str, when: str) -> None:
+        """All checks of the program pass, and it prints no error."""
+        command = [sys.executable, "-m", "tests.functional.greenprograms", library, when]
+        try:
+            done = subprocess.run(
+                command, env=environment(self.variables), capture_output=True, text=True, timeout=60, check=False
+            )
+        except subprocess.TimeoutExpired as frozen:
+            self.fail(f"{library}, patched {when}: frozen after {frozen.stdout!r}")
+        self.assertEqual((done.stderr, done.stdout.split()), ("", CHECKS), f"{library}, patched {when}")
