@@ -53,4 +53,4 @@ class PlatformTests(SynchronousTestCase):
         command = [sys.executable, "-c", PROGRAM, cluster.addresses[0], *NOT_ON_WINDOWS.split()]
         root = Path(raftkv.__file__).parents[1]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, cwd=root)
-        self.assertEqual((done.stderr, done.stdout.split()), ("", ["500000"] * 3))
+        self.assertEqual((done.returncode, done.stdout.split()), (0, ["500000"] * 3), done.stderr)

@@ -13,10 +13,10 @@ import os
 import socket
 import ssl
 import sys
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
-from queue import Empty
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
@@ -27,7 +27,7 @@ from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
-from raftkv.client.sync.waiting import READABLE, WRITABLE, make_mailbox
+from raftkv.client.sync.waiting import READABLE, WRITABLE
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
 from raftkv.errors import RaftKVError
@@ -299,7 +299,7 @@ def run(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
 def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run the coroutine that ends a ``with`` block, even if the caller is interrupted before it starts."""
     started: list[None] = []
-    ended = make_mailbox(lambda: False)
+    ended: list[None] = []
 
     def make_noted() -> Coroutine[Any, Any, T]:
         started.append(None)
@@ -308,7 +308,7 @@ def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     def run_later() -> None:
         with suppress(RaftKVError):  # a lock or lease ends by itself
             run(engine, make_noted)
-        ended.put(None)
+        ended.append(None)
 
     try:
         return run(engine, make_noted)
@@ -318,8 +318,9 @@ def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
                 _thread.start_new_thread(run_later, ())
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 run_later()
-            with suppress(Empty):
-                ended.get(timeout=SECONDS_TO_END)
+            until = time.monotonic() + SECONDS_TO_END
+            while not ended and time.monotonic() < until:
+                time.sleep(0.001)
         raise
 
 
