@@ -52,6 +52,7 @@ class ServerTests(green_node.GreenTestCase):
         super().setUp()
         self.variables["QUEUE_FOLDER"] = os.path.abspath(self.mktemp())
         os.mkdir(self.variables["QUEUE_FOLDER"])
+        self.variables["XDG_RUNTIME_DIR"] = str(self.folder)  # for the control socket of gunicorn
         self.client = KVClient(self.node.url)
         self.addCleanup(self.client.close)
         self.lock = self.client.lock("counting", ttl=60).acquire()
@@ -71,7 +72,7 @@ class ServerTests(green_node.GreenTestCase):
 
     def check_gunicorn(self, *options: str) -> None:
         port = free_port()
-        self.serve("gunicorn", "--no-control-socket", "-k", "gevent", "-b", f"127.0.0.1:{port}", *options, APPLICATION)
+        self.serve("gunicorn", "-k", "gevent", "-b", f"127.0.0.1:{port}", *options, APPLICATION)
 
         def listens() -> bool:
             with socket.socket() as probe:

@@ -14,7 +14,7 @@ from tests.client.fakecluster import FakeCluster
 NOT_ON_MACOS = "time.CLOCK_BOOTTIME socket.TCP_KEEPIDLE socket.SO_PEERCRED select.epoll os.fdatasync"
 NOT_ON_WINDOWS = (
     f"{NOT_ON_MACOS} os.register_at_fork os.fork select.poll select.POLLIN select.POLLOUT time.clock_gettime"
-    " socket.AF_UNIX socket.MSG_DONTWAIT"
+    " socket.MSG_DONTWAIT"
 )
 PROGRAM = """
 import asyncio, sys
