@@ -7,12 +7,25 @@ disk, and :exc:`raftkv.errors.StorageError` for other failures of the disk.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Protocol, TypeVar
 
 from raftkv.interfaces import IDisk
 
 T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableSpace:
+    """What a table takes of the disk.
+
+    :ivar live_bytes: approximate size of a table with only its records.
+    :ivar is_wasteful: whether later tables, also without changes, free much space once the earlier ones are removed.
+    """
+
+    live_bytes: int
+    is_wasteful: bool
 
 
 class EngineTable(Protocol):
@@ -46,12 +59,18 @@ class StorageEngine(Protocol):
         :param for_long: whether it stays open during many commits. Opening it may then take long.
         """
 
-    def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Create a table, and sync it. Not for the process of a node.
+    def write(
+        self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]], *, defragment: bool = False
+    ) -> None:
+        """Create a table, and sync it. Deletes need little space. Not for the process of a node.
 
         :param previous: the table with the initial content; empty for none.
         :param changes: in the order of their keys; ``None`` deletes a key.
+        :param defragment: whether all records are written again, so that the table has no unused space.
         """
+
+    def space(self, name: str) -> TableSpace:
+        """Return what a table takes of the disk."""
 
     def remove(self, name: str) -> None:
         """Remove a table, which may be incomplete or missing."""

@@ -37,17 +37,18 @@ _JOBS: Final[tuple[Callable[..., Any], ...]] = (write_commit, ingest_snapshot, e
 _VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
 
 
-def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool]) -> T:
+def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool], *settings: int) -> T:
     """Return the result of a job, or raise its error. The child has ended by then.
 
     :param module: calls :func:`serve_job` when it is run.
     :param root: the data directory.
     :param job: lists among its arguments are emptied, so that their memory is free while the child works.
+    :param settings: further arguments of the child's engine.
     :raises raftkv.errors.SnapshotFailed: the child could not start, or was killed or cancelled.
     """
     try:
         child = subprocess.Popen(
-            [sys.executable, "-P", "-m", module, root],
+            [sys.executable, "-P", "-m", module, root, *map(str, settings)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
@@ -110,7 +111,7 @@ def _exit_with_parent() -> None:
     os._exit(1)
 
 
-def serve_job(make_engine: Callable[[str], StorageEngine]) -> None:
+def serve_job(make_engine: Callable[..., StorageEngine]) -> None:
     """Run the job of this child process, and exit."""
     # Terminals and supervisors signal all processes of a node, and the node still commits while it stops.
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -119,7 +120,7 @@ def serve_job(make_engine: Callable[[str], StorageEngine]) -> None:
     try:
         number, *arguments = _read(sys.stdin.buffer)
         threading.Thread(target=_exit_with_parent, daemon=True).start()
-        outcome: object = ("", _JOBS[number](*arguments, make_engine(sys.argv[1])))
+        outcome: object = ("", _JOBS[number](*arguments, make_engine(sys.argv[1], *map(int, sys.argv[2:]))))
     except CorruptData as error:
         outcome = ("damage", error.path, error.offset, error.reason.partition(": ")[2])
     except StorageError as error:

@@ -6,6 +6,9 @@ and a damaged page cannot hide one. The **place** of a key is its beginning, sin
 Each transaction is a **step**, and adds the values that it replaces to the undo log. With these, the records after an
 earlier step can still be read.
 
+Copying large deletes to the undo log would need as much space as they free. So their buckets stay, and the table only
+has a **hidden range**. A later step removes the buckets without an undo, when all tables hide them.
+
 =========================== =========================================================================================
 key in LMDB                 value
 =========================== =========================================================================================
@@ -18,6 +21,7 @@ key in LMDB                 value
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import Any, Final
@@ -30,10 +34,10 @@ from raftkv.checksums import extend
 Change = tuple[bytes, bytes | None]
 
 BUCKET_BYTES: Final = 640  #: of keys and values in a new bucket; it is split at twice this size
-STEP_BYTES: Final = 32 * 1024 * 1024  #: of changed pages, which LMDB keeps in memory until the step ends
 _PLACE_BYTES: Final = 510
 _PAGE_BYTES: Final = 4096
 _PIECE_BYTES: Final = 4080  # fills one page; longer values need adjacent free pages, which become rare
+_FREED_BYTES: Final = 64  # of a bucket that is removed after its neighbour, in the key and the list of free pages
 _UNDO: Final = b"b"
 _STEPS: Final = b"n"
 _BEFORE_FIRST: Final = b"q"
@@ -109,15 +113,78 @@ def _undo_pieces(cursor: Any, prefix: bytes) -> list[bytes]:
     return [piece for _, piece in takewhile(lambda item: item[0].startswith(prefix), cursor)]
 
 
+def undo_bytes(transaction: Any) -> int:
+    """Return the space of the undo log."""
+    keys = transaction.cursor().iternext(values=False)
+    return _PAGE_BYTES * sum(1 for _ in takewhile(lambda key: key.startswith(_UNDO), keys))
+
+
+class KeyRanges(list[bytes]):
+    """The start and the end of some ranges of keys, in order."""
+
+    def has(self, key: bytes) -> bool:
+        """Return whether a key is in one of the ranges."""
+        return bisect_right(self, key) % 2 == 1
+
+    def gaps(self, start: bytes, end: bytes | None, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield the parts of a range that are outside."""
+        first, last = bisect_right(self, start), len(self) if end is None else bisect_right(self, end)
+        for at in range(first + first % 2, last + 1, 2)[:: -1 if reverse else 1]:
+            yield start if at == first else self[at - 1], end if at == last else self[at]
+
+
+class Hiding:
+    """Decides for all steps of one table which emptied buckets are only hidden.
+
+    :param others: the hidden ranges of each other table of the database.
+    :param undo_limit_bytes: so many bytes of emptied buckets are copied to the undo log.
+    :ivar ranges: of the new table.
+    :ivar may_purge: whether there is space for the pages that change when hidden buckets are removed.
+    """
+
+    def __init__(self, others: list[KeyRanges], undo_limit_bytes: int) -> None:
+        self.ranges = KeyRanges()
+        self.may_purge = True
+        self.has_unreachable_keys = all(others)
+        self._others = others
+        self._undo_left_bytes = undo_limit_bytes
+        self._last_upper = b""
+
+    def is_unreachable(self, key: bytes) -> bool:
+        """Return whether no table can read the stored value of a key."""
+        return all(ranges.has(key) for ranges in self._others)
+
+    def hides(self, lower: bytes, upper: bytes, deleted: dict[bytes, bytes]) -> bool:
+        """Return whether to keep a bucket whose records are all deleted, and hide it if so."""
+        undo_bytes = sum(len(key) + len(value) for key, value in deleted.items() if not self.is_unreachable(key))
+        self._undo_left_bytes -= undo_bytes
+        is_affordable = self._undo_left_bytes >= 0 if undo_bytes else self.may_purge
+        if is_affordable:
+            return False
+        if lower == self._last_upper:
+            self.ranges.pop()
+        else:
+            self.ranges.append(min(deleted))
+        self.ranges.append(max(deleted) + b"\x00")
+        self._last_upper = upper
+        return True
+
+    def end_range(self) -> None:
+        """Note that a bucket has changed. It may be the hidden one, if the previous step has ended there."""
+        self._last_upper = b""
+
+
 class BucketWriter:
     """Writes one step.
 
     :param step: the number of earlier steps; 0 for an empty database.
     """
 
-    def __init__(self, transaction: Any, step: int) -> None:
+    def __init__(self, transaction: Any, step: int, hiding: Hiding) -> None:
+        self._hiding = hiding
         self._cursor = transaction.cursor()
         self._step = step
+        self._emptied_upper = b""
         self._pack = Packer().pack
         self._replaced: dict[bytes, bytes | None] = {}
         if not step:
@@ -126,19 +193,19 @@ class BucketWriter:
             raise lmdb.LockError("another process writes to the database")
         transaction.put(_STEPS, _sealed(_STEPS, packb(step + 1)))
 
-    def change(self, changes: Iterator[Change]) -> bool:
-        """Write changes, which are in order, until the step is large enough; return whether more may be left."""
-        replaced, size_bytes, has_new_keys = self._replaced, 0, False
+    def change(self, changes: Iterator[Change], limit_bytes: int) -> bool:
+        """Write changes, which are in order, until the step has this size; return whether more may be left."""
+        size_bytes, has_new_keys = 0, False
         lower = upper = b""
         records: dict[bytes, bytes] = {}
-        stored = 0  # changes in the buckets before this one
+        replaced: dict[bytes, Any] = {}  # in this bucket
         for key, value in changes:
             if (place := place_of(key)) > upper:
-                if len(replaced) > stored:
-                    self._replace(lower, upper, dict(sorted(records.items())) if has_new_keys else records)
-                    size_bytes += _PAGE_BYTES
+                if replaced:
+                    records = dict(sorted(records.items())) if has_new_keys else records
+                    size_bytes += self._store(lower, upper, records, replaced)
                 lower, upper, records = find_bucket(self._cursor, place)
-                stored, has_new_keys = len(replaced), False
+                replaced, has_new_keys = {}, False
             old = records.get(key)
             if value == old:
                 continue  # the repetition of a failed commit needs no space for what that has written
@@ -148,15 +215,30 @@ class BucketWriter:
             else:
                 records[key] = value
                 size_bytes += len(key) + len(value)
-            if old is None:
-                has_new_keys = True
-            else:
-                size_bytes += len(old)
-            if size_bytes >= STEP_BYTES:
+                if old is None:
+                    has_new_keys = True
+            if size_bytes >= limit_bytes:
                 break
-        if len(replaced) > stored:
-            self._replace(lower, upper, dict(sorted(records.items())))
-        return size_bytes >= STEP_BYTES
+        if replaced:
+            self._store(lower, upper, dict(sorted(records.items())), replaced)
+        return size_bytes >= limit_bytes
+
+    def _store(self, lower: bytes, upper: bytes, records: dict[bytes, bytes], replaced: dict[bytes, Any]) -> int:
+        """Replace or hide the bucket at the cursor; return about how much is written for it, without new values."""
+        if not records and self._hiding.hides(lower, upper, replaced):
+            return 0
+        self._hiding.end_range()
+        if self._hiding.has_unreachable_keys:
+            replaced = {key: old for key, old in replaced.items() if not self._hiding.is_unreachable(key)}
+        self._replaced.update(replaced)
+        size_bytes = _PAGE_BYTES if records or lower != self._emptied_upper else _FREED_BYTES
+        if records:
+            self._replace(lower, upper, records)
+        else:
+            self._remove(lower, upper)
+        for old in replaced.values():
+            size_bytes += len(old) if old else 0
+        return size_bytes
 
     def log_undo(self, first_kept_step: int) -> None:
         """Add the replaced values to the undo log, and remove the steps that no table needs."""
@@ -167,11 +249,26 @@ class BucketWriter:
         for offset in range(0, len(sealed), _PIECE_BYTES):
             cursor.put(key + offset.to_bytes(8), sealed[offset : offset + _PIECE_BYTES])
 
+    def _remove(self, lower: bytes, upper: bytes) -> None:
+        """Remove the records of the bucket at the cursor. The next bucket takes its range, unless that one is large."""
+        cursor, self._emptied_upper = self._cursor, upper
+        if lower != _BEFORE_FIRST:
+            first, _, records = find_bucket(cursor, lower)
+            if not records:
+                cursor.delete()
+                lower = first
+        following: dict[bytes, bytes] = {}
+        if upper != _LAST:
+            _, next_upper, records = find_bucket(cursor, _place_after(upper))
+            if len(cursor.value()) <= _PAGE_BYTES:  # otherwise its copy could need more space than the delete frees
+                cursor.set_range(upper)
+                cursor.delete()
+                upper, following = next_upper, records
+        cursor.set_range(upper)
+        self._replace(lower, upper, following)
+
     def _replace(self, lower: bytes, upper: bytes, records: dict[bytes, bytes]) -> None:
-        """Replace the bucket at the cursor. An empty one leaves its range to the next one."""
-        if not records and upper != _LAST:
-            self._cursor.delete()
-            _, upper, records = find_bucket(self._cursor, _place_after(upper))
+        """Replace the bucket at the cursor."""
         packed = self._pack((lower, records))
         if len(packed) >= 2 * BUCKET_BYTES and len(records) > 1:
             self._cursor.delete()

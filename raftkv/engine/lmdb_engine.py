@@ -2,6 +2,7 @@
 
 A child process changes the database while the node reads in an older transaction. If the commit does not follow, the
 undo log of :mod:`raftkv.engine.lmdb_buckets` still provides the previous table.
+Much unused space is returned to the file system by :mod:`raftkv.engine.lmdb_free_pages`.
 
 LMDB trusts its pages, so a damaged one can kill the process. :mod:`faulthandler` then writes to a file beside the
 database, and from then on the database counts as damaged.
@@ -13,6 +14,7 @@ import contextlib
 import errno
 import faulthandler
 import heapq
+import mmap
 import os
 import re
 import shutil
@@ -20,7 +22,10 @@ import tempfile
 import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from functools import cache, partial
+from itertools import chain, groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -28,28 +33,37 @@ from weakref import WeakValueDictionary
 import lmdb
 
 from raftkv.engine.commit_files import EngineCommit
+from raftkv.engine.engine_interface import TableSpace
 from raftkv.engine.job_process import run_in_child, serve_job
 from raftkv.engine.lmdb_buckets import (
     BucketWriter,
     Change,
+    Hiding,
+    KeyRanges,
     bucket_items,
     count_steps,
     find_bucket,
     place_of,
     replaced_since,
+    undo_bytes,
 )
-from raftkv.engine.table_folders import TableFolders
-from raftkv.errors import CorruptData, NoRoom, SnapshotFailed, StorageError
+from raftkv.engine.lmdb_free_pages import release_free_pages
+from raftkv.engine.table_folders import TableFolders, allocated_bytes
+from raftkv.errors import ConfigurationError, CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import decode_note, storage_errors, write_note
 
 T = TypeVar("T")
 
+STEP_BYTES: Final = 32 * 1024 * 1024  #: of changed pages, which LMDB keeps in memory until the step ends
+_MIN_STEP_BYTES: Final = 64 * 1024
 _DATA: Final = "data.mdb"
 _LOCK: Final = "lock.mdb"
 _FAULT: Final = "fault"
 _NOTE: Final = "table"
-_MAX_BYTES: Final = 2**40  # of a database; LMDB reserves this much address space
+_MAP_BYTES: Final = tuple(1 << bits for bits in range(40, 25, -1))  # limits of a database, reserved as address space
+_MAPS: Final = 4  # for the old and the new database while one is replaced, a copy, and the rest of the process
+_HIDES: Final = 2**62  # as the steps of a table with hidden ranges: older programs refuse it, and would show its keys
 _SMALL_FILE_BYTES: Final = 8192  # of the lock and the fault, written in advance since they must work on a full disk
 _NEARLY_FULL_BYTES: Final = 256 * 1024 * 1024
 _OUR_FAULT: Final = re.compile(rb'first\):\n  File "[^\n]*/lmdb_(buckets|engine)\.py"')
@@ -84,21 +98,46 @@ def _errors(operation: str, path: str) -> Iterator[None]:
             raise lmdb_error(operation, path, error) from None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Note:
+    """What distinguishes a table from the others of its database."""
+
+    steps: int
+    hidden: KeyRanges
+    space: TableSpace
+
+
+def usable_map_bytes() -> int:
+    """Return the size of the largest database for which this process has enough address space.
+
+    :raises raftkv.errors.ConfigurationError: not even the smallest one fits.
+    """
+    for size_bytes in _MAP_BYTES:
+        with contextlib.suppress(OSError, OverflowError), mmap.mmap(-1, _MAPS * size_bytes, mmap.MAP_PRIVATE, prot=0):
+            return size_bytes
+    raise ConfigurationError(
+        f"raft.engine: lmdb needs at least {_MAPS * _MAP_BYTES[-1]} bytes of free address space; raise ulimit -v"
+    )
+
+
 class LmdbTable:
     """An :class:`~raftkv.engine.engine_interface.EngineTable`. LMDB does not reuse its pages while it is open."""
 
     reads_in_parallel = False
 
-    def __init__(self, database: Any, steps: int, path: str) -> None:
+    def __init__(self, database: Any, note: _Note, path: str) -> None:
         transaction = database.begin()
         self._cursor = transaction.cursor()
-        self._replaced = replaced_since(transaction, steps)  # usually none
+        self._hidden = note.hidden  # usually none
+        self._replaced = _replaced_in(transaction, note)  # the same
         self._restored = sorted((key, value) for key, value in self._replaced.items() if value is not None)
         self._path = path
 
     def get(self, key: bytes) -> bytes | None:
         if key in self._replaced:
             return self._replaced[key]
+        if self._hidden and self._hidden.has(key):
+            return None
         try:
             return find_bucket(self._cursor, place_of(key))[2].get(key)
         except lmdb.Error as error:
@@ -108,7 +147,9 @@ class LmdbTable:
         return list(map(self.get, keys))
 
     def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        items: Iterable[tuple[bytes, bytes]] = bucket_items(self._cursor, start, end, reverse=reverse)
+        items: Iterable[tuple[bytes, bytes]] = chain.from_iterable(
+            bucket_items(self._cursor, *gap, reverse=reverse) for gap in self._hidden.gaps(start, end, reverse=reverse)
+        )
         if self._replaced:
             old = self._restored
             places = range(bisect_left(old, (start,)), len(old) if end is None else bisect_left(old, (end,)))
@@ -121,52 +162,91 @@ class LmdbTable:
 
 
 class LmdbEngine(TableFolders):
-    """A :class:`~raftkv.engine.engine_interface.StorageEngine`. Open no table before a fork: locks do not survive."""
+    """A :class:`~raftkv.engine.engine_interface.StorageEngine`. Open no table before a fork: locks do not survive.
+
+    :param map_bytes: the limit of a database; a child must not write more than its parent can read.
+    """
+
+    def __init__(self, root: str, map_bytes: int = 0) -> None:
+        super().__init__(root)
+        self.map_bytes = map_bytes or usable_map_bytes()
 
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         try:
-            return run_in_child(__name__, self.disk.root, job, is_cancelled)
+            return run_in_child(__name__, self.disk.root, job, is_cancelled, self.map_bytes)
         except SnapshotFailed:
             for source in job.args:
                 if isinstance(source, EngineCommit):
-                    self._checked_steps(source.table)  # a damaged page may have killed the child
+                    self._checked_note(source.table)  # a damaged page may have killed the child
             raise
 
     def open(self, name: str, *, for_long: bool = False) -> LmdbTable:
-        steps, path = self._checked_steps(name), self._path(name)
+        note, path = self._checked_note(name), self._path(name)
         with _errors("open", path):
-            database = _open_database(path)
-            # Each commit during a long transaction grows the file permanently. But the copy must leave enough space.
-            if for_long and shutil.disk_usage(path).free > 3 * _used_bytes(database, path):
+            database = _open_database(path, self.map_bytes)
+            # Each commit during a long transaction grows the file. But the copy must leave enough space.
+            if for_long and self.disk.free_bytes() > 3 * _tree_bytes(database):
                 database = _private_copy(database, path)
-            return LmdbTable(database, steps, path)
+            return LmdbTable(database, note, path)
 
-    def write(self, name: str, previous: str, changes: Iterable[Change]) -> None:
-        path, steps = self._path(name), self._checked_steps(previous) if previous else 0
+    def space(self, name: str) -> TableSpace:
+        return self._checked_note(name).space
+
+    def write(self, name: str, previous: str, changes: Iterable[Change], *, defragment: bool = False) -> None:
+        if defragment and previous:
+            records = _merged(changes, self.open(previous).items(b"", None))
+            return self.write(name, "", (record for record in records if record[1] is not None))
+        path, before = self._path(name), self._checked_note(previous) if previous else None
         with _errors("write", path):
             self._make_folder(name, previous)
-            database = _open_database(path)
-            if previous:
+            database, steps = _open_database(path, self.map_bytes), 0
+            if before:
                 with database.begin(write=True) as transaction:  # waits for the child of a killed node
-                    replaced, steps = replaced_since(transaction, steps), count_steps(transaction)
-                if replaced:
-                    changes = sorted((replaced | dict(changes)).items())
-            first_kept_step, rest, has_more = min(self._steps_of_tables(name), default=0), iter(changes), True
-            try:
-                while has_more:
-                    with _errors("write", path), database.begin(write=True) as transaction:
-                        writer = BucketWriter(transaction, steps)
-                        has_more = writer.change(rest)
-                        if previous:
-                            writer.log_undo(first_kept_step)
-                    steps += 1
-            except NoRoom:
-                with database.begin(write=True):  # the log needs the space that the failed step has taken
-                    os.truncate(f"{path}/{_DATA}", _used_bytes(database, path))
-                raise
-            note = {"steps": steps, "size_bytes": _used_bytes(database, path)}
+                    replaced, steps = _replaced_in(transaction, before), count_steps(transaction)
+                if replaced or before.hidden:
+                    changes = _merged(changes, sorted(replaced.items()), _deletes_of(database, before.hidden))
+            steps, hidden = self._write_steps(name, database, steps, iter(changes))
+            with database.begin(write=True) as transaction:
+                live_bytes = _tree_bytes(database) - undo_bytes(transaction)
+            if self._has_waste(path, live_bytes):
+                release_free_pages(database, f"{path}/{_DATA}")
+            note: dict[str, object] = {
+                "steps": _HIDES if hidden else steps,
+                "size_bytes": _used_bytes(database, path),
+                "live_bytes": live_bytes,
+                "is_wasteful": bool(hidden) or self._has_waste(path, live_bytes),
+            }
+            if hidden:
+                note.update(hidden=[key.hex() for key in hidden], steps_with_hidden=steps)
             write_note(self.disk, f"{ENGINE_FOLDER}/{name}/{_NOTE}", note)
             self.disk.sync_folder(ENGINE_FOLDER)
+        return None
+
+    def _write_steps(self, name: str, database: Any, steps: int, changes: Iterator[Change]) -> tuple[int, KeyRanges]:
+        """Write changes after so many steps; return the steps and the hidden ranges of the new table."""
+        path, others, free_bytes = self._path(name), list(self._notes_of_tables(name)), self.disk.free_bytes()
+        step_bytes = min(STEP_BYTES, max(free_bytes // 8, _MIN_STEP_BYTES))
+        hiding = Hiding([other.hidden for other in others], undo_limit_bytes=min(STEP_BYTES, free_bytes // 8))
+        has_more = True
+        try:
+            while has_more:
+                hiding.may_purge = self.disk.free_bytes() >= free_bytes // 2
+                with _errors("write", path), database.begin(write=True) as transaction:
+                    writer = BucketWriter(transaction, steps, hiding)
+                    has_more = writer.change(changes, step_bytes)
+                    if others:
+                        writer.log_undo(min(other.steps for other in others))
+                steps += 1
+        except NoRoom:
+            with database.begin(write=True):  # the log needs the space that the failed step has taken
+                os.truncate(f"{path}/{_DATA}", _used_bytes(database, path))
+            release_free_pages(database, f"{path}/{_DATA}")
+            raise
+        return steps, hiding.ranges
+
+    def _has_waste(self, path: str, live_bytes: int) -> bool:
+        size_bytes = allocated_bytes(os.stat(f"{path}/{_DATA}"))
+        return self._is_worth_freeing(size_bytes - live_bytes, size_bytes)
 
     def _make_folder(self, name: str, previous: str) -> None:
         os.mkdir(self._path(name), 0o700)
@@ -179,16 +259,16 @@ class LmdbEngine(TableFolders):
                 path.touch(0o600)
                 path.write_bytes(b"" if file == _DATA else bytes(_SMALL_FILE_BYTES))
 
-    def _steps_of_tables(self, name: str) -> Iterator[int]:
-        """Yield the steps of the complete tables that share their database with this one."""
+    def _notes_of_tables(self, name: str) -> Iterator[_Note]:
+        """Yield the notes of the complete tables that share their database with this one."""
         for other in self.disk.names(ENGINE_FOLDER):
             try:
                 if os.path.samefile(f"{self._path(name)}/{_DATA}", f"{self._path(other)}/{_DATA}"):
-                    yield self._checked_steps(other)
+                    yield self._checked_note(other)
             except (FileNotFoundError, NotADirectoryError, CorruptData):
                 continue  # it is incomplete, or the node is removing it
 
-    def _checked_steps(self, name: str) -> int:
+    def _checked_note(self, name: str) -> _Note:
         path = Path(self._path(name))
         with storage_errors("read", str(path)):
             try:
@@ -201,10 +281,31 @@ class LmdbEngine(TableFolders):
             raise CorruptData(str(path / _DATA), size_bytes, "the file is truncated")
         if _OUR_FAULT.search(fault):
             raise CorruptData(str(path / _DATA), 0, "reading it has killed a process")
-        return int(note["steps"])
+        return _Note(
+            steps=note.get("steps_with_hidden", note["steps"]),
+            hidden=KeyRanges(map(bytes.fromhex, note.get("hidden", ()))),
+            space=TableSpace(live_bytes=note.get("live_bytes", size_bytes), is_wasteful=note.get("is_wasteful", False)),
+        )
 
 
-def _open_database(path: str) -> Any:
+def _replaced_in(transaction: Any, note: _Note) -> dict[bytes, bytes | None]:
+    """Return the values of a table that later steps have replaced."""
+    return {key: old for key, old in replaced_since(transaction, note.steps).items() if not note.hidden.has(key)}
+
+
+def _deletes_of(database: Any, hidden: KeyRanges) -> Iterator[Change]:
+    """Yield a delete for each stored key in some ranges."""
+    with database.begin() as transaction:
+        for start, end in zip(hidden[::2], hidden[1::2], strict=True):
+            yield from ((key, None) for key, _ in bucket_items(transaction.cursor(), start, end, reverse=False))
+
+
+def _merged(*sources: Iterable[Change]) -> Iterator[Change]:
+    """Merge changes in the order of their keys; the first source that has a key counts."""
+    return (next(same) for _, same in groupby(heapq.merge(*sources, key=itemgetter(0)), key=itemgetter(0)))
+
+
+def _open_database(path: str, map_bytes: int) -> Any:
     status = os.stat(f"{path}/{_DATA}")
     with _opening:
         database = _databases.get((status.st_dev, status.st_ino))
@@ -212,7 +313,7 @@ def _open_database(path: str) -> Any:
             is_writable = os.access(f"{path}/{_DATA}", os.W_OK)
             if is_writable:
                 _record_faults(f"{path}/{_FAULT}")
-            database = lmdb.open(path, _MAX_BYTES, readonly=not is_writable, lock=is_writable, readahead=False)
+            database = lmdb.open(path, map_bytes, readonly=not is_writable, lock=is_writable, readahead=False)
             _databases[status.st_dev, status.st_ino] = database
     # Processes that failed or were killed leave their transactions. These keep pages, and LMDB allows only 126.
     database.reader_check()
@@ -236,6 +337,12 @@ def _private_copy(database: Any, path: str) -> Any:
         with open(f"{folder}/{_DATA}", "wb") as file:
             database.copyfd(file.fileno(), compact=True)
         return lmdb.open(folder, readonly=True, lock=False)
+
+
+def _tree_bytes(database: Any) -> int:
+    """Return the size of the pages that are not free."""
+    figures = database.stat()
+    return int(figures["psize"] * (figures["branch_pages"] + figures["leaf_pages"] + figures["overflow_pages"]))
 
 
 def _used_bytes(database: Any, path: str) -> int:

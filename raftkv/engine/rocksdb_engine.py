@@ -1,6 +1,9 @@
 """The engine ``rocksdb``. Each table is a closed database that shares files with the previous one by hard links.
 
 The node opens databases only for reading. A child process writes and compacts the next one, without RocksDB's own log.
+
+RocksDB frees the space of a replaced value only if a compaction happens to reach it, and small writes cause none. So
+each table has an estimate of the dead bytes in its files, and files with many of them are compacted.
 """
 
 from __future__ import annotations
@@ -8,16 +11,19 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import re
 import shutil
 import time
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import pairwise
+from itertools import accumulate, chain, pairwise, takewhile
 from typing import Any, Final, TypeVar
 
 import rocksdict
 
 from raftkv import checksums
+from raftkv.engine.engine_interface import TableSpace
 from raftkv.engine.job_process import run_in_child, serve_job
 from raftkv.engine.table_folders import TableFolders
 from raftkv.errors import CorruptData, NoRoom, StorageError
@@ -28,11 +34,18 @@ T = TypeVar("T")
 
 _MIB: Final = 1024 * 1024
 _INVENTORY: Final = "inventory"  # RocksDB takes a truncated manifest for a crash, and silently opens an older state
+_WASTE: Final = "waste"  # a note with the dead bytes by file
+_COMPACTED: Final = "compacted"  # a folder in that of an incomplete table
 _SHARED_SUFFIX: Final = ".sst"  # these files never change
 _SKIPPED_KEYS: Final = 4096  # an iterator passes so many deleted keys in about a millisecond
 _BATCH_BYTES: Final = _MIB
 _JOB_CACHE_BYTES: Final = 32 * _MIB
 _COMPACTION_SECONDS: Final = 1.0  # later compactions are left to the next commit, since the overlay grows meanwhile
+_MAX_COMPACTION_BYTES: Final = 256 * _MIB
+_FREEING_SECONDS: Final = 5.0  # the same for files with dead bytes
+_SAMPLED_KEYS: Final = 1024  # of a commit; their previous values are read for the estimate
+_MIN_DEAD_SHARE: Final = 1 / 8  # of a file that is compacted for its space
+_TABLE_PROPERTIES: Final = "rocksdb.aggregated-table-properties"
 _MAX_UNSORTED_FILES: Final = 12  # with more files in level 0, compactions are not postponed
 _POLL_SECONDS: Final = 0.01
 _M_ARENA_MAX: Final = -8  # a parameter of glibc's mallopt
@@ -116,24 +129,110 @@ class RocksEngine(TableFolders):
         except Exception as error:
             raise engine_error("open", self._path(name), error) from None
 
-    def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    def space(self, name: str) -> TableSpace:
+        waste = read_note(self.disk, f"{ENGINE_FOLDER}/{name}/{_WASTE}") or {}
+        live_bytes = sum(self._shared_sizes(name).values()) - sum(waste.get("dead_bytes", {}).values())
+        return TableSpace(live_bytes=live_bytes, is_wasteful=waste.get("is_wasteful", False))
+
+    def write(
+        self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]], *, defragment: bool = False
+    ) -> None:
         folder, path = f"{ENGINE_FOLDER}/{name}", self._path(name)
         with storage_errors("write", path):
-            os.mkdir(path, 0o700)
-            for file in self._checked_files(previous) if previous else ():
-                copy: Callable[[str, str], object] = os.link if file.endswith(_SHARED_SUFFIX) else shutil.copyfile
-                with storage_errors("hard link or copy", f"{path}/{file}"):
-                    copy(f"{self._path(previous)}/{file}", f"{path}/{file}")
-            try:
-                _change(self._database(name, rocksdict.AccessType.read_write()), changes)
-            except Exception as error:
-                raise engine_error("write", path, error) from None
+            self._share_files(name, previous, self._checked_files(previous) if previous else ())
+            keys: list[bytes] = []
+            with self._writable(name) as database:
+                tombstones = _change(database, changes, keys.append if previous else bool)
+                files, is_unsorted = database.live_files(), _property(database, "compaction-pending")
+            dead = self._dead_bytes(previous, keys) if previous else {}
+            wasteful = self._wasteful_files(name, dead)
+            if defragment:
+                self._compact(name, _compact_all)
+            elif tombstones or wasteful or is_unsorted:
+                free_bytes = self.disk.free_bytes()
+                ranges = _affordable(files, wasteful, free_bytes * 3 // 4)
+                compact = partial(_compact_some, ranges, tombstones)
+                if wasteful and free_bytes < 2 * _MAX_COMPACTION_BYTES:
+                    compact = partial(_compact_in_little_space, ranges, free_bytes)
+                # Without space for the compactions, the table is complete as it is. Its deletes may be the way out.
+                with contextlib.suppress(NoRoom):
+                    self._compact(name, compact)
             inventory = self._inventory(name)
             for file in inventory:
                 with contextlib.closing(self.disk.open(f"{folder}/{file}")) as opened:
                     opened.sync()
+            dead = {file: size_bytes for file, size_bytes in dead.items() if file in inventory}
+            if dead or wasteful:  # also after their compaction, since the previous table keeps the files
+                write_note(self.disk, f"{folder}/{_WASTE}", {"dead_bytes": dead, "is_wasteful": bool(wasteful)})
             write_note(self.disk, f"{folder}/{_INVENTORY}", inventory)
             self.disk.sync_folder(ENGINE_FOLDER)
+
+    def _share_files(self, name: str, source: str, files: Iterable[str]) -> None:
+        os.mkdir(self._path(name), 0o700)
+        for file in files:
+            copy: Callable[[str, str], object] = os.link if file.endswith(_SHARED_SUFFIX) else shutil.copyfile
+            with storage_errors("hard link or copy", f"{self._path(name)}/{file}"):
+                copy(f"{self._path(source)}/{file}", f"{self._path(name)}/{file}")
+
+    @contextlib.contextmanager
+    def _writable(self, name: str) -> Iterator[Any]:
+        try:
+            database = self._database(name, rocksdict.AccessType.read_write())
+            try:
+                yield database
+            finally:
+                database.close()
+        except Exception as error:
+            raise engine_error("write", self._path(name), error) from None
+
+    def _compact(self, name: str, compact: Callable[[Any], None]) -> None:
+        """Compact a copy of an incomplete table, and replace its files if that succeeds."""
+        copy = f"{name}/{_COMPACTED}"
+        with storage_errors("write", self._path(name)):
+            try:
+                replaced = self.disk.names(f"{ENGINE_FOLDER}/{name}")
+                self._share_files(copy, name, self._inventory(name))
+                with self._writable(copy) as database:
+                    compact(database)
+                    database.write(rocksdict.WriteBatch(raw_mode=True))  # raises the error of a compaction
+                for file in replaced:
+                    os.remove(f"{self._path(name)}/{file}")
+                for file in os.listdir(self._path(copy)):
+                    os.rename(f"{self._path(copy)}/{file}", f"{self._path(name)}/{file}")
+            finally:
+                self.remove(copy)
+
+    def _dead_bytes(self, previous: str, keys: list[bytes]) -> dict[str, int]:
+        """Estimate for each file of a table how many of its bytes are dead, after these keys have changed, too."""
+        dead: dict[str, int] = (read_note(self.disk, f"{ENGINE_FOLDER}/{previous}/{_WASTE}") or {}).get(
+            "dead_bytes", {}
+        )
+        samples = keys[:: len(keys) // _SAMPLED_KEYS + 1]
+        try:
+            database = self._database(previous, rocksdict.AccessType.read_only(False))
+            sizes = [len(key) + len(value) if (value := database.get(key)) else 0 for key in samples]
+            if not any(sizes):
+                return dead
+            files = sorted(database.live_files(), key=lambda file: -file["size"])
+            raw = re.findall(r"raw (?:key|value) size=(\d+)", database.property_value(_TABLE_PROPERTIES))
+        except Exception as error:
+            raise engine_error("read", self._path(previous), error) from None
+        weight = len(keys) / len(samples) * sum(file["size"] for file in files) / sum(map(int, raw))
+        for file in files:  # of several files around a key, the largest one that is not dead yet probably has its value
+            name = file["name"].lstrip("/")
+            for at in range(bisect_left(samples, file["start_key"]), bisect_right(samples, file["end_key"])):
+                if sizes[at] and dead.get(name, 0) < file["size"]:
+                    dead[name], sizes[at] = min(dead.get(name, 0) + int(sizes[at] * weight), file["size"]), 0
+        return dead
+
+    def _wasteful_files(self, name: str, dead: dict[str, int]) -> dict[str, int]:
+        """Return the dead bytes of the files that should be compacted for their space."""
+        sizes = self._shared_sizes(name)
+        found = {file: size_bytes for file, size_bytes in dead.items() if size_bytes >= _MIN_DEAD_SHARE * sizes[file]}
+        return found if self._is_worth_freeing(sum(found.values()), sum(sizes.values())) else {}
+
+    def _shared_sizes(self, name: str) -> dict[str, int]:
+        return {file: size for file, size in self._inventory(name).items() if file.endswith(_SHARED_SUFFIX)}
 
     def _inventory(self, name: str) -> dict[str, int]:
         """Return the size of each shared file, which has its own checksums, and the checksum of the other data."""
@@ -171,7 +270,8 @@ class RocksEngine(TableFolders):
         options.set_max_file_opening_threads(1)
         options.set_skip_stats_update_on_db_open(True)
         options.set_manifest_preallocation_size(0)
-        options.set_max_compaction_bytes(256 * _MIB)
+        options.set_disable_auto_compactions(True)
+        options.set_max_compaction_bytes(_MAX_COMPACTION_BYTES)
         # RocksDB would block writes until a compaction succeeds, which on a full disk is never.
         options.set_level_zero_slowdown_writes_trigger(2**20)
         options.set_level_zero_stop_writes_trigger(2**20)
@@ -188,14 +288,21 @@ def _use_one_heap() -> None:
         library.mallopt(_M_ARENA_MAX, 1)
 
 
-def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
-    """Write changes, compact the database, and close it."""
+def _change(
+    database: Any, changes: Iterable[tuple[bytes, bytes | None]], changed: Callable[[bytes], object]
+) -> list[tuple[bytes, bytes]]:
+    """Write changes to a file, and return the ranges that they have emptied.
+
+    :param changed: called with each key.
+    """
     options = rocksdict.WriteOptions()
     options.disable_wal = True  # type: ignore[method-assign, assignment]  # the stub takes it for a method
     database.set_write_options(options)
     batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
     deleted, samples = 0, []
     for key, value in changes:
+        changed(key)
+        size_bytes += len(key)
         if value is None:
             batch.delete(key)
             if deleted % _SKIPPED_KEYS == 0:
@@ -209,10 +316,43 @@ def _change(database: Any, changes: Iterable[tuple[bytes, bytes | None]]) -> Non
             batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
     database.write(batch)
     database.flush(True)
-    for start, end in _emptied_ranges(database, samples):
-        database.compact_range(start, end)
+    return _emptied_ranges(database, samples)
+
+
+def _affordable(files: list[dict[str, Any]], dead: dict[str, int], free_bytes: int) -> list[tuple[bytes, bytes]]:
+    """Return the ranges of files with dead bytes whose other bytes fit into some space, the cheapest first."""
+    costs = sorted(
+        (file["size"] - dead[name], file["start_key"], file["end_key"])
+        for file in files
+        if (name := file["name"].lstrip("/")) in dead
+    )
+    totals = accumulate(cost for cost, _, _ in costs)
+    return [(start, end) for (_, start, end), total in zip(costs, totals, strict=True) if total <= free_bytes]
+
+
+def _compact_all(database: Any) -> None:
+    options = rocksdict.CompactOptions()
+    options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
+    database.compact_range(None, None, options)
+
+
+def _compact_some(wasteful: list[tuple[bytes, bytes]], emptied: list[tuple[bytes, bytes]], database: Any) -> None:
+    """Compact the ranges with dead bytes for a while, those with tombstones, and then what RocksDB chooses."""
+    end = time.monotonic() + _FREEING_SECONDS
+    for keys in chain(takewhile(lambda _: time.monotonic() < end, wasteful), emptied):
+        database.compact_range(*keys)
     _wait_for_compactions(database)
-    database.close()
+
+
+def _compact_in_little_space(wasteful: list[tuple[bytes, bytes]], free_bytes: int, database: Any) -> None:
+    """Compact only ranges with dead bytes.
+
+    A file of level 0 is merged with all files that it spans in the base level. With a small limit, that is an empty
+    level, in which the file is divided.
+    """
+    database.set_options({"max_bytes_for_level_base": str(_MIB), "max_compaction_bytes": str(free_bytes // 4)})
+    for keys in wasteful:
+        database.compact_range(*keys)
 
 
 def _emptied_ranges(database: Any, samples: list[bytes]) -> list[tuple[bytes, bytes]]:
@@ -233,20 +373,23 @@ def _emptied_ranges(database: Any, samples: list[bytes]) -> list[tuple[bytes, by
     return found
 
 
+def _property(database: Any, name: str) -> int:
+    return int(database.property_value(f"rocksdb.{name}"))
+
+
 def _wait_for_compactions(database: Any) -> None:
-    def number(name: str) -> int:
-        return int(database.property_value(f"rocksdb.{name}"))
+    number = partial(_property, database)
 
     def wait_while(condition: Callable[[], object]) -> None:
         while condition() and not number("background-errors"):
             time.sleep(_POLL_SECONDS)
 
+    database.set_options({"disable_auto_compactions": "false"})
     end = time.monotonic() + _COMPACTION_SECONDS
     wait_while(lambda: time.monotonic() < end and (number("compaction-pending") or number("num-running-compactions")))
     wait_while(lambda: number("num-files-at-level0") > _MAX_UNSORTED_FILES)
     database.set_options({"disable_auto_compactions": "true"})
     wait_while(lambda: number("num-running-compactions"))
-    database.write(rocksdict.WriteBatch(raw_mode=True))  # raises the error of a compaction
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import errno
 import multiprocessing
 import os
 import random
+import resource
 import signal
 import subprocess
 import sys
@@ -16,7 +17,7 @@ from pathlib import Path
 import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine import lmdb_buckets, lmdb_engine
+from raftkv.engine import lmdb_buckets, lmdb_engine, table_folders
 from raftkv.engine.lmdb_buckets import Change
 from raftkv.engine.lmdb_engine import LmdbEngine, lmdb_error
 from raftkv.errors import CorruptData, NoRoom, StorageError
@@ -37,7 +38,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.values = {b"%04d" % number: self.random.randbytes(100) for number in range(100)}
         self.engine.write("a", "", self.values.items())
         self.data = Path(self.engine.disk.root, "engine/a/data.mdb")
-        self.patch(lmdb_buckets, "STEP_BYTES", 20_000)
+        self.patch(lmdb_engine, "STEP_BYTES", 20_000)
 
     def assert_table(self, name: str, values: dict[bytes, bytes]) -> None:
         table = self.engine.open(name)
@@ -46,6 +47,16 @@ class LmdbTableTests(SynchronousTestCase):
 
     def test_any_table(self) -> None:
         """B110: each table keeps its records, whichever one the next derives from, with keys around LMDB's limit."""
+        self.write_random_tables()
+
+    def test_any_table_on_full_disk(self) -> None:
+        """The same holds while deleted buckets are hidden, removed later, and their pages become holes."""
+        self.patch(self.engine.disk, "free_bytes", lambda: self.random.choice((0, 1000, 50_000)))
+        self.patch(lmdb_engine, "_MIN_STEP_BYTES", 300)
+        self.patch(table_folders, "_MIN_WASTE_BYTES", 0)
+        self.write_random_tables()
+
+    def write_random_tables(self) -> None:
         rng, tables = self.random, {"a": self.values}
         stems = (b"k", b"k" * 508, b"k" * 509, b"k" * 3000, b"\xff" * 509)
         ends = (b"", b"\x00", b"a", b"\xff")
@@ -68,6 +79,34 @@ class LmdbTableTests(SynchronousTestCase):
                 expected = sorted(item for item in values.items() if start <= item[0] < end)
                 self.assertEqual(list(table.items(start, end)), expected)
                 self.assertEqual(list(table.items(start, end, reverse=True)), expected[::-1])
+
+    def test_put_between_hidden_buckets(self) -> None:
+        """A new key is not hidden with its deleted neighbours, wherever the steps end."""
+        self.patch(self.engine.disk, "free_bytes", lambda: 0)
+        self.engine.write("b", "", [(key, bytes(1000)) for key in (b"1", b"2", b"3")])
+        self.patch(lmdb_engine, "_MIN_STEP_BYTES", 1)
+        self.engine.write("c", "b", [(b"1", None), (b"2", None)])
+        self.engine.write("d", "b", [(b"1", None), (b"15", b"new"), (b"2", None), (b"3", None), (b"4", b"new")])
+        self.assert_table("c", {b"3": bytes(1000)})
+        self.assert_table("d", {b"15": b"new", b"4": b"new"})
+
+    def test_holes_spare_readers(self) -> None:
+        """Pages stay while an open table can read them, even if that table has been removed."""
+        self.patch(self.engine.disk, "free_bytes", lambda: 0)
+        self.patch(table_folders, "_MIN_WASTE_BYTES", 0)
+        table = self.engine.open("a")
+        for previous, name in zip("abcd", "bcde", strict=True):
+            self.engine.write(name, previous, [(key, None) for key in self.values])
+            self.engine.remove(previous)
+        self.assertEqual(dict(table.items(b"", None)), self.values)
+
+    def test_small_address_space(self) -> None:
+        """With little address space, the limit of the database is smaller."""
+        engine = f"{lmdb_engine.__name__}.LmdbEngine({self.engine.disk.root!r})"
+        code = f"import {lmdb_engine.__name__}; {engine}.write('b', 'a', [(b'0050', None)])"
+        limit = partial(resource.setrlimit, resource.RLIMIT_AS, (2**39, 2**39))
+        subprocess.run([sys.executable, "-c", code], check=True, preexec_fn=limit)
+        self.assertIsNone(self.engine.open("b").get(b"0050"))
 
     def test_killed_writer(self) -> None:
         """B111: the steps of a killed writer appear neither in the previous table nor in the next one."""
@@ -92,7 +131,7 @@ class LmdbTableTests(SynchronousTestCase):
 
     def test_failed_readers(self) -> None:
         """Processes that end while they read, like failed snapshots on a full disk, do not use up LMDB's readers."""
-        table, database = self.engine.open("a"), lmdb_engine._open_database(str(self.data.parent))
+        table, database = self.engine.open("a"), lmdb_engine._open_database(str(self.data.parent), 0)
         opening = f"{lmdb_engine.__name__}.LmdbEngine({self.engine.disk.root!r}).open('a')"
         code = f"import os, {lmdb_engine.__name__}; table = {opening}; os._exit(0)"
         for _ in range(2):

@@ -18,14 +18,31 @@ MUTANTS = (
         name="engine-keeps-failed-commit",
         rule="The next table lacks the changes of a failed commit.",
         reference="B111",
-        edits=(Edit(LMDB, "if replaced:", "if False:"),),
+        edits=(Edit(LMDB, "if replaced or before.hidden:", "if before.hidden:"),),
         hints=LMDB_TABLES,
     ),
     Mutant(
         name="engine-cuts-undo-log",
         rule="The undo log reaches back to the oldest table.",
         reference="B110",
-        edits=(Edit(LMDB, "min(self._steps_of", "max(self._steps_of"),),
+        edits=(Edit(LMDB, "min(other.steps", "max(other.steps"),),
+        hints=LMDB_TABLES,
+    ),
+    Mutant(
+        name="engine-purges-visible-keys",
+        rule="A bucket is removed without an undo only if all tables hide it.",
+        reference="B110",
+        edits=(
+            Edit(BUCKETS, "all(ranges.has(key) for", "any(ranges.has(key) for"),
+            Edit(BUCKETS, "= all(others)", "= True"),
+        ),
+        hints=LMDB_TABLES,
+    ),
+    Mutant(
+        name="engine-releases-read-pages",
+        rule="Free pages become holes only if no reader can reach them.",
+        reference="B110",
+        edits=(Edit("raftkv/engine/lmdb_free_pages.py", ", *_reader_transactions(database)]", "]"),),
         hints=LMDB_TABLES,
     ),
     Mutant(

@@ -10,6 +10,7 @@ from typing import TypeVar
 import msgpack
 
 from raftkv import checksums
+from raftkv.engine.engine_interface import TableSpace
 from raftkv.errors import CorruptData
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import storage_errors
@@ -60,7 +61,9 @@ class SimulatedEngine:
     def open(self, name: str, *, for_long: bool = False) -> SimulatedTable:
         return SimulatedTable(self.disk, f"{ENGINE_FOLDER}/{name}")
 
-    def write(self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    def write(
+        self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]], *, defragment: bool = False
+    ) -> None:
         values = dict([*(self.open(previous).items(b"", None) if previous else ()), *changes])
         data = msgpack.packb({key: value for key, value in values.items() if value is not None})
         with storage_errors("write", f"{self.disk.root}/{ENGINE_FOLDER}/{name}"):
@@ -68,6 +71,10 @@ class SimulatedEngine:
                 file.write_at(0, checksums.value(data).to_bytes(4) + data)
                 file.sync()
             self.disk.sync_folder(ENGINE_FOLDER)
+
+    def space(self, name: str) -> TableSpace:
+        file = f"{ENGINE_FOLDER}/{name}"
+        return TableSpace(live_bytes=len(self.disk.read(file)) if self.disk.exists(file) else 0, is_wasteful=False)
 
     def remove(self, name: str) -> None:
         discard(self.disk, f"{ENGINE_FOLDER}/{name}")
