@@ -6,19 +6,26 @@ It uses blocking sockets without a reactor, since nothing else runs meanwhile.
 from __future__ import annotations
 
 import http.client
+import io
 import json
+import socket
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import Failure, with_advice
 from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.offline.backup_file import BackupFile
+from raftkv.offline.backup_stream import BackupStream
 
 PATH: Final = "/v1/snapshots/latest"
 _PIECE_BYTES: Final = 256 * 1024
 _ATTEMPTS: Final = 5  # to resume a download from one node
+_POLL_SECONDS: Final = 1.0  # between two questions about the progress of a snapshot
+
+Progress = Callable[[str, int, int | None], None]  #: called with the stage, its bytes so far, and their total if known
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,12 +46,12 @@ class DownloadedBackup:
 
 def fetch(
     addresses: Sequence[str],
-    file: BackupFile,
+    file: BackupFile | BackupStream,
     settings: ConnectionSettings,
     *,
     query: str,
     patience_seconds: float,
-    progress: Callable[[int, int], None],
+    progress: Progress,
 ) -> DownloadedBackup:
     """Download a backup from the first node that sends one, verify it, and finish the file.
 
@@ -52,8 +59,7 @@ def fetch(
 
     :param addresses: URLs of nodes, in the order in which they are tried.
     :param query: of the URL, with its question mark; may be empty.
-    :param patience_seconds: without a byte until a connection is given up.
-    :param progress: called with the bytes received and the total.
+    :param patience_seconds: without a byte, received or written by the node, until a connection is given up.
     :raises Failure: no node sends one; the message has each node's reason.
     :raises raftkv.errors.StorageError: the received data is damaged or cannot be written.
     """
@@ -78,8 +84,38 @@ def fetch(
                 fetched = transfer.fetched()
                 file.finish(fetched.checksum)
                 return fetched
+        if file.received_bytes and isinstance(file, BackupStream):
+            break  # another node sends another file
         file.restart()
     raise Failure(with_advice("; ".join(complaints), code), code)
+
+
+class _PatientSocket(io.RawIOBase):
+    """Reads from a socket, and continues after its timeouts, which the file of a socket cannot do.
+
+    :param wait: called after each timeout; raises an error to end the read.
+    """
+
+    def __init__(self, connected: socket.socket, wait: Callable[[], None]) -> None:
+        self._connected = connected
+        self._wait = wait
+
+    def as_socket(self) -> socket.socket:
+        """Return this object for ``HTTPResponse``, which only calls :meth:`makefile`."""
+        return cast(socket.socket, self)
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        while True:
+            try:
+                return self._connected.recv_into(buffer)
+            except TimeoutError:
+                self._wait()
 
 
 class _Transfer:
@@ -88,12 +124,12 @@ class _Transfer:
     def __init__(
         self,
         address: str,
-        file: BackupFile,
+        file: BackupFile | BackupStream,
         settings: ConnectionSettings,
         *,
         query: str,
         patience_seconds: float,
-        progress: Callable[[int, int], None],
+        progress: Progress,
     ) -> None:
         self._address = address
         self._settings = settings
@@ -102,6 +138,8 @@ class _Transfer:
         self._patience_seconds = patience_seconds
         self._progress = progress
         self._headers: Mapping[str, str] = {}
+        self._heard: float | None = None  # while the response is awaited: when the node last made progress
+        self._figures: Any = None
 
     def run(self) -> None:
         """Download the missing part of the file.
@@ -116,7 +154,12 @@ class _Transfer:
         connection = node.http_connection(self._patience_seconds)
         try:
             connection.request("GET", PATH + self._target(), headers=self._settings.headers | self._conditions())
-            answer = connection.getresponse()
+            answer = http.client.HTTPResponse(_PatientSocket(connection.sock, self._wait).as_socket(), method="GET")
+            self._heard = time.monotonic()
+            connection.sock.settimeout(min(_POLL_SECONDS, self._patience_seconds))
+            answer.begin()
+            connection.sock.settimeout(self._patience_seconds)
+            self._heard = None
             if answer.status not in (200, 206):
                 raise _refusal(answer.status, answer.read(1 << 20))
             if answer.status == 200:
@@ -128,9 +171,34 @@ class _Transfer:
                 if not data:
                     raise ConnectionError("the connection was closed")
                 self._file.write(data)
-                self._progress(self._file.received_bytes, size_bytes)
+                self._progress("saving", self._file.received_bytes, size_bytes)
         finally:
             connection.close()
+
+    def _wait(self) -> None:
+        """The node has sent nothing for a while. Continue to wait if it is writing a snapshot.
+
+        :raises TimeoutError: it makes no progress.
+        """
+        if self._heard is None:
+            raise TimeoutError("timed out")
+        if (figures := self._ask_for_progress()) not in (None, self._figures):
+            self._figures, self._heard = figures, time.monotonic()
+            _index, written_bytes, previous_bytes = figures
+            total_bytes = previous_bytes if previous_bytes >= written_bytes else None
+            self._progress("the node writes a snapshot", written_bytes, total_bytes or None)
+        elif time.monotonic() - self._heard >= self._patience_seconds:
+            raise TimeoutError("timed out")
+
+    def _ask_for_progress(self) -> Any:
+        """Return index, written bytes and size of the previous snapshot; ``None`` if the node does not report them."""
+        try:
+            node = connect([self._address], self._settings, patience_seconds=0)
+            answer = node.request("GET", "/v1/snapshots/progress", {}, timeout_seconds=self._patience_seconds)
+            figures = json.loads(answer[1]) if answer else {}
+            return int(figures["index"]), int(figures["written_bytes"]), int(figures["previous_bytes"] or 0)
+        except (NoNodeAnswers, OSError, ValueError, KeyError, TypeError):
+            return None  # an older release, or a busy node; the download's own connection reports what is wrong
 
     def fetched(self) -> DownloadedBackup:
         """Return the properties of the backup from the response headers.

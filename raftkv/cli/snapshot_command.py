@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import secrets
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -13,7 +14,7 @@ from typing import Any, Final
 import click
 
 from raftkv.cli.argument_parsing import InputFile, check_text
-from raftkv.cli.backup_download import fetch
+from raftkv.cli.backup_download import Progress, fetch
 from raftkv.cli.client_calls import cluster_options, json_option, take_calls
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
@@ -23,7 +24,9 @@ from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts
 from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore, temporary_engine
+from raftkv.offline.backup_stream import BackupStream, spooled
 from raftkv.persistence.disk import LocalDisk
+from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
 
@@ -36,7 +39,7 @@ def snapshot() -> None:
 
 
 @snapshot.command()
-@click.argument("file", type=click.Path(dir_okay=False))
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @click.option(
     "--consistency",
     type=click.Choice(["linearizable", "stale"]),
@@ -49,11 +52,11 @@ def snapshot() -> None:
     type=click.FloatRange(1, 86_400),
     default=120.0,
     show_default=True,
-    help="Seconds without data before the next node is tried.",
+    help="Seconds without progress before the next node is tried.",
 )
 @cluster_options
 def save(file: str, consistency: str, **options: Any) -> None:
-    """Save a backup of the cluster's current state to FILE.
+    """Save a backup of the cluster's current state to FILE; - is standard output.
 
     An existing FILE is replaced only after the backup is complete, verified and synced.
     """
@@ -62,12 +65,12 @@ def save(file: str, consistency: str, **options: Any) -> None:
     except click.UsageError as error:
         raise Failure(error.message, "usage") from None  # this command's exit status for an invalid address is 1
     query = f"?fresh=true&consistency={consistency}"
-    with _plain_errors(), BackupFile(file) as backup, progress_bar("saving", in_bytes=True) as progress:
+    with _plain_errors(), _output(file) as backup, _stages() as progress:
         fetched = fetch(
             calls.urls, backup, calls.settings, query=query, patience_seconds=calls.timeout_seconds, progress=progress
         )
     facts = {
-        "file": os.path.abspath(file),
+        "file": file if file == "-" else os.path.abspath(file),
         "address": fetched.address,
         "index": fetched.index,
         "term": fetched.term,
@@ -75,26 +78,58 @@ def save(file: str, consistency: str, **options: Any) -> None:
         "bytes": fetched.size_bytes,
         "checksum": fetched.checksum,
     }
+    is_streamed = isinstance(backup, BackupStream)  # standard output may be that stream
     if calls.as_json:
-        _print_json(facts)
+        _print_json(facts, err=is_streamed)
     else:
         click.echo(
             f"{file}: revision {fetched.revision}, entry {fetched.index} of term {fetched.term}, "
-            f"{fetched.size_bytes} bytes, checksum {fetched.checksum}"
+            f"{fetched.size_bytes} bytes, checksum {fetched.checksum}",
+            err=is_streamed,
         )
 
 
+@contextmanager
+def _output(file: str) -> Iterator[BackupFile | BackupStream]:
+    if file == "-":
+        if sys.stdout.isatty():
+            raise click.UsageError("a backup is not written to a terminal; redirect standard output, or name a file")
+        yield BackupStream(sys.stdout.buffer, "standard output")
+    elif os.path.exists(file) and not os.path.isfile(file):  # a pipe or a device, which a rename would replace
+        with storage_errors("write", file), open(file, "wb") as stream:
+            yield BackupStream(stream, file)
+    else:
+        with BackupFile(file) as backup:
+            yield backup
+
+
+@contextmanager
+def _stages() -> Iterator[Progress]:
+    """Show one progress bar after another."""
+    bars: dict[str, Callable[[int, int | None], None]] = {}
+    with ExitStack() as stack:
+
+        def show(stage: str, done: int, total: int | None) -> None:
+            if stage not in bars:
+                stack.close()
+                bars.clear()
+                bars[stage] = stack.enter_context(progress_bar(stage, in_bytes=True))
+            bars[stage](done, total)
+
+        yield show
+
+
 @snapshot.command(short_help="Verify the backup in FILE and describe it.")
-@click.argument("file", type=click.Path(dir_okay=False))
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @key_file_option
 @json_option
 def status(file: str, keys_path: str | None, as_json: bool) -> None:
-    """Verify every byte of the backup in FILE and describe it.
+    """Verify every byte of the backup in FILE and describe it; - is standard input.
 
     The exit status is 0 if it is valid, and 1 if it is damaged, not a backup, or its key is missing.
     """
-    with _plain_errors(), progress_bar("checking") as progress:
-        facts = backup_facts(_place(file, keyring_of(keys_path)), lambda what, done, of: progress(done, of))
+    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, progress_bar("checking") as progress:
+        facts = backup_facts(place, lambda what, done, of: progress(done, of))
     if as_json:
         _print_json(facts)
         return
@@ -105,7 +140,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
 
 
 @snapshot.command("restore", short_help="Create the data directory of one node of a NEW cluster.")
-@click.argument("file", type=click.Path(dir_okay=False), required=False)
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), required=False)
 @click.option(
     "--config",
     "config_path",
@@ -150,7 +185,8 @@ def restore_(
     """Create the data directory of one node of a NEW cluster from the backup in FILE.
 
     Run it for each node of the new cluster, with the same FILE, options and raft.peers, and then start all nodes.
-    Without FILE, a snapshot in the archive is used. Encrypted files need encryption.keyFile in the configuration.
+    - is standard input. Without FILE, a snapshot in the archive is used. Encrypted files need encryption.keyFile in the
+    configuration.
     """
     if to_revision is not None and to_time is not None:
         raise click.UsageError("--to-revision and --to-time cannot be combined")
@@ -168,7 +204,7 @@ def restore_(
         with ExitStack() as stack:
             stack.callback(disk.release)
             rebuilt = rebuild_state(
-                base=None if file is None else _place(file, keyring),
+                base=None if file is None else stack.enter_context(_input(file, keyring)),
                 archives=[LocalDisk(path, read_only=True) for path in archives],
                 target=target,
                 engine=stack.enter_context(temporary_engine(config)),
@@ -236,9 +272,19 @@ def _restored_text(facts: dict[str, Any]) -> str:
 # -- shared --------------------------------------------------------------------------------------------------------
 
 
-def _place(file: str, keyring: Keyring) -> StoredFile:
-    folder, name = os.path.split(os.path.abspath(file))
-    return StoredFile(disk=LocalDisk(folder, read_only=True), file=name, keyring=keyring)
+@contextmanager
+def _input(file: str, keyring: Keyring) -> Iterator[StoredFile]:
+    with ExitStack() as stack:
+        if file == "-":
+            if sys.stdin.isatty():
+                raise click.UsageError("a backup is not read from a terminal; redirect standard input, or name a file")
+            file = stack.enter_context(spooled(sys.stdin.buffer, "standard input"))
+        elif os.path.exists(file) and not os.path.isfile(file):  # a pipe
+            with storage_errors("read", file):
+                stream = stack.enter_context(open(file, "rb"))
+            file = stack.enter_context(spooled(stream, file))
+        folder, name = os.path.split(os.path.abspath(file))
+        yield StoredFile(disk=LocalDisk(folder, read_only=True), file=name, keyring=keyring)
 
 
 def _milliseconds(text: str) -> int:
@@ -256,8 +302,8 @@ def _iso(milliseconds: int) -> str:
     return datetime.fromtimestamp(milliseconds / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def _print_json(facts: dict[str, Any]) -> None:
-    click.echo(json.dumps(facts, indent=2, sort_keys=True))
+def _print_json(facts: dict[str, Any], *, err: bool = False) -> None:
+    click.echo(json.dumps(facts, indent=2, sort_keys=True), err=err)
 
 
 @contextmanager

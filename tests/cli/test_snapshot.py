@@ -10,12 +10,13 @@ import threading
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli import first_node, main
+from raftkv.cli import backup_download, first_node, main
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import pack_batch, put
 from raftkv.persistence.data_directory import load_meta
@@ -59,9 +60,9 @@ class SnapshotCommandTestCase(SynchronousTestCase):
         self.file.write_bytes((self.folder / "node" / "snapshots" / info.name).read_bytes())
         return info
 
-    def run_command(self, *arguments: str) -> Result:
+    def run_command(self, *arguments: str, stdin: bytes | None = None) -> Result:
         """Run ``raftkv snapshot``."""
-        return CliRunner().invoke(main, ["snapshot", *arguments])
+        return CliRunner().invoke(main, ["snapshot", *arguments], input=stdin)
 
     def config(self, name: str) -> str:
         """Write the configuration of a node of the new cluster; return its path."""
@@ -115,6 +116,13 @@ class StatusTests(SnapshotCommandTestCase):
         self.assert_refused(self.run_command("status", str(self.file)), "this is not a snapshot file")
         self.assert_refused(self.run_command("status", str(self.folder / "none")), "No such file")
 
+    def test_standard_input(self) -> None:
+        """``-`` is standard input, and errors name it."""
+        image = self.file.read_bytes()
+        self.assertEqual(json.loads(self.run_command("status", "-", "--json", stdin=image).output)["keys"], 3)
+        for part in (image[:-1], b""):
+            self.assert_refused(self.run_command("status", "-", stdin=part), "standard input: at offset")
+
 
 class RestoreTests(SnapshotCommandTestCase):
     """``raftkv snapshot restore``."""
@@ -133,6 +141,12 @@ class RestoreTests(SnapshotCommandTestCase):
         self.assertEqual(len({each["cluster_id"] for each in told}), 1)
         self.assertEqual((told[0]["restored_revision"], told[0]["revision"]), (3, 1_000_000_003))
         self.assertEqual((told[0]["members"], told[0]["keys"]), (["n1", "n2"], 3))
+
+    def test_standard_input(self) -> None:
+        """A backup from standard input gives the same cluster as its file."""
+        piped = self.run_command("restore", "-", "--config", self.config("n1"), "--json", stdin=self.file.read_bytes())
+        named = self.run_command("restore", str(self.file), "--config", self.config("n2"), "--json")
+        self.assertEqual(json.loads(piped.output)["cluster_id"], json.loads(named.output)["cluster_id"])
 
     def test_directory_of_the_node(self) -> None:
         """field-C1: the directory is the one that the node will use, with ~ expanded, or an existing one named ~."""
@@ -229,6 +243,9 @@ class SaveTests(SnapshotCommandTestCase):
         self.url = f"http://127.0.0.1:{server.server_port}"
         _Handler.asked = []
         _Handler.script = []
+        _Handler.progress = []
+        _Handler.is_written.set()
+        self.addCleanup(_Handler.is_written.set)
 
     def answer(
         self, status: int = 200, body: bytes | None = None, *, length: int | None = None, **headers: str
@@ -291,6 +308,60 @@ class SaveTests(SnapshotCommandTestCase):
                 ("/v1/snapshots/latest", "bytes=200-", '"x"'),
             ],
         )
+
+    def stream(self, *more: str) -> Result:
+        """Save to standard output."""
+        return self.run_command("save", "-", "--address", self.url, *more)
+
+    def test_standard_output(self) -> None:
+        """With ``-``, standard output has the backup and nothing else, also after an interruption."""
+        self.answer(body=self.image[:100], length=len(self.image))
+        self.answer(206, self.image[100:])
+        done = self.stream("--json")
+        self.assertEqual((done.exit_code, done.stdout_bytes), (0, self.image))
+        self.assertEqual(json.loads(done.stderr)["checksum"], self.info.digest)
+        self.assertFalse(os.path.exists("-"))
+
+    def test_damaged_stream(self) -> None:
+        """A stream with a wrong byte lacks its end."""
+        self.answer(body=self.image[:100] + b"?" + self.image[101:])
+        done = self.stream()
+        self.assert_refused(done, "the checksums differ")
+        self.assertLess(len(done.stdout_bytes), len(self.image))
+
+    def test_stream_has_one_file(self) -> None:
+        """A stream is continued neither with another snapshot nor from another node."""
+        for status in (200, 503):
+            self.answer(body=self.image[:100], length=len(self.image))
+            self.answer(status)
+            done = self.stream("--address", self.url + "/")
+            self.assertEqual(done.exit_code, 1)
+            self.assertTrue(self.image[:100].startswith(done.stdout_bytes))
+
+    def test_named_pipe(self) -> None:
+        """A named pipe gets the backup, and is not replaced by a file."""
+        os.mkfifo(self.file)
+        with open(os.open(self.file, os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+            self.answer()
+            self.assertEqual((self.save().exit_code, pipe.read()), (0, self.image))
+        self.assertTrue(self.file.is_fifo())
+
+    def wait_for_snapshot(self, progress: list[int]) -> Result:
+        """Save from a node that responds after it has reported these sizes. Each report takes 40 s of the timeout."""
+        self.patch(backup_download, "_POLL_SECONDS", 0.001)
+        self.patch(backup_download, "time", SimpleNamespace(monotonic=lambda: 40.0 * len(_Handler.asked)))
+        _Handler.progress = progress
+        _Handler.is_written.clear()
+        self.answer()
+        return self.save()
+
+    def test_waits_for_progress(self) -> None:
+        """The timeout does not end while the node writes its snapshot."""
+        self.assertEqual(self.wait_for_snapshot(list(range(10))).exit_code, 0)
+
+    def test_no_progress(self) -> None:
+        """It ends if the snapshot stops growing."""
+        self.assert_refused(self.wait_for_snapshot([5] * 10), "timed out")
 
     def test_begun_anew(self) -> None:
         """If the node has another snapshot by then, that is downloaded from its beginning."""
@@ -365,10 +436,24 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
     asked: ClassVar[list[tuple[str, dict[str, str]]]] = []
     script: ClassVar[list[tuple[int, Mapping[str, str], bytes]]] = []
+    progress: ClassVar[list[int]] = []  # the written bytes to report; the script continues after the last one
+    is_written: ClassVar[threading.Event] = threading.Event()
 
     def do_GET(self) -> None:
         self.asked.append((self.path, {name.lower(): value for name, value in self.headers.items()}))
-        status, headers, body = self.script.pop(0)
+        if self.path.endswith("/progress"):
+            figures = {
+                "index": 1,
+                "written_bytes": self.progress.pop() if self.progress else len(self.asked),
+                "previous_bytes": None,
+            }
+            body = json.dumps(figures).encode()
+            status, headers = 200, {"Content-Length": str(len(body)), "X-Raft-Node": "n1"}
+            if not self.progress:
+                self.is_written.set()
+        else:
+            status, headers, body = self.script.pop(0)
+            self.is_written.wait()
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)
