@@ -300,6 +300,12 @@ class IStorage(Interface):
         disk. ``done`` is called afterwards, unless the disk fails.
         """
 
+    def end_segment(done: Callable[[int | None], None]) -> None:
+        """Queue the start of a new file, so that :meth:`compact` can remove all present entries from the disk.
+
+        :param done: called with the last index of the earlier files, or with ``None`` if the disk lacks the space.
+        """
+
     def snapshot_taken(index: int) -> None:
         """Note that our own snapshot up to ``index`` is on disk, so that :meth:`log_bytes` counts from there.
         :meth:`compact` removes entries, usually up to a smaller index.
@@ -569,6 +575,12 @@ class IBackups(Interface):
         :param consistency: which state is required, as for a read. If the newest snapshot is sufficient, it is verified
             and returned instead.
         """
+
+    def compact() -> Deferred[dict[str, Any]]:
+        """Like a linearizable :meth:`take`, and remove older snapshots and all entries that were committed before."""
+
+    def progress() -> Deferred[dict[str, Any]]:
+        """Fire with figures that change while a snapshot is being written."""
 
     def list() -> Deferred[list[dict[str, Any]]]:
         """Fire with the descriptions of all snapshots, the newest first. The ends of their files were checked."""

@@ -16,7 +16,7 @@ from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member
-from raftkv.errors import Forbidden, RaftKVError
+from raftkv.errors import BadRequest, Forbidden, RaftKVError
 
 NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
 
@@ -224,8 +224,8 @@ def _health(each: Member) -> str:
 def feature_level(calls: ClusterCalls, level: int | None) -> None:
     """Show the version of the data format that the cluster uses, and the highest that each member supports.
 
-    With LEVEL, prepare a downgrade: lower the level, and take a snapshot on every member, so that none needs newer log
-    entries.
+    With LEVEL, prepare a downgrade: lower the level, and replace the log of every member by a snapshot, so that no
+    older program gets newer entries.
     """
     with calls.client() as client:
         cluster = client.cluster()
@@ -262,7 +262,11 @@ def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -
         with calls.client_of(
             [url], follow_leader=False, timeout=_SNAPSHOT_SECONDS, attempt_timeout=_SNAPSHOT_SECONDS
         ) as client:
-            client.request("POST", "/v1/snapshots")
+            try:
+                client.request("POST", "/v1/snapshots", query={"compact": "true"})
+            except BadRequest:
+                client.request("POST", "/v1/snapshots")
+                calls.note(f"{name} runs an older release and keeps its log; older programs may be unable to join it")
             status = client.status().raw
             if needs_keys(status):
                 return "it still uses encryption"

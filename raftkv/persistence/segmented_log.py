@@ -400,21 +400,24 @@ class SegmentedLog:
             self._write_batch(batch, size)
 
     def _change_key(self) -> None:
-        """Continue in a new segment with the active key, unless the disk is full.
+        """Continue in a new segment with the active key; on a full disk, the next commit tries again."""
+        self._keyring.postponed_key = "" if self._rotate_early() else self._keyring.keys.active
 
-        The reserve and the rest of this segment are needed for the writes that free space.
-        """
+    def end_segment(self) -> bool:
+        """Continue in a new segment, unless this one is empty; return whether the disk had the space."""
+        return self._end.offset == HEADER_BYTES or self._rotate_early()
+
+    def _rotate_early(self) -> bool:
+        # On a full disk, the reserve and the rest of this segment are needed for the writes that free space.
         with storage_errors("statvfs", self._disk.root):
             if self._disk.free_bytes() < 2 * self._settings.segment_bytes:
-                self._keyring.postponed_key = self._keyring.keys.active
-                return
+                return False
         try:
             self._rotate(0, self._keyring.hold(LOG_FOLDER), partial(_create_segment, self._disk))
         except NoRoomForFile:
-            self._keyring.postponed_key = self._keyring.keys.active
-            self._report_keys()  # the next commit tries again
-        else:
-            self._keyring.postponed_key = ""
+            self._report_keys()
+            return False
+        return True
 
     def _write_batch(self, batch: list[_Staged], size_bound: int) -> None:
         is_large = size_bound > self._settings.max_batch_bytes

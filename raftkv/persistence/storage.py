@@ -43,6 +43,14 @@ class _Compact:
     done: Callable[[], None] | None
 
 
+@dataclass(slots=True)
+class _EndSegment:
+    """A request to continue in a new segment; the worker sets ``last_index`` if it does."""
+
+    done: Callable[[int | None], None]
+    last_index: int | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class _Close:
     """The last request."""
@@ -213,6 +221,9 @@ class Storage:
         self._sizes.forget_through(index)
         self._submit(_Compact(index, done))
 
+    def end_segment(self, done: Callable[[int | None], None]) -> None:
+        self._submit(_EndSegment(done))
+
     def snapshot_taken(self, index: int) -> None:
         self._sizes.snapshot_index = max(index, self._sizes.snapshot_index)
 
@@ -270,6 +281,8 @@ class Storage:
                 self._queued_bytes -= self._with_segments(item.entries, bytes_of(item.entries))
             elif type(item) is _Compact and item.done is not None:
                 item.done()
+            elif type(item) is _EndSegment:
+                item.done(item.last_index)
         if write_id is not None:
             self._durable(write_id)
 
@@ -318,6 +331,9 @@ class Storage:
         log.commit()
         compacted = [item.index for item in items if isinstance(item, _Compact)]
         compacted += [write.snapshot.index for write in writes if write.snapshot is not None]
+        for item in items:
+            if isinstance(item, _EndSegment) and log.end_segment():
+                item.last_index = log.last_index
         if compacted:
             log.compact(max(compacted))
         if any(isinstance(item, _Close) for item in items) and hard_state.newest.log_batch != log.last_batch:

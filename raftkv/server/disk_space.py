@@ -75,7 +75,7 @@ class DiskSpaceMonitor:
     :param wake: requests a turn of the driver.
     :param fatal: called with a disk error.
     :param election_ticks: between two checks.
-    :param is_overlay_full: returns whether the disk must count as full, because the storage engine lags behind.
+    :param overlay_lacks_room: returns whether an engine's overlay is full, and its commit has failed for lack of space.
     """
 
     _log = Logger()
@@ -97,9 +97,9 @@ class DiskSpaceMonitor:
         wake: Callable[[], None],
         fatal: Callable[[BaseException], None],
         election_ticks: int,
-        is_overlay_full: Callable[[], bool] = bool,
+        overlay_lacks_room: Callable[[], bool] = bool,
     ) -> None:
-        self._is_overlay_full = is_overlay_full
+        self._overlay_lacks_room = overlay_lacks_room
         self._node = node
         self._calls = calls
         self._look = look
@@ -182,7 +182,7 @@ class DiskSpaceMonitor:
             self._is_stale = False
             self._begin_to_look()
             return
-        level = Room.NONE if self._is_overlay_full() else self._judge(found)
+        level = Room.NONE if self._overlay_lacks_room() else self._judge(found)
         if level is not Room.NONE and self._falls_short(found, level):
             # There is space for the next segment, but not for an entry that waits. A snapshot may allow to compact the
             # log, and it can use the part of the reserve that is not the log's.

@@ -599,7 +599,7 @@ def _create_checks(context: NodeContext, data: _Data, state: _State, requests: _
         segment_bytes=log_settings.segment_bytes,
         batch_bytes=log_settings.max_batch_bytes,
         snapshot_in_progress=lambda: snapshotter.is_writing,
-        is_overlay_full=upkeep.is_overlay_full if upkeep else bool,
+        overlay_lacks_room=upkeep.overlay_lacks_room if upkeep else bool,
         snapshot_bytes=lambda: snapshotter.expected_bytes,
         snapshot_lacks_room=lambda: snapshotter.lacked_room,
         free_disk_space=snapshotter.free_disk_space,
@@ -666,7 +666,6 @@ def _complete_parts(
         may_give=partial(_is_trusted, context.replica),
         times_quarantined=lambda: checks.quarantine.closed,
         archiver=state.archiver,
-        export=state.export,
     )
     return NodeParts(
         identity=context.identity,
@@ -694,6 +693,7 @@ def _complete_parts(
             *(requests.proposals, requests.reads, requests.lock_waiters, requests.catch_up_check),
             *(requests.reachability, *members, checks.space, checks.quarantine, checks.resync),
             *_create_leader_tasks(context, requests),
+            state.snapshotter,
             *([checks.upkeep] if checks.upkeep else []),
         ),
         entries=LogEntriesSource(

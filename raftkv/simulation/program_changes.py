@@ -158,7 +158,7 @@ class Downgrade:
         run_in(
             self._cluster,
             name,
-            lambda replica: replica.backups.take("linearizable").addErrback(_error_of).addCallback(done),
+            lambda replica: replica.backups.compact().addErrback(_error_of).addCallback(done),
         )
 
 

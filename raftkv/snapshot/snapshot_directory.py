@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from copy import copy
 
 from raftkv.errors import CorruptData, InvariantViolation, KeyUnavailable, StorageError
@@ -130,6 +131,16 @@ class SnapshotDirectory:
             except CorruptData as error:
                 self._unreadable(error)
         return None
+
+    def unfinished_bytes(self) -> int:
+        """Return the size of the files that this node is writing."""
+        size_bytes = 0
+        with storage_errors("read", f"{self._disk.root}/{self._folder}"):
+            for name in self._disk.names(self._folder):
+                if name.endswith(TEMPORARY_SUFFIX):
+                    with closing(self._disk.open(f"{self._folder}/{name}")) as file:
+                        size_bytes += file.size()
+        return size_bytes
 
     def newest_meta(self) -> SnapshotMeta | None:
         """Return index, term and configuration of the newest valid snapshot."""

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from bisect import bisect_left
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
 #: A restart replays the log after the newest snapshot. Small writes take longer to replay than their bytes suggest.
 MAX_REPLAY_SECONDS: Final = 5.0
+_GRACE: Final = 0.25  # share of a limit by which the last member may exceed it
+_STATE_SHARE: Final = 0.6
+_HELD_LOGS: Final = 3
 
 
 def snapshot_is_due(
@@ -23,6 +27,37 @@ def snapshot_is_due(
     """
     is_long = log_bytes >= threshold_bytes or replay_seconds >= MAX_REPLAY_SECONDS
     return is_long and stable_applied_index > snapshot_index
+
+
+def snapshot_is_overdue(
+    *, log_bytes: int, threshold_bytes: int, replay_seconds: float, state_bytes: int, turn: SnapshotTurn
+) -> bool:
+    """Return whether a snapshot can wait neither for the node's turn nor for idle time.
+
+    The log reaches back two snapshots, and grows while the next one is written. So it stays below three times the
+    larger of threshold and state.
+
+    :param log_bytes: size of the applied entries after the newest snapshot.
+    :param state_bytes: of that snapshot, before compression. A large state is not written for a little log.
+    :param turn: of the member. The limits differ by it, so that members do not always write at the same time.
+    """
+    fill = max(log_bytes / max(threshold_bytes, _STATE_SHARE * state_bytes, 1), replay_seconds / MAX_REPLAY_SECONDS)
+    return fill >= 1 + _GRACE * (turn.place + 1) / turn.count
+
+
+def max_held_bytes(*, threshold_bytes: int, state_bytes: int) -> int:
+    """Return how much log is kept for a member that catches up from a snapshot. Beyond it, another one is cheaper."""
+    return _HELD_LOGS * max(threshold_bytes, state_bytes)
+
+
+def trailing_count(*, snapshot_index: int, max_entries: int, max_bytes: int, bytes_after: Callable[[int], int]) -> int:
+    """Return how many entries up to a snapshot's index are within both limits.
+
+    :param bytes_after: returns the size of the log after an index.
+    """
+    limit_bytes = bytes_after(snapshot_index) + max_bytes
+    counts = range(1, min(max_entries, snapshot_index) + 1)
+    return bisect_left(counts, True, key=lambda count: bytes_after(snapshot_index - count) > limit_bytes)
 
 
 def compaction_index(*, snapshot_index: int, previous_snapshot_index: int | None, trailing_entries: int) -> int:

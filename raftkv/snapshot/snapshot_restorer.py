@@ -102,6 +102,7 @@ class _Restoring(Generic[T]):
         self._chunks: Iterator[bytes] = iter(())
         self._waiting: deque[bytes] = deque()
         self._asked = 0  # reads that have not returned
+        self._chunk_bytes = 0  # the size that the next chunks probably have
         self._exhausted = False
         self._next_slice: IDelayedCall | None = None
         self._ended = False
@@ -117,10 +118,13 @@ class _Restoring(Generic[T]):
             self._close()
             return
         self._chunks = reader.chunks()
+        self._chunk_bytes = reader.info.raw_bytes // max(reader.info.chunks, 1)
         self._read_ahead()
 
     def _read_ahead(self) -> None:
-        while not self._exhausted and self._asked + len(self._waiting) < self._settings.max_waiting_chunks:
+        settings = self._settings
+        max_chunks = min(settings.max_waiting_chunks, settings.max_waiting_bytes // max(self._chunk_bytes, 1) + 1)
+        while not self._exhausted and self._asked + len(self._waiting) < max_chunks:
             self._asked += 1
             self._calls.run(partial(next, self._chunks, None)).addCallbacks(self._arrived, self._end)
 
@@ -132,6 +136,7 @@ class _Restoring(Generic[T]):
             self._exhausted = True
         else:
             self._waiting.append(chunk)
+            self._chunk_bytes = max(len(chunk), self._chunk_bytes // 2)
         if self._next_slice is None:
             self._next_slice = self._clock.callLater(0, self._slice)
 

@@ -6,7 +6,7 @@ The reactor thread creates the chunks in short time slices, and a worker writes 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
@@ -34,7 +34,9 @@ class SliceSettings:
     :ivar busy_pauses: if the reactor is busy, a slice creates one chunk, and the pause is this many times as long as
         the slice.
     :ivar longest_pause_seconds: maximum pause; a slice can take long because the machine is busy.
-    :ivar max_waiting_chunks: maximum number of chunks that are queued for the disk, which limits the memory.
+    :ivar longest_slice_seconds: maximum slice of an urgent snapshot, which delays requests by so much.
+    :ivar max_waiting_chunks: maximum number of chunks that are queued for the disk, or read ahead.
+    :ivar max_waiting_bytes: with so many bytes in these chunks, no further one is added.
     """
 
     slice_seconds: float = 0.005
@@ -42,7 +44,9 @@ class SliceSettings:
     late_seconds: float = 0.002
     busy_pauses: float = 64.0
     longest_pause_seconds: float = 0.12
-    max_waiting_chunks: int = 16
+    longest_slice_seconds: float = 0.025
+    max_waiting_chunks: int = 64
+    max_waiting_bytes: int = 8 * 1024 * 1024
 
     def without_pauses(self) -> SliceSettings:
         """Return settings for a node that serves no requests."""
@@ -81,12 +85,15 @@ class SnapshotTaker:
         """Whether a snapshot is in progress."""
         return self._taking is not None
 
-    def take(self, view: ChunkSource, meta: SnapshotMeta, revision: int) -> Deferred[SnapshotInfo]:
+    def take(
+        self, view: ChunkSource, meta: SnapshotMeta, revision: int, share: Callable[[], float] = float
+    ) -> Deferred[SnapshotInfo]:
         """Write a snapshot of a captured state.
 
         :param view: the state; always closed.
         :param meta: of the last applied entry, which must be on this node's disk.
         :param revision: of the state.
+        :param share: returns the part of a busy reactor's time that the snapshot needs, below 1; 0 if it is not urgent.
         :return: fires when the file was synced and read back. Fails with :exc:`raftkv.errors.SnapshotFailed` if the
             disk is full, with the error of the view, or with :exc:`twisted.internet.defer.CancelledError` after
             :meth:`cancel`; the file is then removed. Fails with :exc:`raftkv.errors.StorageError` if the disk fails
@@ -94,7 +101,7 @@ class SnapshotTaker:
         """
         if self._taking is not None:
             raise InvariantViolation("a snapshot was started while another one is in progress")
-        self._taking = _Taking(self._clock, self._calls, view, self._settings)
+        self._taking = _Taking(self._clock, self._calls, view, self._settings, share)
         finished = self._taking.begin(partial(self._directory.create, meta, revision))
         return finished.addBoth(self._finished)
 
@@ -120,21 +127,30 @@ class SnapshotTaker:
 class _Taking:
     """One snapshot in progress.
 
-    Slices create chunks while the queue to the disk is not full. The first error ends the snapshot. Snapshots are not
-    urgent, so a busy reactor spends little time on them: with the pauses of an idle one, the throughput of a busy
-    leader would be halved.
+    Slices create chunks while the queue to the disk is not full. The first error ends the snapshot. Unless it is
+    urgent, a busy reactor spends little time on it: with the pauses of an idle one, the throughput of a busy leader
+    would be halved.
     """
 
-    def __init__(self, clock: IReactorTime, calls: BlockingCalls, view: ChunkSource, settings: SliceSettings) -> None:
+    def __init__(
+        self,
+        clock: IReactorTime,
+        calls: BlockingCalls,
+        view: ChunkSource,
+        settings: SliceSettings,
+        share: Callable[[], float],
+    ) -> None:
+        self._share = share
         self._clock = clock
         self._calls = calls
         self._view = view
         self._settings = settings
         self._chunks: Iterator[bytes] = iter(())
         self._writer: SnapshotWriter | None = None
-        self._waiting_chunks = 0
+        self._waiting_chunks = self._waiting_bytes = 0
         self._next_slice: IDelayedCall | None = None
         self._due = clock.seconds()  # planned start of the next slice
+        self._slice_ended = self._due
         self._pause_seconds = settings.pause_seconds
         self._gentle_slices = 0  # slices on time until the reactor counts as idle
         self._ending = False  # the file is being finished or removed
@@ -163,7 +179,7 @@ class _Taking:
             self._remove()
             return
         self._chunks = iter(self._view)
-        self._due = self._clock.seconds()
+        self._due = self._slice_ended = self._clock.seconds()
         self._slice()
 
     def _slice(self) -> None:
@@ -174,8 +190,11 @@ class _Taking:
             raise InvariantViolation("a chunk was created before the file")
         settings, began = self._settings, self._clock.seconds()
         is_busy = self._is_reactor_busy(began)
-        end = began if is_busy else began + settings.slice_seconds
-        while self._waiting_chunks < self._settings.max_waiting_chunks:
+        share = self._share() if is_busy else 0.0
+        # A busy reactor has long turns, so a share is reached by longer slices, not by shorter pauses.
+        earned_seconds = min((began - self._slice_ended) * share / (1 - share), settings.longest_slice_seconds)
+        end = began + (earned_seconds if is_busy else settings.slice_seconds)
+        while self._has_room:
             try:
                 chunk = next(self._chunks, None)
             except Exception:  # an error of the view is reported to the caller, with its traceback
@@ -185,13 +204,22 @@ class _Taking:
                 self._commit(writer)
                 return
             self._waiting_chunks += 1
-            self._calls.run(partial(writer.write, chunk)).addCallbacks(self._written, self._give_up)
+            self._waiting_bytes += len(chunk)
+            writing = self._calls.run(partial(writer.write, chunk))
+            writing.addCallbacks(self._written, self._give_up, callbackArgs=(len(chunk),))
             if self._clock.seconds() >= end:
                 break
-        took_seconds = self._clock.seconds() - began
-        busy_seconds = min(settings.busy_pauses * took_seconds, settings.longest_pause_seconds)
-        self._pause_seconds = max(settings.pause_seconds, busy_seconds) if is_busy else settings.pause_seconds
+        self._slice_ended = self._clock.seconds()
+        self._pause_seconds = settings.pause_seconds
+        if is_busy and not share:
+            busy_seconds = min(settings.busy_pauses * (self._slice_ended - began), settings.longest_pause_seconds)
+            self._pause_seconds = max(settings.pause_seconds, busy_seconds)
         self._schedule()
+
+    @property
+    def _has_room(self) -> bool:
+        settings = self._settings
+        return self._waiting_chunks < settings.max_waiting_chunks and self._waiting_bytes < settings.max_waiting_bytes
 
     def _is_reactor_busy(self, now: float) -> bool:
         """Return whether this slice or one of the last few started late."""
@@ -202,11 +230,12 @@ class _Taking:
         return self._gentle_slices > 0
 
     def _schedule(self) -> None:
-        if self._next_slice is None and self._waiting_chunks < self._settings.max_waiting_chunks:
+        if self._next_slice is None and self._has_room:
             self._due = self._clock.seconds() + self._pause_seconds
             self._next_slice = self._clock.callLater(self._pause_seconds, self._slice)
 
-    def _written(self, _none: None) -> None:
+    def _written(self, _none: None, size_bytes: int) -> None:
+        self._waiting_bytes -= size_bytes
         self._waiting_chunks -= 1
         if not self._ending:
             self._schedule()

@@ -95,6 +95,7 @@ def parameter_schemas(limits: Limits) -> dict[str, tuple[str, Schema]]:
         "force": ("allow the loss of the quorum, or of the keys of a namespace", _FLAG),
         "user": ("only those of this user", _TEXT),
         "namespace": ("only those of this namespace", _TEXT),
+        "compact": ("remove older snapshots, and the log before this one", _FLAG),
         "fresh": ("take a new snapshot first", _FLAG),
         "from_revision": ("first revision whose events are sent", _integer(1)),
         "filter": ("only events of this type", {"enum": ["put", "delete"]}),
@@ -259,6 +260,7 @@ def _node_responses() -> dict[str, Schema]:
         "FeatureLevel": _response({"feature_level": count}),
         "Snapshot": _response(snapshot),
         "Snapshots": _response({"snapshots": _list(reference("Snapshot"))}),
+        "SnapshotProgress": _response({"index": count, "written_bytes": count, "previous_bytes": _either(count)}),
         "Archive": _response({"archived_index": count}),
     }
 

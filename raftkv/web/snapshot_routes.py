@@ -58,7 +58,7 @@ class SnapshotRoutes:
                         right="operate",
                         is_local=True,
                         summary="Take a snapshot",
-                        query=_CONSISTENCY,
+                        query=_CONSISTENCY | {"compact"},
                         response="Snapshot",
                     ),
                 },
@@ -72,6 +72,17 @@ class SnapshotRoutes:
                         summary="Download a snapshot as a backup",
                         query=_CONSISTENCY | {"fresh"},
                         media_types=(BYTES_TYPE,),
+                    )
+                },
+            ),
+            HttpRoute(
+                template="/v1/snapshots/progress",
+                methods={
+                    b"GET": RouteMethod(
+                        serve=self.progress,
+                        right="backup",
+                        summary="Show how much of a snapshot is written",
+                        response="SnapshotProgress",
                     )
                 },
             ),
@@ -90,7 +101,14 @@ class SnapshotRoutes:
         )
 
     def take(self, exchange: Exchange, parameters: Parameters) -> None:
-        _when_done(exchange, self._available().take(consistency_of(parameters)), lambda facts: _send(exchange, facts))
+        backups, compacts = self._available(), flag_of(parameters, "compact")
+        if compacts and "consistency" in parameters:
+            raise BadRequest("consistency: not with compact=true")
+        taking = backups.compact() if compacts else backups.take(consistency_of(parameters))
+        _when_done(exchange, taking, lambda facts: _send(exchange, facts))
+
+    def progress(self, exchange: Exchange, parameters: Parameters) -> None:
+        _when_done(exchange, self._available().progress(), lambda facts: _send(exchange, facts))
 
     def list(self, exchange: Exchange, parameters: Parameters) -> None:
         _when_done(exchange, self._available().list(), lambda found: _send(exchange, {"snapshots": found}))

@@ -12,12 +12,15 @@ FILES = "raftkv/snapshot/snapshot_directory.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
 ROTA = "raftkv/server/snapshots/snapshot_schedule.py"
+SNAPSHOTTER = "raftkv/server/snapshots/snapshotter.py"
+STATES = "raftkv/server/snapshots/state_store.py"
 STORE = "raftkv/kvstore/store.py"
 
 ARCHIVING_TESTS = ("tests.server.test_archiver",)
 ANEW_TESTS = ("tests.kvstore.test_new_cluster",)
 BACKUP_TESTS = ("tests.server.test_backups",)
 COMMAND_TESTS = ("tests.cli.test_snapshot",)
+PACE_TESTS = ("tests.server.test_snapshot_pace",)
 RESTORING_TESTS = ("tests.offline.test_backup_restore",)
 ROTA_TESTS = ("tests.server.test_snapshot_schedule",)
 
@@ -40,7 +43,7 @@ MUTANTS = (
         name="damaged-snapshot-reported",
         rule="An existing snapshot is reported in place of a new one only after it has been verified.",
         reference="our design",
-        edits=(Edit(BACKUPS, "self._run(self._directory.newest)", "self._run(lambda: self._directory.list()[0])"),),
+        edits=(Edit(STATES, "run(self.states.newest)", "run(lambda: self.states.list()[0])"),),
         hints=BACKUP_TESTS,
     ),
     Mutant(
@@ -237,8 +240,8 @@ MUTANTS = (
         edits=(
             Edit(
                 ARCHIVING,
-                "        self._holds_back = True\n        return held\n",
-                "        self._holds_back = True\n        return index\n",
+                "            self.check()\n        return held\n",
+                "            self.check()\n        return index\n",
             ),
         ),
         hints=ARCHIVING_TESTS,
@@ -247,7 +250,7 @@ MUTANTS = (
         name="log-waits-without-a-limit",
         rule="The log waits for the archive up to a limit.",
         reference="our design",
-        edits=(Edit(ARCHIVING, "if is_too_much or self._node.disk_lacks_room:", "if self._node.disk_lacks_room:"),),
+        edits=(Edit(ARCHIVING, "is_urgent = is_too_much or self._node", "is_urgent = self._node"),),
         hints=ARCHIVING_TESTS,
     ),
     Mutant(
@@ -299,5 +302,65 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(ROTA, "return is_due and (was_due or self._node.leader != self._node.node_id)", "return is_due"),),
         hints=ROTA_TESTS,
+    ),
+    Mutant(
+        name="archive-overrun-without-an-attempt",
+        rule="The archive is overrun only after an attempt to archive at once.",
+        reference="our design",
+        edits=(
+            Edit(
+                ARCHIVING,
+                "        if not is_urgent:\n",
+                "        if is_urgent:\n            return index\n        if not is_urgent:\n",
+            ),
+        ),
+        hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="full-overlay-is-a-full-disk",
+        rule="A full overlay counts as a full disk only if its commit lacks space.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/server/snapshots/engine_upkeep.py",
+                "return is_full and self._snapshotter.lacked_room",
+                "return is_full",
+            ),
+        ),
+        hints=PACE_TESTS,
+    ),
+    Mutant(
+        name="overdue-snapshot-waits",
+        rule="A snapshot that the log has outgrown waits for no turn.",
+        reference="our design",
+        edits=(Edit(SNAPSHOTTER, "if applied_index > node.snapshot_index and not is_replaying:", "if False:"),),
+        hints=PACE_TESTS,
+    ),
+    Mutant(
+        name="log-held-without-a-limit",
+        rule="The log is held for a member only up to a size.",
+        reference="our design",
+        edits=(Edit(SNAPSHOTTER, "self._storage.log_bytes_behind(after) <= max_bytes", "True"),),
+        hints=PACE_TESTS,
+    ),
+    Mutant(
+        name="log-not-held-for-a-receiver",
+        rule="The log is held for a member that receives a snapshot.",
+        reference="our design",
+        edits=(Edit(SNAPSHOTTER, "index = self._hold_for_receivers(index)", "pass"),),
+        hints=PACE_TESTS,
+    ),
+    Mutant(
+        name="compacted-log-stays-on-disk",
+        rule="A snapshot that replaces the log removes its newest segment, too.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/persistence/segmented_log.py",
+                "self._end.offset == HEADER_BYTES or self._rotate_early()",
+                "True",
+            ),
+        ),
+        hints=PACE_TESTS,
     ),
 )

@@ -241,22 +241,22 @@ class TroubleTests(ArchivingTestCase):
         self.write_some(100)
         status = self.replica.status()
         self.assertGreater(status["snapshot_index"], first)
-        self.assertEqual(status["first_index"], first)
+        self.assertLessEqual(status["first_index"], status["archived_index"] + 1)
         self.archive_worker.resume()
         self.run_for(3)
-        self.assertGreater(self.replica.status()["first_index"], first)
+        self.assertGreater(self.replica.status()["first_index"], status["first_index"])
         self.assert_complete()
         self.assertEqual(self.replica.counters()["archive_gaps"], 0)
 
     def test_disk_nearly_full(self) -> None:
-        """If the disk is nearly full, the log is compacted without waiting for the archive, because a full disk would
-        stop the node.
-        """
+        """If the disk is nearly full and the archive hangs, the log is compacted: a full disk would stop the node."""
         self.archive_worker.stall()
         self.write_some(60)
         first = self.replica.status()["first_index"]
         self.patch(type(self.replica.driver.node), "disk_lacks_room", property(lambda _: True))
         self.write_some(60)
+        self.assertEqual(self.replica.status()["first_index"], first)
+        self.run_for(11)
         self.assertGreater(self.replica.status()["first_index"], first)
         self.assertIn("archive_behind", self.replica.status()["alarms"])
 
@@ -266,6 +266,7 @@ class TroubleTests(ArchivingTestCase):
         """
         self.archive_worker.stall()
         self.write_some(250)
+        self.run_for(11)
         status = self.replica.status()
         self.assertIn("archive_behind", status["alarms"])
         self.assertGreater(status["first_index"], status["archived_index"] + 1)
@@ -285,6 +286,7 @@ class TroubleTests(ArchivingTestCase):
         """While no snapshot can be copied, the gap has its own alarm."""
         self.archive_worker.stall()
         self.write_some(250)
+        self.run_for(11)
         self.patch(self.archiver, "_may_copy", lambda: False)
         self.archive_worker.resume()
         self.run_for(3)
@@ -335,6 +337,49 @@ class TroubleTests(ArchivingTestCase):
         self.assertEqual(self.replica.status()["alarms"], ["archive_failed"])
         self.assertIn("a different log", self.archiver.facts()["failure"])
         self.assertEqual(self.names(), before)
+
+
+class LastAttemptTests(ArchivingTestCase):
+    """An archive that is rarely due, when the log cannot wait for it."""
+
+    config = dataclasses.replace(ArchivingTestCase.config, archive_interval_seconds=600.0)
+
+    def more_surroundings(self) -> dict[str, Any]:
+        surroundings = super().more_surroundings()
+        return surroundings | {"archive": dataclasses.replace(surroundings["archive"], file_bytes=10**6)}
+
+    def assert_no_gap(self) -> None:
+        self.archiver.archive_now()
+        self.run_for(1)
+        self.assertEqual(self.ranges()[0][0], 1)
+        self.assertEqual([name for name in self.names() if name.endswith(".snapshot")], [])
+        self.assertEqual(self.replica.counters()["archive_gaps"], 0)
+        self.assertGreater(self.replica.status()["first_index"], 20)
+
+    def test_disk_nearly_full(self) -> None:
+        """On a nearly full disk, the log is archived at once, and then compacted."""
+        self.patch(type(self.replica.driver.node), "disk_lacks_room", property(lambda _: True))
+        self.write_some(60)
+        self.run_for(3)
+        self.assertGreater(self.replica.status()["first_index"], 20)
+        self.assert_no_gap()
+
+    def test_failed_attempt(self) -> None:
+        """If that attempt fails, the log is compacted without further delay."""
+        self.patch(type(self.replica.driver.node), "disk_lacks_room", property(lambda _: True))
+        for _ in range(100):
+            self.archive.fail_next("write", self.folder)
+        self.write_some(60)
+        self.run_for(3)
+        self.assertIn("archive_behind", self.replica.status()["alarms"])
+        self.assertGreater(self.replica.status()["first_index"], 20)
+
+    def test_slower_than_writes(self) -> None:
+        """If the lag grows by the limit once more during that attempt, the log is compacted."""
+        self.archive_worker.stall()
+        self.write_some(100, size=1000)
+        self.run_for(1)
+        self.assertGreater(self.replica.status()["first_index"], 20)
 
 
 class WithoutArchiveTests(ReplicaTestCase):

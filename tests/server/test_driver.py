@@ -124,6 +124,9 @@ class NotedStorage:
     def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
         raise NotImplementedError
 
+    def end_segment(self, done: Callable[[int | None], None]) -> None:
+        raise NotImplementedError
+
     def snapshot_taken(self, index: int) -> None:
         raise NotImplementedError
 

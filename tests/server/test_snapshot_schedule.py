@@ -87,6 +87,7 @@ class StaggeredTests(TrioTestCase):
             return take(snapshotter, **more).addCallback(self._note, began, name)
 
         self.patch(Snapshotter, "take", noted)
+        self.patch(Snapshotter, "_is_overdue", lambda _: False)  # an overdue snapshot waits for no turn
 
     def _note(self, result: Any, began: float, name: str) -> Any:
         self.taken.append((began, self.cluster.clock.seconds(), name))

@@ -45,20 +45,20 @@ class FileStoreTests(EngineTestCase):
 
     def save(self) -> Deferred[SnapshotInfo]:
         store = self.replica().state()
-        return self.states.write(self.states.capture(store), self.meta(), store.revision)
+        return self.states.write(self.states.capture(store), self.meta(), store.revision, float)
 
     def load(self, meta: SnapshotMeta) -> Any:
         return self.result(self.states.load(meta, is_first=False, attempted=lambda failure: None))
 
     def export(self, index: int) -> Any:
-        return self.result(self.states.export(index, before_writing=lambda: None))
+        return self.result(self.states.export(index, saved=None, before_writing=lambda: None))
 
     def test_captured_state(self) -> None:
         """A load returns the state of the capture, without later writes."""
         store, meta = self.replica().state(), self.meta()
         view, revision, digest = self.states.capture(store), store.revision, store.digest()
         self.write(3)
-        writing = self.states.write(view, meta, revision)
+        writing = self.states.write(view, meta, revision, float)
         self.assertTrue(self.states.is_busy and self.states.is_writing)
         info = self.result(writing)
         self.assertEqual((info.meta, info.revision, self.states.is_busy), (meta, revision, False))

@@ -56,6 +56,9 @@ class TracedStorage:
     def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
         self._inner.compact(index, done)
 
+    def end_segment(self, done: Callable[[int | None], None]) -> None:
+        self._inner.end_segment(done)
+
     def snapshot_taken(self, index: int) -> None:
         self._inner.snapshot_taken(index)
 

@@ -62,6 +62,9 @@ class LyingStorage:
     def compact(self, index: int, done: Callable[[], None] | None = None) -> None:
         self.inner.compact(index, done)
 
+    def end_segment(self, done: Callable[[int | None], None]) -> None:
+        self.inner.end_segment(done)
+
     def snapshot_taken(self, index: int) -> None:
         self.inner.snapshot_taken(index)
 

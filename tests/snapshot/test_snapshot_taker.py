@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 from twisted.internet.defer import CancelledError
@@ -140,6 +141,36 @@ class TakingTests(SliceTestCase):
         self.turns(20)
         self.assertGreater((view.made - made) * 0.001 / (self.clock.seconds() - began), 0.5)
         self.turns(5000)
+        self.successResultOf(taken)
+
+    def test_urgent(self) -> None:
+        """An urgent snapshot gets its share of a busy reactor, however long the other work of a turn is."""
+        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_chunks=64))
+        for share, other_seconds in ((1 / 3, 0.007), (1 / 3, 0.014), (1 / 2, 0.007)):
+            view = View(self.clock, 4000)
+            taken = taker.take(view, meta_at(7), 70, lambda share=share: share)
+            self.turns(5)
+            made, began = view.made, self.clock.seconds()
+            for _ in range(100):
+                self.clock.work(other_seconds)
+                self.clock.advance(0)
+            self.assertApproximates((view.made - made) * 0.001 / (self.clock.seconds() - began), share, 0.06)
+            taker.cancel()
+            self.turns(20)
+            self.failureResultOf(taken, CancelledError)
+
+    def test_bounded_in_bytes(self) -> None:
+        """While the disk hangs, large chunks wait in smaller numbers."""
+        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_bytes=14))
+        view = View(self.clock, 9)
+        taken = taker.take(view, meta_at(7), 70)
+        while not view.made:
+            self.turns(1)
+        self.worker.stall()
+        self.turns(100)
+        self.assertEqual(view.made, 2)
+        self.worker.resume()
+        self.turns(100)
         self.successResultOf(taken)
 
     def test_bounded(self) -> None:

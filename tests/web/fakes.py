@@ -278,6 +278,12 @@ class FakeBackups:
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
         return self._answer(("take", consistency), self.backup.facts)
 
+    def compact(self) -> Deferred[dict[str, Any]]:
+        return self._answer(("compact",), self.backup.facts)
+
+    def progress(self) -> Deferred[dict[str, Any]]:
+        return self._answer(("progress",), {"index": 0, "written_bytes": 5, "previous_bytes": None})
+
     def list(self) -> Deferred[list[dict[str, Any]]]:
         return self._answer(("list",), [self.backup.facts])
 

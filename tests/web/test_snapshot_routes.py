@@ -28,6 +28,16 @@ class ControlTests(SnapshotsTestCase):
         self.ask_json("POST", "/v1/snapshots?consistency=stale")
         self.assertEqual(self.asked(), [("take", "linearizable"), ("take", "stale")])
 
+    def test_compact(self) -> None:
+        """With ``compact``, the log is removed too; that is always linearizable."""
+        self.ask_json("POST", "/v1/snapshots?compact=true")
+        self.assert_refused(self.ask("POST", "/v1/snapshots?compact=true&consistency=stale"), 400, "bad_request")
+        self.assertEqual(self.asked(), [("compact",)])
+
+    def test_progress(self) -> None:
+        """The progress of a snapshot is reported."""
+        self.assertEqual(self.ask_json("GET", "/v1/snapshots/progress")["written_bytes"], 5)
+
     def test_list(self) -> None:
         """All of them are listed."""
         self.assertEqual(self.ask_json("GET", "/v1/snapshots"), {"snapshots": [self.direct.backups.backup.facts]})

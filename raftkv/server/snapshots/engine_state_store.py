@@ -141,7 +141,9 @@ class EngineStateStore:
     def capture(self, store: Store) -> CommitView:
         return CommitView(store)
 
-    def write(self, view: CommitView, meta: SnapshotMeta, revision: int) -> Deferred[SnapshotInfo]:
+    def write(
+        self, view: CommitView, meta: SnapshotMeta, revision: int, share: Callable[[], float]
+    ) -> Deferred[SnapshotInfo]:
         head = SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision)
         return ensureDeferred(self._commit(view, head))
 
@@ -184,7 +186,9 @@ class EngineStateStore:
 
         self._calls.run(self._saved.snapshots.list).addCallbacks(found, self.disk_failed)
 
-    def export(self, index: int, *, before_writing: Callable[[], None]) -> Deferred[SnapshotInfo | None]:
+    def export(
+        self, index: int, *, saved: SnapshotInfo | None, before_writing: Callable[[], None]
+    ) -> Deferred[SnapshotInfo | None]:
         return ensureDeferred(self._export(index, before_writing))
 
     async def _export(self, index: int, before_writing: Callable[[], None]) -> SnapshotInfo | None:

@@ -16,6 +16,7 @@ from raftkv.kvstore.commit_chunks import overlay_of
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.raft.node import RaftNode
+from raftkv.raft.ready import Role
 from raftkv.server.snapshots.engine_state_store import EngineStateStore
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.server.state.state_machine import StateMachine
@@ -50,8 +51,11 @@ class EngineUpkeep:
         self._engine = engine
         self._overlay_bytes = overlay_bytes
         self._quarantine = quarantine
-        self._feature_level = 0  # at the last tick
-        self._free_bytes = overlay_bytes  # of the overlay, after the last slice of entries
+        self._feature_level: int | None = None  # at the last tick; None while the node replays the past
+        self._recovered_index = node.last_index
+        self._size_bytes = 0  # of the overlay, after the last slice of entries
+        self._unavoidable_bytes = 0  # its size before the running commit, or after a long entry
+        self._is_held = False  # whether entries wait for the end of the running commit
         state_machine.throttle = self._throttle
         # The entry was partly applied, so no request may see the state.
         state_machine.on_unreadable(lambda error: engine.read_failed(error.__context__ or error))
@@ -78,11 +82,17 @@ class EngineUpkeep:
         if snapshotter.is_only_voter and snapshotter.is_export_due(engine.snapshot):
             # Its failures are logged, and a later tick repeats it.
             snapshotter.export(self._node.snapshot_index).addErrback(lambda failure: failure.trap(RaftKVError))
-        if overlay_of(self._state_machine.store).size_bytes >= self._overlay_bytes // 2:
+        self._unavoidable_bytes = overlay_of(self._state_machine.store).size_bytes
+        if self._unavoidable_bytes >= self._overlay_bytes // 2:
             snapshotter.take_out_of_turn()
 
     def _note_level(self, level: int) -> None:
-        if self._feature_level < level == ENCRYPTION_LEVEL:
+        if self._feature_level is None:
+            # The level stays when encryption is turned off, so an earlier rise says nothing about the present.
+            past_index = max(self._recovered_index, self._node.commit_index, 1)
+            if self._state_machine.store.applied_index < past_index:
+                return
+        elif self._feature_level < level == ENCRYPTION_LEVEL:
             self._log.warn(
                 "{node_id}: a member has turned encryption on; while it encrypts, this node cannot catch up from its "
                 "snapshots, because {setting} is not memory",
@@ -93,30 +103,41 @@ class EngineUpkeep:
 
     # -- the overlay ---------------------------------------------------------------------------------------------
 
-    def is_overlay_full(self) -> bool:
-        """Return whether writes must be refused until a commit succeeds."""
+    def overlay_lacks_room(self) -> bool:
+        """Return whether the overlay is full, and the disk has no space to commit it."""
         is_full = overlay_of(self._state_machine.store).size_bytes >= self._overlay_bytes
-        if is_full and not self._snapshotter.was_overlay_full:
-            self._log.warn(
-                "{node_id}: the changes since the last commit have reached {setting}; the disk counts as full",
-                node_id=self._node.node_id,
-                setting="raft.engineOverlayBytes",
-            )
-        self._snapshotter.was_overlay_full = is_full
-        return is_full
+        return is_full and self._snapshotter.lacked_room
 
     def _throttle(self) -> float:
-        """Slow down writes that outrun a commit, so that a bulk load is not refused."""
+        """Slow down writes that outrun a commit. If the commit hangs, apply nothing until it ends."""
         state_machine, snapshotter = self._state_machine, self._snapshotter
-        free_bytes = self._overlay_bytes - overlay_of(state_machine.store).size_bytes
-        growth_bytes, self._free_bytes = max(self._free_bytes - free_bytes, 0), free_bytes
-        if not snapshotter.is_busy or free_bytes > self._overlay_bytes // 4:
+        size_bytes = overlay_of(state_machine.store).size_bytes
+        growth_bytes, self._size_bytes = max(size_bytes - self._size_bytes, 0), size_bytes
+        # No commit can free the changes of a long entry before its end.
+        is_relief_near = snapshotter.is_busy and not (snapshotter.has_given_up or state_machine.store.is_applying)
+        if not is_relief_near or state_machine.is_restoring or size_bytes < self._unavoidable_bytes:
+            self._unavoidable_bytes, self._is_held = size_bytes, False
             return 0.0
-        if snapshotter.has_given_up or state_machine.is_restoring:
+        # One delete can exceed the limit many times. The writes after it get as much as in any other commit.
+        free_bytes = max(self._overlay_bytes, self._unavoidable_bytes + self._overlay_bytes // 2) - size_bytes
+        if free_bytes > self._overlay_bytes // 4:
             return 0.0
-        if state_machine.store.is_applying:
-            return 0.0  # no commit can free the changes of a long entry before its end
+        if free_bytes < -self._overlay_bytes:
+            self._hold()
+            return _MAX_PAUSE_SECONDS
         return round(min(_THROTTLE_SECONDS * growth_bytes / max(free_bytes, 1), _MAX_PAUSE_SECONDS), 3)
+
+    def _hold(self) -> None:
+        if self._is_held:
+            return
+        self._is_held, node = True, self._node
+        self._log.warn(
+            "{node_id}: the changes since the last commit are twice {setting}; entries wait for the commit",
+            node_id=node.node_id,
+            setting="raft.engineOverlayBytes",
+        )
+        if node.role is Role.LEADER and node.configuration.voters - {node.node_id}:
+            node.transfer_leadership(None)
 
     # -- damage --------------------------------------------------------------------------------------------------
 

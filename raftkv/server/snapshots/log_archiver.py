@@ -4,7 +4,8 @@ Only entries that are committed and on this node's disk are archived, so an arch
 format is in :mod:`raftkv.snapshot.log_archive`.
 
 **Errors.** An error of the archive does not stop the node. It raises an alarm, and the archiver tries again. Meanwhile,
-the log is kept up to a maximum size, and then compacted anyway, so that entries are missing in the archive.
+the log is kept. If it exceeds a maximum size or the disk is nearly full, and one more attempt does not help, it is
+compacted anyway, so that entries are missing in the archive.
 
 **Gaps.** Entries are also missing if the node received a snapshot from the leader instead of them, or if archiving was
 enabled after the first compaction. The entries after a gap are useful only with a snapshot, so the newest one is copied
@@ -37,6 +38,7 @@ MIB: Final = 1024 * 1024
 _PORTION_BYTES: Final = MIB  # size of the entries that are read and written at a time
 _RETRY_SECONDS: Final = 10.0
 _MAX_CHECK_SECONDS: Final = 1.0
+_STALL_SECONDS: Final = 10.0  # without progress, after which an archive counts as hanging
 
 T = TypeVar("T")
 
@@ -67,6 +69,19 @@ class ArchiveEnvironment:
     file_bytes: int = 64 * MIB
 
 
+@dataclass(slots=True, kw_only=True)
+class _LastAttempt:
+    """The attempt to archive before the log is compacted anyway.
+
+    :ivar deadline: postponed by each progress.
+    :ivar max_lag_bytes: with more, the archive is slower than the writes.
+    """
+
+    deadline: float
+    max_lag_bytes: int
+    has_failed: bool = False
+
+
 class ArchiveGap(Exception):
     """The log does not continue where the archive ends."""
 
@@ -79,7 +94,7 @@ class Archiver(Service):
     :param snapshot_calls: runs blocking operations on snapshots.
     :param may_copy: returns whether the node's snapshots can be trusted.
     :param export: provides a snapshot with at least this index, on a node with a storage engine.
-    :param caught_up: called when log that was kept for the archive can be removed.
+    :param caught_up: called when log that was kept for the archive may be removable.
     :ivar position: last archived index; ``None`` until the archive was read.
     :ivar archived_entries: number since the start; likewise ``files``, ``failures`` and ``gaps``.
     """
@@ -124,6 +139,7 @@ class Archiver(Service):
         self._failure = ""  # error of the last attempt; empty if there was none
         self._holds_back = False  # whether log is kept only for the archive
         self._was_overrun = False  # whether unarchived entries were compacted
+        self._last_attempt: _LastAttempt | None = None
         self._last_term = 0  # term of the entry at ``position``
         self._began = 0.0  # start of the last attempt
         self._complete_since = 0.0  # entries that were committed at this time are archived
@@ -188,8 +204,16 @@ class Archiver(Service):
             return index
         is_too_much = self.lag_bytes > self._settings.max_lag_bytes
         # A gap in the archive is better than a full disk, which would stop the node.
-        if is_too_much or self._node.disk_lacks_room:
-            self._was_overrun = True
+        is_urgent = is_too_much or self._node.disk_lacks_room
+        if not is_urgent:
+            self._last_attempt = None
+        elif self._last_attempt is None:
+            self._not_before = now = self._clock.seconds()
+            self._last_attempt = _LastAttempt(
+                deadline=now + _STALL_SECONDS, max_lag_bytes=self.lag_bytes + self._settings.max_lag_bytes
+            )
+        elif self._is_hopeless:
+            self._was_overrun, self._holds_back = True, False
             self._log.error(
                 "{node_id}: the log is compacted up to {index}, but archived only up to {last_index}: {reason}",
                 node_id=self._node.node_id,
@@ -200,7 +224,20 @@ class Archiver(Service):
             )
             return index
         self._holds_back = True
+        if is_urgent:
+            self.check()
         return held
+
+    @property
+    def _is_hopeless(self) -> bool:
+        attempt = self._last_attempt
+        if attempt is None:
+            return False
+        return attempt.has_failed or self._clock.seconds() >= attempt.deadline or self.lag_bytes > attempt.max_lag_bytes
+
+    def _note_progress(self) -> None:
+        if self._last_attempt is not None:
+            self._last_attempt.deadline = self._clock.seconds() + _STALL_SECONDS
 
     def archive_now(self) -> Deferred[dict[str, Any]]:
         """Archive all entries that are committed now; fires with :meth:`facts`.
@@ -225,6 +262,8 @@ class Archiver(Service):
     def check(self) -> None:
         """Start to archive if it is due."""
         now = self._clock.seconds()
+        if self.running and self._holds_back and self._is_hopeless:
+            self._release_log()
         if not self.running or self._run is not None or now < self._not_before:
             return
         if self.position is not None and not self._needs_base:
@@ -232,8 +271,8 @@ class Archiver(Service):
                 self._completed(now)
                 return
             is_old = now - self._complete_since >= self._settings.interval_seconds
-            is_much = self.lag_bytes >= self._file_bytes
-            if not (is_old or is_much or self._waiting):
+            is_much = self.lag_bytes >= min(self._file_bytes, self._settings.max_lag_bytes // 2)
+            if not (is_old or is_much or self._waiting or self._last_attempt):
                 return
         self._began = now
         run = self._run = ensureDeferred(self._archive())
@@ -245,12 +284,15 @@ class Archiver(Service):
             self._log.info("{node_id}: the archive is writable again", node_id=self._node.node_id)
             self._failure = ""
         if self._holds_back:
-            self._holds_back = False
-            self._caught_up()
-        self._was_overrun = False
+            self._release_log()
+        self._was_overrun, self._last_attempt = False, None
         self._completed(self._began)
         if self._waiting:  # for entries that were committed in the meantime
             self.check()
+
+    def _release_log(self) -> None:
+        self._holds_back = False
+        self._caught_up()
 
     def _completed(self, since: float) -> None:
         self._complete_since = since
@@ -275,6 +317,8 @@ class Archiver(Service):
                 reason=reason,
             )
         self._failure = reason
+        if self._last_attempt is not None:
+            self._last_attempt.has_failed = True
         self._not_before = self._clock.seconds() + min(self._settings.interval_seconds, _RETRY_SECONDS)
         self._answer(Failure(Conflict(f"the archive cannot be written: {reason}")))
 
@@ -366,6 +410,7 @@ class Archiver(Service):
                 if not entries:
                     break  # compacted in the meantime: keep the written entries, and treat the rest as a gap
                 await self._calls.run(partial(writer.write, entries))
+                self._note_progress()
             if writer.last_index == position:
                 if self._node.first_index <= position + 1:
                     raise ArchiveGap(f"entry {position + 1} cannot be read from the log")

@@ -14,7 +14,17 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fai
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.errors import Conflict, CorruptData, Fenced, NotFound, Overloaded, RaftKVError, ShuttingDown, StorageError
+from raftkv.errors import (
+    Conflict,
+    CorruptData,
+    Fenced,
+    NotFound,
+    Overloaded,
+    RaftKVError,
+    ShuttingDown,
+    SnapshotFailed,
+    StorageError,
+)
 from raftkv.interfaces import Consistency, IBackup, IBackups
 from raftkv.kvstore import Store
 from raftkv.persistence.worker import BlockingCalls
@@ -92,7 +102,6 @@ class Backups:
     :param may_give: returns whether the state, and so its snapshots, are known to be correct.
     :param times_quarantined: returns how often the node was in quarantine; reads of earlier backups fail after one.
     :param archiver: archives the log; ``None`` without an archive.
-    :param export: provides a snapshot with at least this index, on a node with a storage engine.
     """
 
     def __init__(
@@ -107,9 +116,7 @@ class Backups:
         may_give: Callable[[], bool],
         times_quarantined: Callable[[], int] = lambda: 0,
         archiver: Archiver | None = None,
-        export: Callable[[int], Deferred[SnapshotInfo]] | None = None,
     ) -> None:
-        self._export = export
         self._archiver = archiver
         self._node = node
         self._store = store
@@ -123,6 +130,18 @@ class Backups:
 
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
         return ensureDeferred(self._take_and_rotate(consistency)).addCallback(describe).addErrback(_refusal)
+
+    def compact(self) -> Deferred[dict[str, Any]]:
+        return ensureDeferred(self._compact()).addCallback(describe).addErrback(_refusal)
+
+    def progress(self) -> Deferred[dict[str, Any]]:
+        def measure() -> dict[str, Any]:
+            newest = next(iter(self._directory.list()), None)
+            written_bytes = sum(each.unfinished_bytes() for each in {self._directory, self._snapshotter.states.states})
+            return {"index": index, "written_bytes": written_bytes, "previous_bytes": newest and newest.size_bytes}
+
+        index = self._node.snapshot_index
+        return self._run(measure).addErrback(_refusal)
 
     def list(self) -> Deferred[list[dict[str, Any]]]:
         listing: Deferred[Any] = self._run(self._directory.list)
@@ -163,31 +182,35 @@ class Backups:
             await self._snapshotter.remove_other_keys()
         return info
 
+    async def _compact(self) -> SnapshotInfo:
+        """The log is removed in whole files. So end the current one, and take a snapshot that includes all of it."""
+        await self._until_readable("linearizable")
+        wanted_index = self._store().applied_index
+        last_index = await self._snapshotter.end_segment()
+        if last_index is None:
+            raise SnapshotFailed("not enough disk space for a new segment of the log")
+        while self._store().applied_index < (last_index := min(last_index, self._node.last_index)):
+            await self._until_readable("linearizable")
+        info = await self._take_and_rotate("linearizable")
+        if self._archiver is not None:
+            await self._archiver.archive_now()
+        await self._snapshotter.keep_newest()
+        if self._snapshotter.min_snapshot_index < max(wanted_index, last_index):
+            raise Conflict("the log was not compacted, because the state is being replaced")
+        return info
+
     def _has_active_key(self, info: SnapshotInfo) -> bool:
         return info.key_id == self._directory.keyring.keys.active
 
     async def _take(self, consistency: Consistency) -> SnapshotInfo:
         await self._until_readable(consistency)
-        wanted = self._store().applied_index
-        if self._export is not None:
-            return await self._export(wanted)
-        while True:
-            await self._snapshotter.when_idle()
-            if self._snapshotter.is_busy:
-                continue  # another request was notified first, and has started a snapshot
-            if self._node.snapshot_index < wanted or wanted == 0:
-                return await self._snapshotter.take()
-            found = await self._run(self._directory.newest)
-            if found is not None and found.meta.index >= wanted and self._has_active_key(found):
-                return found
-            if not self._snapshotter.is_busy:
-                return await self._snapshotter.take(renews=True)  # the existing one is damaged, or has another key
+        return await self._snapshotter.export(self._store().applied_index)
 
     async def _open(self, consistency: Consistency | None) -> IBackup:
         if consistency is not None:
             await self._take(consistency)
-        elif self._export is not None and self._node.snapshot_index:
-            await self._export(self._node.snapshot_index)
+        elif self._snapshotter.states.fallback_index is not None and self._node.snapshot_index:
+            await self._snapshotter.export(self._node.snapshot_index)
         reader = await self._run(self._directory.open_pinned)
         if reader is not None and not self._has_active_key(reader.info):
             await self._calls.run(partial(self._directory.unpin, reader)).addErrback(_close_here, reader)
@@ -240,6 +263,12 @@ class NoBackups:
         self._refusal = refusal
 
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
+        return fail(self._refusal())
+
+    def compact(self) -> Deferred[dict[str, Any]]:
+        return fail(self._refusal())
+
+    def progress(self) -> Deferred[dict[str, Any]]:
         return fail(self._refusal())
 
     def list(self) -> Deferred[list[dict[str, Any]]]:

@@ -36,7 +36,7 @@ class SnapshotSchedule:
 
         :param cluster_time_ms: of the state.
         """
-        turn, interval = self._turn(), self._interval_seconds
+        turn, interval = self.turn(), self._interval_seconds
         if turn.count == 1:
             return interval
         wait = turn.seconds_until(now_seconds=self._now(cluster_time_ms), interval_seconds=interval)
@@ -47,7 +47,7 @@ class SnapshotSchedule:
 
         :param is_due: whether the policy wants one.
         """
-        turn = self._turn()
+        turn = self.turn()
         if turn.count == 1:
             return is_due
         if not turn.is_now(now_seconds=self._now(cluster_time_ms), interval_seconds=self._interval_seconds):
@@ -55,7 +55,8 @@ class SnapshotSchedule:
         was_due, self._was_due = self._was_due, is_due
         return is_due and (was_due or self._node.leader != self._node.node_id)
 
-    def _turn(self) -> SnapshotTurn:
+    def turn(self) -> SnapshotTurn:
+        """Return this node's place among the members."""
         node = self._node
         return turn_of(node.node_id, members=node.configuration.members.keys(), leader=node.leader)
 

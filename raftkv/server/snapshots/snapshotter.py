@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, DeferredLock, ensureDeferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, ensureDeferred, fail
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -22,19 +22,28 @@ from raftkv.kvstore import Store
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
+from raftkv.raft.progress import ProgressState
 from raftkv.server.background_work import BackgroundWork
 from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
 from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.snapshot.snapshot_file import SnapshotInfo
-from raftkv.snapshot.snapshot_policy import compaction_index, snapshot_is_due
+from raftkv.snapshot.snapshot_policy import (
+    compaction_index,
+    max_held_bytes,
+    snapshot_is_due,
+    snapshot_is_overdue,
+    trailing_count,
+)
 
 DISCARDED_AT_ONCE = 5_000  # records of a replaced store that are freed in one turn: a few milliseconds of work
 _STABLE_LOOK_SECONDS = 0.005  # between two checks whether the log on disk has reached a snapshot's index
 _FORGOTTEN_AT_ONCE = 10_000  # entries of the log in memory that are freed in one turn
 _LAST_SNAPSHOT_SECONDS = 5.0  # maximum time for a snapshot during a stop: some supervisors kill a process after 10 s
 _RETRY_SECONDS = 5.0  # after an attempt that lacked space
-_CATCH_UP_SECONDS = 3600.0  # for how long the log after an exported snapshot is kept for followers that need it
+_OVERDUE_SHARE = 1 / 3  # of a busy reactor's time, for a snapshot that the log has outgrown
+_AWAITED_SHARE = 1 / 2  # for one that a caller waits for
+_MIN_TRAILING_BYTES = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +53,7 @@ class SnapshotSettings:
     :ivar interval_seconds: between two checks whether a snapshot is due.
     :ivar threshold_bytes: size of the log since the last snapshot that makes the next one due.
     :ivar trailing_entries: entries before a snapshot's index that stay in the log, for followers that lag slightly
-        behind.
+        behind. Fewer stay if they are larger than the threshold.
     :ivar relief_bytes: like ``threshold_bytes``, if the disk is full or the node stops.
     """
 
@@ -96,7 +105,7 @@ class Snapshotter(Service):
         self.failed = 0
         self.has_failed = False
         self.has_given_up = False
-        self.was_overlay_full = False
+        self._state_bytes = 0  # of the newest snapshot, before compression
         self._covered_apply_seconds = 0.0  # time that it took to apply the entries in the newest snapshot
         self._lacked_room = False  # for the last snapshot
         self._is_lean = False  # only one snapshot and the log after it are left
@@ -120,7 +129,7 @@ class Snapshotter(Service):
         self._idle: list[Deferred[None]] = []
         self._exporting = DeferredLock()
         self._min_sent_index = 0
-        self._held_index, self._held_until = 0, 0.0
+        self._receivers: set[str] = set()  # members that catch up from a snapshot of this node
         self._next_take = self._next_export = 0.0  # the earliest times after a lack of space
 
     # -- life ----------------------------------------------------------------------------------------------------
@@ -206,6 +215,35 @@ class Snapshotter(Service):
         )
         if self._schedule.may_take(state_machine.store.cluster_time_ms, is_due=due):
             self._take_quietly()
+
+    def soft_state_changed(self, state: object) -> None:
+        """Nothing to do."""
+
+    def tick(self) -> None:
+        """Note the members that receive a snapshot, and take one that is overdue; called by the driver."""
+        node, storage = self._node, self._storage
+        self._receivers.update(name for name, peer in node.progress().items() if peer.state is ProgressState.SNAPSHOT)
+        if self.can_take and not self.has_failed and self._is_overdue():
+            applied_index = self._state_machine().store.applied_index
+            # A node that replays its log would save each part of it.
+            is_replaying = 2 * storage.log_bytes_behind(applied_index) > storage.log_bytes()
+            if applied_index > node.snapshot_index and not is_replaying:
+                self._take_quietly()
+
+    def _is_overdue(self) -> bool:
+        state_machine, storage = self._state_machine(), self._storage
+        return snapshot_is_overdue(
+            log_bytes=storage.log_bytes() - storage.log_bytes_behind(state_machine.store.applied_index),
+            threshold_bytes=self._settings.threshold_bytes,
+            replay_seconds=state_machine.apply_seconds - self._covered_apply_seconds,
+            state_bytes=self._state_bytes,
+            turn=self._schedule.turn(),
+        )
+
+    def _share(self) -> float:
+        if self._exporting.locked:
+            return _AWAITED_SHARE
+        return _OVERDUE_SHARE if self._is_overdue() else 0.0
 
     def take_out_of_turn(self) -> None:
         """Take a snapshot now, unless one has just failed for lack of space."""
@@ -317,7 +355,7 @@ class Snapshotter(Service):
             self._postponed = Deferred()
             return self._postponed.addCallback(lambda _: self.take(renews=renews)).addBoth(self._postponed_ended)
         newest = self._node.snapshot_index
-        if index < newest or (index == newest and not renews) or term is None:
+        if index < newest or (index == newest and not renews) or not index or term is None:
             refused.errback(Conflict(f"no entries have been applied since the snapshot at index {newest}"))
             return refused
         configuration, configuration_index = self._node.committed_configuration(index)
@@ -328,7 +366,7 @@ class Snapshotter(Service):
         apply_seconds = self._state_machine().apply_seconds
 
         def write(_: None) -> Deferred[SnapshotInfo]:
-            return self.states.write(view, meta, revision)
+            return self.states.write(view, meta, revision, self._share)
 
         def give_up(failure: Failure) -> Failure:
             view.close()
@@ -371,7 +409,7 @@ class Snapshotter(Service):
 
     def _took(self, info: SnapshotInfo, apply_seconds: float) -> SnapshotInfo:
         self.taken += 1
-        self._covered_apply_seconds = apply_seconds
+        self._covered_apply_seconds, self._state_bytes = apply_seconds, info.raw_bytes
         index = info.meta.index
         self._log.info(
             "{node_id}: {what} at index {index}, revision {revision}, {size_bytes} bytes",
@@ -441,13 +479,12 @@ class Snapshotter(Service):
 
     async def _export(self, index: int) -> SnapshotInfo:
         index = max(index, self.min_snapshot_index, self._min_sent_index)
-        self._held_index, self._held_until = self.min_snapshot_index, self._clock.seconds() + _CATCH_UP_SECONDS
-        while (info := await self._export_saved(index)) is None:
-            await (self.when_idle() if self.is_busy else self.take(renews=True))
-        self._held_index = info.meta.index
+        saved: SnapshotInfo | None = None
+        while (info := await self._export_saved(index, saved)) is None:
+            saved = await (self.when_idle() if self.is_busy else self.take(renews=True))
         return info
 
-    async def _export_saved(self, index: int) -> SnapshotInfo | None:
+    async def _export_saved(self, index: int, saved: SnapshotInfo | None) -> SnapshotInfo | None:
         is_written = False
 
         def may_write() -> None:
@@ -459,7 +496,7 @@ class Snapshotter(Service):
             is_written = True
 
         try:
-            info = await self.states.export(index, before_writing=may_write)
+            info = await self.states.export(index, saved=saved, before_writing=may_write)
         except SnapshotFailed:
             if is_written:
                 self._next_export = self._clock.seconds() + self._settings.retry_seconds
@@ -475,7 +512,10 @@ class Snapshotter(Service):
         if failure.check(RaftKVError):
             return failure
         self._disk_failed(failure)
-        return Failure(ShuttingDown() if self.has_given_up else Fenced())
+        if self.has_given_up:
+            return Failure(ShuttingDown())
+        is_replaced = self._is_trusted() and not self.states.is_damaged
+        return Failure(Conflict("the snapshot was cancelled: the state was replaced") if is_replaced else Fenced())
 
     # -- compacting the log --------------------------------------------------------------------------------------
 
@@ -501,15 +541,34 @@ class Snapshotter(Service):
             snapshots, only_newest=bool(snapshots) and snapshots[0].key_id == self._directory.keyring.keys.active
         )
         await self._calls.run(self._directory.finish_rotation)
+        # Also without entries to remove: an idle log changes its key only now, and removes its empty segment.
+        await self._until_compacted()
+
+    def end_segment(self) -> Deferred[int | None]:
+        """Let the log continue in a new file; fires as :meth:`raftkv.interfaces.IStorage.end_segment` describes."""
+        if self.has_given_up:
+            return fail(ShuttingDown())
+        ended: Deferred[int | None] = Deferred()
+        self._storage.end_segment(ended.callback)
+        return ended
+
+    async def keep_newest(self) -> None:
+        """Keep only the newest snapshot, and the log that it or the archive lacks; returns when that is on disk."""
+        snapshots = await self._calls.run(self._directory.list_verified)
+        if not self.states.is_replacing:
+            self._keep(snapshots, only_newest=True)
+        await self._calls.run(bool)  # queued after the removal of the snapshots
+        await self._until_compacted()
+
+    async def _until_compacted(self) -> None:
         if not self.has_given_up:
-            # Also without entries to remove: an idle log changes its key only now, and removes its empty segment.
             compacted: Deferred[None] = Deferred()
             self._storage.compact(0, partial(compacted.callback, None))
             await compacted
 
     @property
     def _is_short(self) -> bool:
-        return self._lacked_room or (self._node.disk_is_full and not self.was_overlay_full)
+        return self._node.disk_is_full or self._lacked_room
 
     def _cut_log(self, snapshots: Sequence[SnapshotInfo]) -> None:
         if not self.states.is_replacing:
@@ -526,12 +585,22 @@ class Snapshotter(Service):
         kept = 1 if is_short else self.states.max_kept
         keeps_several = kept > 1
         previous = (snapshots[1].meta.index if len(snapshots) > 1 else 0) if keeps_several else None
-        index = compaction_index(
-            snapshot_index=min(snapshots[0].meta.index, self._node.snapshot_index),
-            previous_snapshot_index=previous,
-            trailing_entries=0 if is_short else self._settings.trailing_entries,
+        self._state_bytes = snapshots[0].raw_bytes
+        snapshot_index = min(snapshots[0].meta.index, self._node.snapshot_index)
+        trailing_entries = trailing_count(
+            snapshot_index=snapshot_index,
+            max_entries=0 if is_short else self._settings.trailing_entries,
+            max_bytes=max(self._settings.threshold_bytes, _MIN_TRAILING_BYTES),
+            bytes_after=self._storage.log_bytes_behind,
         )
-        index = self._limit_compaction(index)
+        index = compaction_index(
+            snapshot_index=snapshot_index, previous_snapshot_index=previous, trailing_entries=trailing_entries
+        )
+        if not is_short:
+            index = self._hold_for_receivers(index)
+        if self.is_only_voter and self.states.fallback_index is not None:
+            index = min(index, self.states.fallback_index)
+        index = self._may_forget(index)
         if index >= self._node.first_index:
             self._compacted_index = max(self._compacted_index, index)
             self._storage.compact(index)
@@ -539,15 +608,20 @@ class Snapshotter(Service):
             self._background_work.add(partial(self._forget_some, index))
         self._calls.run(partial(self._directory.prune, kept)).addErrback(self._disk_failed)
 
-    def _limit_compaction(self, index: int) -> int:
-        """Return up to which index the log can be compacted, at most ``index``."""
-        if self.is_only_voter and self.states.fallback_index is not None:
-            index = min(index, self.states.fallback_index)
-        if self._clock.seconds() < self._held_until and not self._is_short:
-            # Export and transfer last for several commits. Without this, the follower would need the next snapshot.
-            slowest = min([peer.match_index for peer in self._node.progress().values()], default=index)
-            index = min(index, self._held_index if self._exporting.locked else max(self._held_index, slowest))
-        return self._may_forget(index)
+    def _hold_for_receivers(self, index: int) -> int:
+        """Return up to which index the log can be compacted, at most ``index``, while members catch up.
+
+        A transfer can last for several snapshots. Without the log after it, the member would need the next one.
+        """
+        state_bytes = max(self._state_bytes, self.states.size_bytes or 0)
+        max_bytes = max_held_bytes(threshold_bytes=self._settings.threshold_bytes, state_bytes=state_bytes)
+        needed = {
+            name: max(peer.match_index, self.min_snapshot_index)
+            for name, peer in self._node.progress().items()
+            if name in self._receivers and peer.match_index < index
+        }
+        self._receivers = {name for name, after in needed.items() if self._storage.log_bytes_behind(after) <= max_bytes}
+        return min([index, *(needed[name] for name in self._receivers)])
 
     def _forget_some(self, index: int) -> bool:
         # If a snapshot was installed in the meantime, its entries are gone already.

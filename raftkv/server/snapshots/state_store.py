@@ -25,6 +25,7 @@ from raftkv.snapshot.snapshot_restorer import SnapshotRestorer
 from raftkv.snapshot.snapshot_taker import ChunkSource, SliceSettings, SnapshotTaker
 
 _QUICK_KEYS = 1_500_000  # more keys are rarely written during a stop; 200,000 take half a second
+_QUICK_BYTES = 512 * 1024 * 1024  # likewise
 
 Attempted = Callable[[Failure | None], None]  #: called with the lack of space that an attempt met, or with ``None``
 
@@ -53,8 +54,11 @@ class StateStore(Protocol):
     def capture(self, store: Store) -> ChunkSource:
         """Return a view of the state as it is now, for :meth:`write`."""
 
-    def write(self, view: Any, meta: SnapshotMeta, revision: int) -> Deferred[SnapshotInfo]:
-        """Save a captured state, and close the view; one at a time."""
+    def write(self, view: Any, meta: SnapshotMeta, revision: int, share: Callable[[], float]) -> Deferred[SnapshotInfo]:
+        """Save a captured state, and close the view; one at a time.
+
+        :param share: returns the part of a busy reactor's time that this needs; 0 if it is not urgent.
+        """
 
     def load(self, meta: SnapshotMeta, *, is_first: bool, attempted: Attempted) -> Deferred[Store]:
         """Read a saved state or a received snapshot into a new store; can be cancelled.
@@ -63,9 +67,12 @@ class StateStore(Protocol):
         :param attempted: called after each attempt to write, if the load needs space.
         """
 
-    def export(self, index: int, *, before_writing: Callable[[], None]) -> Deferred[SnapshotInfo | None]:
+    def export(
+        self, index: int, *, saved: SnapshotInfo | None, before_writing: Callable[[], None]
+    ) -> Deferred[SnapshotInfo | None]:
         """Provide a valid snapshot file that includes an entry; ``None`` if no saved state does. One at a time.
 
+        :param saved: the result of a write that has just ended, which needs no verification.
         :param before_writing: called if the file has to be written first; its exception ends the export.
         """
 
@@ -155,8 +162,10 @@ class FileStateStore:
     def capture(self, store: Store) -> ChunkSource:
         return store.capture()
 
-    def write(self, view: ChunkSource, meta: SnapshotMeta, revision: int) -> Deferred[SnapshotInfo]:
-        return self._taker.take(view, meta, revision).addCallback(self._note_newest)
+    def write(
+        self, view: ChunkSource, meta: SnapshotMeta, revision: int, share: Callable[[], float]
+    ) -> Deferred[SnapshotInfo]:
+        return self._taker.take(view, meta, revision, share).addCallback(self._note_newest)
 
     def _note_newest(self, info: SnapshotInfo) -> SnapshotInfo:
         self._newest = info
@@ -178,14 +187,16 @@ class FileStateStore:
                 return info
         raise CorruptData(f"snapshots at index {meta.index}", 0, "the snapshot that was installed is gone")
 
-    def export(self, index: int, *, before_writing: Callable[[], None]) -> Deferred[SnapshotInfo | None]:
+    def export(
+        self, index: int, *, saved: SnapshotInfo | None, before_writing: Callable[[], None]
+    ) -> Deferred[SnapshotInfo | None]:
         def if_usable(info: SnapshotInfo | None) -> SnapshotInfo | None:
             is_usable = info and info.meta.index >= index and info.key_id == self.states.keyring.keys.active
             return info if is_usable else None
 
         if self._newest is None or self._newest.meta.index < index:
             return succeed(None)
-        return self._calls.run(self.states.newest).addCallback(if_usable)
+        return (succeed(saved) if saved else self._calls.run(self.states.newest)).addCallback(if_usable)
 
     def keep_only(self, meta: SnapshotMeta) -> Deferred[None]:
         return self._calls.run(partial(self.states.keep_only, meta))
@@ -203,7 +214,7 @@ class FileStateStore:
         self.cancel()
 
     def is_quick(self, store: Store) -> bool:
-        return store.key_count <= _QUICK_KEYS
+        return store.key_count <= _QUICK_KEYS and (self._newest is None or self._newest.raw_bytes <= _QUICK_BYTES)
 
     def status(self, store: Store) -> dict[str, int]:
         return {}

@@ -44,7 +44,7 @@ class StateMachine:
     :param step_keys: keys of ranges and leases that are read or deleted in one turn.
     :param step_seconds: time between two such turns; only simulations wait, so that faults can happen meanwhile.
     :ivar store: the current state; replaced as a whole when a snapshot is restored.
-    :ivar throttle: if set, it returns after each slice of entries for how many seconds further ones wait.
+    :ivar throttle: if set, it returns for how many seconds further entries wait; asked after each slice and pause.
     :ivar apply_seconds: time spent applying entries since the start.
     """
 
@@ -176,10 +176,19 @@ class StateMachine:
             self._serve_readers()
         if was_paused and not self._is_paused:
             self._long_entry_ended()
-        if self.throttle is not None and self._next_slice is None and (pause_seconds := self.throttle()):
-            self._next_slice = self._clock.callLater(pause_seconds, self._work_off)
+        if self.throttle is not None and self._next_slice is None:
+            self._wait_for_throttle()
         if self._backlog and self._next_slice is None and self._loading is None:
             self._next_slice = self._clock.callLater(self.step_seconds if self._is_paused else 0, self._work_off)
+
+    def _wait_for_throttle(self) -> None:
+        pause_seconds = 0.0 if self.throttle is None else self.throttle()
+        self._next_slice = self._clock.callLater(pause_seconds, self._end_pause) if pause_seconds else None
+
+    def _end_pause(self) -> None:
+        self._wait_for_throttle()
+        if self._next_slice is None:
+            self._work_off()
 
     def _work_off(self) -> None:
         self._next_slice = None

@@ -82,6 +82,7 @@ class ObservedStorage:
         self._observers = observers
         self.recovered: Recovered | None = None
         self.compact = inner.compact
+        self.end_segment = inner.end_segment
         self.snapshot_taken = inner.snapshot_taken
         self.log_bytes = inner.log_bytes
         self.log_bytes_behind = inner.log_bytes_behind
