@@ -110,7 +110,8 @@ class RaftKVCluster:
         arguments = ["-n", f"--logfile={log}", "raftkv", f"--config={configuration}"]
         return Server(name, [*self._python, "-c", _RUN_TWISTD, *arguments], log)
 
-    def _status(self, which: int) -> dict[str, Any]:
+    def status(self, which: int) -> dict[str, Any]:
+        """Return ``/v1/status`` of a node; empty if it does not answer."""
         answer = self._tls.get(self._http[which], "/v1/status")
         status: dict[str, Any] = json.loads(answer) if answer else {}
         return status
@@ -119,14 +120,14 @@ class RaftKVCluster:
         """Wait until all nodes know the same leader."""
 
         def all_agree() -> bool:
-            leaders = {self._status(which).get("leader") for which in range(len(self.servers))}
+            leaders = {self.status(which).get("leader") for which in range(len(self.servers))}
             return len(leaders) == 1 and None not in leaders
 
         wait_until("a leader of raftkv", all_agree, self.servers)
 
     def leader(self) -> int:
         """Ask the first node."""
-        return self._names.index(self._status(0)["leader"])
+        return self._names.index(self.status(0)["leader"])
 
     def is_ready(self, which: int) -> bool:
         """Ask ``/health/ready``."""
