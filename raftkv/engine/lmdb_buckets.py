@@ -22,7 +22,7 @@ key in LMDB                 value
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import takewhile
 from typing import Any, Final
 
@@ -94,14 +94,51 @@ def count_steps(transaction: Any) -> int:
     return int(_content(_STEPS, transaction.get(_STEPS, b"")))
 
 
-def replaced_since(transaction: Any, steps: int) -> dict[bytes, bytes | None]:
-    """Return the keys that have changed after so many steps, with their values at that time."""
-    if count_steps(transaction) < steps:
-        raise lmdb.CorruptedError("the last transactions are missing")
-    replaced: dict[bytes, bytes | None] = {}
-    for step in reversed(range(steps, count_steps(transaction))):
-        replaced |= _content(_undo_key(step), b"".join(_undo_pieces(transaction.cursor(), _undo_key(step))))
-    return replaced
+class ReplacedValues(Mapping[bytes, bytes | None]):
+    """The keys that have changed after so many steps, with their values at that time. Large values stay on disk.
+
+    :param hidden: keys that are left out.
+    """
+
+    def __init__(self, transaction: Any, steps: int, hidden: KeyRanges) -> None:
+        if count_steps(transaction) < steps:
+            raise lmdb.CorruptedError("the last transactions are missing")
+        self._transaction = transaction
+        self._values: dict[bytes, bytes | tuple[int, range, int] | None] = {}  # or step, place in its undo, checksum
+        for step in reversed(range(steps, count_steps(transaction))):
+            sealed = b"".join(_undo_pieces(transaction.cursor(), _undo_key(step)))
+            offset = 0
+            for key, old in _content(_undo_key(step), sealed).items():
+                if old is not None and len(old) > _PIECE_BYTES:
+                    offset = sealed.index(old, offset)
+                    self._values[key] = (step, range(offset, offset + len(old)), extend(0, old))
+                    offset += len(old)
+                else:
+                    self._values[key] = old
+        self._values = {key: self._values[key] for key in sorted(self._values) if not hidden.has(key)}
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Yield the keys in order."""
+        return iter(self._values)
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._values
+
+    def __getitem__(self, key: bytes) -> bytes | None:
+        found = self._values[key]
+        if not isinstance(found, tuple):
+            return found
+        step, place, checksum = found
+        skipped = place.start % _PIECE_BYTES
+        offsets = range(place.start - skipped, place.stop, _PIECE_BYTES)
+        value = b"".join(self._transaction.get(_undo_key(step) + at.to_bytes(8), b"") for at in offsets)
+        value = value[skipped : skipped + len(place)]
+        if extend(0, value) != checksum:
+            raise lmdb.CorruptedError("checksum mismatch")
+        return value
 
 
 def _undo_key(step: int) -> bytes:

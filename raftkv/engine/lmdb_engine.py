@@ -40,11 +40,11 @@ from raftkv.engine.lmdb_buckets import (
     Change,
     Hiding,
     KeyRanges,
+    ReplacedValues,
     bucket_items,
     count_steps,
     find_bucket,
     place_of,
-    replaced_since,
     undo_bytes,
 )
 from raftkv.engine.lmdb_free_pages import release_free_pages
@@ -129,16 +129,16 @@ class LmdbTable:
         transaction = database.begin()
         self._cursor = transaction.cursor()
         self._hidden = note.hidden  # usually none
-        self._replaced = _replaced_in(transaction, note)  # the same
-        self._restored = sorted((key, value) for key, value in self._replaced.items() if value is not None)
+        self._replaced = ReplacedValues(transaction, note.steps, note.hidden)
+        self._replaced_keys = list(self._replaced)  # usually none
         self._path = path
 
     def get(self, key: bytes) -> bytes | None:
-        if key in self._replaced:
-            return self._replaced[key]
         if self._hidden and self._hidden.has(key):
             return None
         try:
+            if self._replaced_keys and key in self._replaced:
+                return self._replaced[key]
             return find_bucket(self._cursor, place_of(key))[2].get(key)
         except lmdb.Error as error:
             raise lmdb_error("read", self._path, error) from None
@@ -150,11 +150,15 @@ class LmdbTable:
         items: Iterable[tuple[bytes, bytes]] = chain.from_iterable(
             bucket_items(self._cursor, *gap, reverse=reverse) for gap in self._hidden.gaps(start, end, reverse=reverse)
         )
-        if self._replaced:
-            old = self._restored
-            places = range(bisect_left(old, (start,)), len(old) if end is None else bisect_left(old, (end,)))
+        if keys := self._replaced_keys:
+            places = range(bisect_left(keys, start), len(keys) if end is None else bisect_left(keys, end))
+            restored = (
+                (keys[at], old)
+                for at in places[:: -1 if reverse else 1]
+                if (old := self._replaced[keys[at]]) is not None
+            )
             unchanged = (item for item in items if item[0] not in self._replaced)
-            items = heapq.merge(unchanged, (old[at] for at in places[:: -1 if reverse else 1]), reverse=reverse)
+            items = heapq.merge(unchanged, restored, reverse=reverse)
         try:
             yield from items
         except lmdb.Error as error:
@@ -202,9 +206,10 @@ class LmdbEngine(TableFolders):
             database, steps = _open_database(path, self.map_bytes), 0
             if before:
                 with database.begin(write=True) as transaction:  # waits for the child of a killed node
-                    replaced, steps = _replaced_in(transaction, before), count_steps(transaction)
+                    steps = count_steps(transaction)
+                replaced = steps != before.steps  # by a commit that did not count, or a later one
                 if replaced or before.hidden:
-                    changes = _merged(changes, sorted(replaced.items()), _deletes_of(database, before.hidden))
+                    changes = _restoring(database, before, changes)
             steps, hidden = self._write_steps(name, database, steps, iter(changes))
             with database.begin(write=True) as transaction:
                 live_bytes = _tree_bytes(database) - undo_bytes(transaction)
@@ -288,16 +293,13 @@ class LmdbEngine(TableFolders):
         )
 
 
-def _replaced_in(transaction: Any, note: _Note) -> dict[bytes, bytes | None]:
-    """Return the values of a table that later steps have replaced."""
-    return {key: old for key, old in replaced_since(transaction, note.steps).items() if not note.hidden.has(key)}
-
-
-def _deletes_of(database: Any, hidden: KeyRanges) -> Iterator[Change]:
-    """Yield a delete for each stored key in some ranges."""
+def _restoring(database: Any, note: _Note, changes: Iterable[Change]) -> Iterator[Change]:
+    """Yield changes, merged with those that undo the steps after a table, and remove its hidden keys."""
     with database.begin() as transaction:
-        for start, end in zip(hidden[::2], hidden[1::2], strict=True):
-            yield from ((key, None) for key, _ in bucket_items(transaction.cursor(), start, end, reverse=False))
+        replaced, cursor = ReplacedValues(transaction, note.steps, note.hidden), transaction.cursor()
+        ranges = zip(note.hidden[::2], note.hidden[1::2], strict=True)
+        hidden = ((key, None) for keys in ranges for key, _ in bucket_items(cursor, *keys, reverse=False))
+        yield from _merged(changes, replaced.items(), hidden)
 
 
 def _merged(*sources: Iterable[Change]) -> Iterator[Change]:

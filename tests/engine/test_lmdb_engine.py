@@ -10,6 +10,7 @@ import resource
 import signal
 import subprocess
 import sys
+import tracemalloc
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -99,6 +100,19 @@ class LmdbTableTests(SynchronousTestCase):
             self.engine.write(name, previous, [(key, None) for key in self.values])
             self.engine.remove(previous)
         self.assertEqual(dict(table.items(b"", None)), self.values)
+
+    def test_replaced_values_stay_on_disk(self) -> None:
+        """After a commit that did not count, neither reading the earlier table nor the next write holds all values."""
+        values = {b"%03d" % number: self.random.randbytes(20_000) for number in range(200)}
+        self.engine.write("b", "", values.items())
+        self.engine.write("c", "b", [(key, b"small") for key in values])
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        table = self.engine.open("b")
+        self.engine.write("d", "b", [])
+        self.assertLess(tracemalloc.get_traced_memory()[1], 1_000_000)
+        self.assertEqual(dict(table.items(b"", None)), values)
+        self.assert_table("d", values)
 
     def test_small_address_space(self) -> None:
         """With little address space, the limit of the database is smaller."""
