@@ -176,8 +176,7 @@ class Bootstrap:
             return [StopStep(client.stop), self._asking]
 
         def rejoin() -> None:
-            # In a separate turn, since the search is still running its own code. It goes on, to update the addresses.
-            clock.callLater(0, self._try, lambda: add_parts(self._waiting, joining(lambda: search.addresses)))
+            add_parts(self._waiting, joining(lambda: search.addresses))  # the search goes on, and updates them
 
         ports = environment.client_ports(
             UnavailableNode(

@@ -20,7 +20,9 @@ def search_environment(
     """Return the disk and the simulated connections with which a process looks for its cluster."""
     forwarder = SimulatedForwarder(network, process)
 
-    def client_ports(waiting: UnavailableNode) -> Services:
+    def client_ports(_: UnavailableNode) -> Services:
+        # The reason is part of the trace, and a reworded message must not change the digests of seeds.
+        waiting = UnavailableNode(identity=identity, reason=lambda: "asking", seconds=process.clock.seconds)
         process.key_value = process.node = waiting
         process.calls = {
             **node_calls(waiting),
