@@ -405,12 +405,7 @@ class Replica(Service):
         }
 
     def _alarms(self) -> list[str]:
-        raised = {
-            "snapshot_failed": self.snapshotter.has_failed,
-            "engine_damaged": self.snapshotter.states.is_damaged,
-        }
         return [
-            *(name for name, is_raised in raised.items() if is_raised),
             *self._parts.proposals.alarms,
             *(name for part in self._parts.with_alarms if callable(part.alarms) for name in part.alarms()),
         ]
@@ -596,17 +591,10 @@ class Replica(Service):
             "proposed_commands": self._parts.proposals.proposed_commands,
             "forwarded_commands": self._parts.proposals.forwarded_commands,
             "pending_commands": self._parts.proposals.pending_commands,
-            "applied_entries": self.state_machine.applied_entries,
-            "applied_commands": self.state_machine.applied_commands,
-            "sessions": self.state_machine.store.session_count,
-            "leases": self.state_machine.store.lease_count,
-            "lock_waiters": self.state_machine.store.ticket_count,
             "watchers": len(self._parts.watches),
             "watches_begun": self._parts.watches.begun,
             "watches_compacted": self._parts.watches.compacted_watches,
             "watches_overflowed": self._parts.watches.overflowed,
             "watch_events": self._parts.watches.sent_events,
-            "snapshots_taken": self.snapshotter.taken,
-            "snapshots_failed": self.snapshotter.failed,
             **{name: value for part in self._parts.with_counters for name, value in part.counters().items()},
         }

@@ -132,6 +132,15 @@ class Snapshotter(Service):
         self._receivers: set[str] = set()  # members that catch up from a snapshot of this node
         self._next_take = self._next_export = 0.0  # the earliest times after a lack of space
 
+    def alarms(self) -> list[str]:
+        """Return the active alarms."""
+        raised = {"snapshot_failed": self.has_failed, "engine_damaged": self.states.is_damaged}
+        return [name for name, is_raised in raised.items() if is_raised]
+
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {"snapshots_taken": self.taken, "snapshots_failed": self.failed}
+
     # -- life ----------------------------------------------------------------------------------------------------
 
     def startService(self) -> None:

@@ -93,6 +93,16 @@ class StateMachine:
         self._readers: list[tuple[int, int, Callable[[], None]]] = []
         self._numbers = count()
 
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {
+            "applied_entries": self.applied_entries,
+            "applied_commands": self.applied_commands,
+            "sessions": self.store.session_count,
+            "leases": self.store.lease_count,
+            "lock_waiters": self.store.ticket_count,
+        }
+
     @property
     def is_restoring(self) -> bool:
         """Whether a snapshot is being loaded or awaited; until then, the store is outdated."""
