@@ -42,7 +42,7 @@ class RehearsalTests(FunctionalTestCase):
     def test_interrupted(self) -> None:
         """Ctrl-C ends all processes."""
         process = self.rehearse("--action=compact", "--action=restart_in_turn")
-        self.assertTrue(any(line.endswith("  compact\n") for line in process.stdout))
+        self.assertTrue(any(" s  compact " in line for line in process.stdout))
         processes = [Path(f"/proc/{pid}/cwd") for pid in family(process.pid)]
         self.assertGreaterEqual(len(processes), 5)
         process.send_signal(signal.SIGINT)

@@ -17,7 +17,7 @@ from tests.functional.processes import Node
 from tests.rehearsal.checks import BULK_PREFIX, check_data, check_levels, check_restore, records, write_until
 from tests.rehearsal.clients import COMPACTION
 from tests.rehearsal.cluster import ELECTION, FULL_DISK, send, used_disk, used_memory
-from tests.rehearsal.cluster_setup import DISK_BYTES, ENGINES, MIB
+from tests.rehearsal.cluster_setup import DISK_BYTES, ENGINES, HISTORY_SECONDS, MIB
 from tests.rehearsal.connections import CALL_SECONDS, EtcdConnection
 from tests.rehearsal.journal import Fault
 from tests.rehearsal.ledger import Batch
@@ -25,6 +25,7 @@ from tests.rehearsal.monitors import KEY_FILE, PERMANENT_ALARMS
 from tests.rehearsal.scenario import Rehearsal, action
 
 _TIMEOUT = ("--timeout", CALL_SECONDS)
+_RELIEF_SECONDS = 0.75 * HISTORY_SECONDS  # the operator's compaction must free the disk, not the next automatic one
 _MANY_KEYS = {"count": 40_000, "value_bytes": 16}  # their delete is a long command, and fills the overlay
 _VERY_MANY_KEYS = {"count": 120_000, "value_bytes": 1}  # their delete outlasts the short lease
 _SHORT_LEASE_SECONDS = 1
@@ -160,7 +161,7 @@ def free_space(run: Rehearsal) -> None:
 
 @action()
 def fill_disks(run: Rehearsal) -> None:
-    """After delete and compact, full disks take writes within a minute."""
+    """After delete and compact, full disks take writes again."""
     cluster, value = run.cluster, run.random.randbytes(250_000)
 
     def put(key: str) -> bool:
@@ -181,7 +182,7 @@ def fill_disks(run: Rehearsal) -> None:
             run.journal.say(f"  full after {count * len(value) // MIB} MiB")
             cluster.run("delete", "fill/", "--prefix", *_TIMEOUT)
             compact(run)
-            run.journal.wait_until(lambda: put("filler"), "full disks to take a write after delete and compact")
+            run.journal.wait_until(lambda: put("filler"), "a write after delete and compact", _RELIEF_SECONDS)
         finally:
             for disk in cluster.disks.values():
                 disk.resize(str(DISK_BYTES))

@@ -203,7 +203,7 @@ def used_disk(node: Node) -> int:
 
 def used_memory(node: Node) -> int:
     """Return the bytes of memory of a node's main process, without the page cache."""
-    return memory_bytes(node.process.pid)
+    return memory_bytes(node.process.pid) if node.is_running else 0
 
 
 def send(node: Node, method: str, path: str, body: Any, **headers: str) -> http.client.HTTPConnection:

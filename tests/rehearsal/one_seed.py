@@ -16,8 +16,8 @@ from random import Random
 from raftkv.client.sync import KVClient
 from raftkv.errors import RaftKVError
 from tests.rehearsal import actions, checks, monitors  # noqa: F401 (monitors registers its functions)
-from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.cluster_setup import Setup
+from tests.rehearsal.cluster import Cluster, used_disk, used_memory
+from tests.rehearsal.cluster_setup import MIB, Setup
 from tests.rehearsal.connections import CALL_SECONDS
 from tests.rehearsal.journal import Fault, Journal, counted
 from tests.rehearsal.ledger import Batch
@@ -41,7 +41,10 @@ def drawn_actions(setup: Setup, random: Random) -> Iterator[str]:
 def _perform(run: Rehearsal, name: str, step: Step) -> bool:
     """Run a step of the operator, and return whether it succeeded."""
     run.journal.activity = name
-    run.journal.say(name)
+    memory, disk = (
+        " ".join(f"{used(node) // MIB:3}" for node in run.cluster.nodes) for used in (used_memory, used_disk)
+    )
+    run.journal.say(f"{name:<30} MiB of memory {memory}, of disk {disk}")
     try:
         step(run)
     except (Fault, RaftKVError, OSError) as error:
