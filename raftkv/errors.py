@@ -222,6 +222,12 @@ class Overloaded(RaftKVError):
     retry_after_seconds = 1.0
 
 
+class LimitReached(Overloaded):
+    """The write would exceed a limit by itself, such as the number of leases. Other writes may still succeed."""
+
+    kind = "limit_reached"
+
+
 class DiskFull(RaftKVError):
     """Too many nodes have full disks to commit a write that needs space.
 
@@ -497,6 +503,19 @@ BY_CODE: Final[Mapping[tuple[str, str], type[RaftKVError]]] = {
     for each in list(globals().values())
     if isinstance(each, type) and issubclass(each, RaftKVError) and each not in (RaftKVError, WriteTimeout)
 }  #: the errors above by ``code`` and ``kind``
+
+
+def may_concern_one(error: RaftKVError) -> bool:
+    """Return whether commands that were refused together could have different outcomes alone.
+
+    Everything that combines independent writes asks this, and then repeats each of them alone. It is false for a
+    general overload, which the repeats would make worse, and if the commands may have been applied.
+    """
+    if error.outcome != "not_applied":
+        return False
+    if type(error) is Overloaded:
+        return str(error).startswith("cannot create another ")  # from a node of a version without LimitReached
+    return isinstance(error, (BadRequest, TooLarge, LevelNotSupported, LimitReached, DiskFull))
 
 
 class ConfigurationError(Exception):

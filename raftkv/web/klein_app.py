@@ -86,6 +86,8 @@ class ApiKlein(Klein):
 
     def direct_endpoint(self, path: bytes) -> str | None:
         """Return the endpoint for a raw path, with or without ``/ns/NAME``, if connections execute it themselves."""
+        if path in self._matches:
+            return self._matches[path]
         if path.startswith(NAMESPACE_PATH):
             _, path = split_namespace(path)
         for prefix, endpoint in self._prefix_matches:

@@ -215,7 +215,7 @@ MUTANTS = (
         name="deletes-refused-with-puts",
         rule="A write that needs no space is not refused together with others.",
         reference="our design",
-        edits=(Edit(PROPOSALS, "        if refused and frugal:\n", "        if False:\n"),),
+        edits=(Edit(PROPOSALS, "len(writes) > 1 and may_concern_one(outcome)", "False"),),
         hints=DOOR,
     ),
     Mutant(

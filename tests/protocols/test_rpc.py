@@ -1038,6 +1038,7 @@ class ErrorTests(SynchronousTestCase):
             errors.TooLarge("no"),
             errors.UnsupportedMediaType("no"),
             errors.Overloaded("no"),
+            errors.LimitReached("no"),
             errors.DiskFull(),
             errors.SnapshotFailed("no"),
             errors.StateBehind(),

@@ -131,26 +131,17 @@ class FollowerTests(ProposalsTestCase):
         self.node.follow("b")
 
     def test_one_request_for_one_outcome(self) -> None:
-        """A write that needs no space is sent again alone if it was refused together with one that does."""
+        """A write that needs no space succeeds alone if it was refused with one that does."""
         self.submit("x")
         self.submit("d", delete(b"d"))
         self.proposals.gather()
         (_, sent, answer) = self.forwarder.sent.pop()
         self.assertEqual(len(sent), 2)
         answer(DiskFull())
-        self.assertIsInstance(self.answers["x"], DiskFull)
-        self.assertNotIn("d", self.answers)
-        (_, sent, answer) = self.forwarder.sent.pop()
+        self.assertEqual(self.answers, {})
+        (_, _, answer_put), (_, sent, answer_delete) = self.forwarder.sent
         self.assertEqual(list(sent), [delete(b"d")])
-        answer([(0, 5, True)])
-        self.assertEqual(self.answers["d"], [(0, 5, True)])
-
-    def test_refused_alone(self) -> None:
-        """A refused write that needs no space is not repeated endlessly."""
-        self.submit("d", delete(b"d"))
-        self.submit("e", delete(b"e"))
-        self.proposals.gather()
-        self.forwarder.sent.pop()[2](DiskFull())
-        self.assertEqual(self.forwarder.sent, [])
-        self.assertIsInstance(self.answers["d"], DiskFull)
-        self.assertIsInstance(self.answers["e"], DiskFull)
+        answer_put(DiskFull())
+        answer_delete([(0, 5, True)])
+        self.assertIsInstance(self.answers["x"], DiskFull)
+        self.assertEqual((self.answers["d"], len(self.forwarder.sent)), ([(0, 5, True)], 2))

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import Limits
 from raftkv.errors import (
     BadRequest,
+    LimitReached,
     NoLeader,
     NotLeader,
     OutcomeUnknown,
@@ -454,7 +455,8 @@ class FollowerTests(ProposalsTestCase):
         self.submit("old", in_session(b"old", 2, put(b"k", b"v")))
         self.submit("new", in_session(b"new", 1, put(b"k", b"v")))
         self.proposals.gather()
-        self.forwarder.sent[0][2](Overloaded("there is no room for another session"))
+        for number in (0, 2):  # the batch, and then the write of the new client alone
+            self.forwarder.sent[number][2](LimitReached("there is no room for another session"))
         self.assertEqual(list(self.answers), ["new"])
         self.forwarder.sent[1][2]([(0, 2)])
         self.assertEqual(self.answers["old"], [(0, 2)])

@@ -18,9 +18,8 @@ from twisted.logger import Logger
 
 from raftkv.config import Limits
 from raftkv.errors import (
-    BadRequest,
     DiskFull,
-    LevelNotSupported,
+    LimitReached,
     NoLeader,
     NotLeader,
     OutcomeUnknown,
@@ -30,6 +29,7 @@ from raftkv.errors import (
     RequestTimeout,
     ShuttingDown,
     TooLarge,
+    may_concern_one,
 )
 from raftkv.interfaces import Command, Consistency, IForwarder, Result
 from raftkv.kvstore import Store
@@ -221,12 +221,12 @@ class Proposals:
                 f"the write has {size_bytes} bytes of keys and values, at most {MAX_WRITE_BYTES} are allowed"
             )
         if self._pending_commands + commands > limits.max_pending_writes:
-            return Overloaded(
+            return (LimitReached if commands > limits.max_pending_writes else Overloaded)(
                 f"{self._pending_commands} writes are pending; the limit is {limits.max_pending_writes} "
                 "(limits.maxPendingWrites)"
             )
         if self._pending_bytes + weight_bytes > limits.max_pending_bytes:
-            return Overloaded(
+            return (LimitReached if weight_bytes > limits.max_pending_bytes else Overloaded)(
                 f"{self._pending_bytes} bytes of writes are pending, and this one has {weight_bytes}; the limit is "
                 f"{limits.max_pending_bytes} (limits.maxPendingBytes)"
             )
@@ -447,7 +447,7 @@ class Proposals:
             return False
         shortage = self._exceeded_limit(write)
         if shortage:
-            self._finish([write], Overloaded(f"cannot create another {shortage}"))
+            self._finish([write], LimitReached(f"cannot create another {shortage}"))
         return not shortage
 
     @property
@@ -548,16 +548,9 @@ class Proposals:
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
             if isinstance(outcome, NoLeader) and outcome.outcome == "not_applied":
                 self._wait(writes)
-            elif isinstance(outcome, DiskFull):
-                self._forward_without(lambda write: needs_room(write.commands), address, writes, outcome)
-            elif isinstance(outcome, Overloaded) and outcome.outcome == "not_applied":
-                self._forward_without(self._creates_limited, address, writes, outcome)
-            elif (
-                isinstance(outcome, BadRequest | TooLarge | LevelNotSupported)
-                and outcome.outcome == "not_applied"
-                and writes[1:]
-            ):
-                self._forward_in_parts(address, writes)
+            elif isinstance(outcome, RaftKVError) and len(writes) > 1 and may_concern_one(outcome):
+                for write in writes:
+                    self._forward(address, [write])
             elif isinstance(outcome, RaftKVError):
                 self._finish(writes, outcome)
             else:
@@ -569,41 +562,6 @@ class Proposals:
         ):
             callers = ()  # the leader assumes these
         self._forwarder.write(address, commands, answered, callers)
-
-    def _forward_in_parts(self, address: str, writes: list[PendingWrite]) -> None:
-        """Split a batch that the leader rejects as a whole: it may exceed a message or an entry (see
-        :meth:`_propose_in_parts`), or contain a command that the leader rejects because its settings or version differ.
-        Other writes must not fail because of it.
-        """
-        middle = len(writes) // 2
-        self._forward(address, writes[:middle])
-        self._forward(address, writes[middle:])
-
-    def _forward_without(
-        self,
-        is_refused: Callable[[PendingWrite], bool],
-        address: str,
-        writes: list[PendingWrite],
-        error: DiskFull | Overloaded,
-    ) -> None:
-        """The leader rejected a batch because of a limit or a full disk: send the writes that do not need more space
-        again.
-
-        :param is_refused: returns whether a write needs a resource that the leader has used up.
-        """
-        frugal: list[PendingWrite] = []
-        refused: list[PendingWrite] = []
-        for write in writes:
-            (refused if is_refused(write) else frugal).append(write)
-        self._finish(refused or frugal, error)
-        if refused and frugal:
-            self._forward(address, frugal)
-
-    def _creates_limited(self, write: PendingWrite) -> bool:
-        """Return whether a write creates a session, a lease or a lock; the leader may allow fewer of them than this
-        node.
-        """
-        return any(makes_lease(each) or makes_ticket(each) for each in write.commands) or self._begins_session(write)
 
     def _begins_session(self, write: PendingWrite) -> bool:
         store = self._store()
