@@ -198,8 +198,8 @@ class EngineRun(StoreRun):
         cluster_id = load_existing_meta(self._engine.disk).cluster_id
         view, head = CommitView(store), SnapshotHead(cluster_id=cluster_id, meta=meta, revision=store.revision)
         self._jobs.current, base = await self._jobs.commit(view, head)
-        for unused in view.overlay.renew(base):
-            while unused.discard(DISCARDED_AT_ONCE):
+        for free in view.renew(base):
+            while free(DISCARDED_AT_ONCE):
                 await deferLater(self._reactor, 0)
         await self._calls.run(lambda: self._saved.commits.prune(2))
         self._jobs.remove_unused()

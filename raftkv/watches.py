@@ -31,6 +31,7 @@ class WatchRequest:
     :ivar resumes: whether the client has received everything before ``from_revision``, maybe from another node. Then a
         store whose linearizable state is older has another history.
     :ivar puts: whether to send puts; likewise ``deletes``.
+    :ivar with_previous: whether the events need the previous records; if not, those on disk are left out.
     :ivar progress_seconds: the longest time between two reports of the progress, without events.
     :ivar is_progress_regular: whether to report the progress as often with events, too.
     :ivar merges_revisions: whether the receiver accepts several small revisions in one call.
@@ -42,6 +43,7 @@ class WatchRequest:
     resumes: bool = False
     puts: bool = True
     deletes: bool = True
+    with_previous: bool = True
     progress_seconds: float = PROGRESS_SECONDS
     is_progress_regular: bool = False
     merges_revisions: bool = False

@@ -1,7 +1,8 @@
 """Writes and reads commits, and converts between commits and snapshots.
 
 A commit has the format of a snapshot file. Its chunks are the header of the state, ``(TABLE, name)``, ``(BLOCKS, first
-keys, sizes)``, and those of :mod:`raftkv.kvstore.commit_chunks` without the frozen layer.
+keys, sizes)``, ``(TABLE, first keys, largest records)``, and those of :mod:`raftkv.kvstore.commit_chunks` without the
+frozen layer. Revision ad3ab6f skips all but the first ``TABLE``.
 
 :func:`write_commit`, :func:`ingest_snapshot` and :func:`export_snapshot` are jobs. A job leaves a temporary file, and
 the node renames it. So a job that was cancelled, or that outlives its node, has no effect.
@@ -9,22 +10,26 @@ the node renames it. So a job that was cancelled, or that outlives its node, has
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
+from functools import cache
 from itertools import chain, islice, takewhile
 from typing import Final
 
 import msgpack
 
 from raftkv.engine.engine_interface import StorageEngine
-from raftkv.engine.table_base import BLOCK_KEYS, TableBase, changed_blocks
+from raftkv.engine.past_values import PLACES, PastValues, ValueIndex, write_past
+from raftkv.engine.table_base import UNMEASURED, BlockMaker, Blocks, TableBase, changed_blocks
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import SnapshotError, Store
+from raftkv.kvstore.commands import MAX_BIN_BYTES
 from raftkv.kvstore.commit_chunks import (
     CHANGES,
     LEASED,
+    PAST,
     SIGNS,
     SUMS,
     CommitRestorer,
@@ -32,6 +37,7 @@ from raftkv.kvstore.commit_chunks import (
     chunk_kind,
     mapping_chunks,
 )
+from raftkv.kvstore.overlay import EmptyBase
 from raftkv.kvstore.snapshot_chunks import RECORDS
 from raftkv.persistence.data_directory import COMMIT_FOLDER, ENGINE_FOLDER, SNAPSHOT_FOLDER
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX
@@ -62,35 +68,50 @@ def read_commit(disk: IDisk, info: SnapshotInfo) -> EngineCommit:
 
     :raises raftkv.errors.CorruptData: the file is damaged.
     """
-    _, chunk = islice(_chunks(disk, COMMIT_FOLDER, info), 2)
+    _, chunk = islice(_chunks(disk, info), 2)
     return EngineCommit(info=info, table=msgpack.unpackb(chunk)[1])
 
 
 def open_store(commit: EngineCommit, engine: StorageEngine, *, for_long: bool = False) -> tuple[Store, TableBase]:
     """Return the state of a commit, and its base. No record is read."""
-    restorer, blocks = CommitRestorer(), []
-    for chunk in _chunks(engine.disk, COMMIT_FOLDER, commit.info):
-        if chunk_kind(chunk) == BLOCKS:
+    restorer, blocks = CommitRestorer(engine.large_value_bytes), []
+    past = _past_of(engine, f"{COMMIT_FOLDER}/{commit.info.name}")
+    for chunk in past.scan():
+        if chunk_kind(chunk) in (BLOCKS, TABLE):
             blocks.append(chunk)
-        elif chunk_kind(chunk) != TABLE:
+        else:
             restorer.feed(chunk)
-    base = restorer.overlay.base = TableBase(engine.open(commit.table, for_long=for_long), blocks)
+    base = restorer.overlay.base = TableBase(engine.open(commit.table, for_long=for_long), _read_blocks(blocks), past)
     return restorer.finish(), base
+
+
+def open_base(name: str, chunks: list[bytes], engine: StorageEngine) -> TableBase:
+    """Return the base that :func:`write_commit` has written, before its file is renamed.
+
+    :param chunks: from the result of that job.
+    """
+    past = _past_of(engine, temporary_file(COMMIT_FOLDER, name))
+    for chunk in chunks:
+        if chunk_kind(chunk) == PLACES:
+            past.index.feed(chunk)
+    return TableBase(engine.open(name), _read_blocks(chunks), past)
 
 
 def write_commit(
     name: str, previous: EngineCommit | None, head: SnapshotHead, chunks: list[bytes], engine: StorageEngine
 ) -> tuple[SnapshotInfo, list[bytes]]:
-    """Write the next table and its commit; return the commit and the blocks of its base.
+    """Write the next table and its commit; return the commit, and the chunks for :func:`open_base`.
 
     :param name: of the table; never used before.
     :param chunks: of a :class:`~raftkv.kvstore.commit_chunks.CommitView`, without the empty ones.
     """
-    mappings: dict[int, dict[bytes, int]] = {BLOCKS: {b"": 0}, LEASED: {}, SIGNS: {}}
-    earlier = _chunks(engine.disk, COMMIT_FOLDER, previous.info) if previous else ()
+    mappings: dict[int, dict[bytes, int]] = {LEASED: {}, SIGNS: {}}
+    earlier = (
+        [*takewhile(lambda chunk: chunk_kind(chunk) != SUMS, _chunks(engine.disk, previous.info))] if previous else []
+    )
     changes: dict[bytes, bytes | None] = {}
     leased, pack = mappings[LEASED], msgpack.Packer().pack
-    for chunk in chain(takewhile(lambda chunk: chunk_kind(chunk) != SUMS, earlier), chunks):
+    for chunk in chain(earlier, chunks):
         if chunk_kind(chunk) == SIGNS:
             for key, sign in zip(*msgpack.unpackb(chunk)[1:], strict=True):
                 if mappings[SIGNS].setdefault(key, sign) != sign:
@@ -104,58 +125,84 @@ def write_commit(
                     leased[key] = record[4]
                 elif leased:
                     leased.pop(key, None)
+    value_of = _values_of(previous, engine) if previous else EmptyBase().value  # before LMDB's file changes
     engine.write(name, previous.table if previous else "", ((key, changes[key]) for key in sorted(changes)))
-    blocks = list(mapping_chunks(BLOCKS, changed_blocks(mappings[BLOCKS], mappings[SIGNS], engine.open(name))))
-    return _write_commit_file(engine.disk, name, head, chunks, blocks, leased), blocks
+    blocks = _read_blocks(earlier) if previous else BlockMaker().blocks
+    blocks = changed_blocks(blocks, mappings[SIGNS], changes, engine.open(name))
+    return _write_commit_file(engine, name, head, chunks, value_of, blocks, leased)
+
+
+def _values_of(commit: EngineCommit, engine: StorageEngine) -> Callable[[bytes, int], bytes]:
+    """Return ``value`` of the base of a commit; its file is read at the first call."""
+    table = engine.open(commit.table)
+
+    @cache
+    def base() -> TableBase:
+        past = _past_of(engine, f"{COMMIT_FOLDER}/{commit.info.name}")
+        return TableBase(table, _read_blocks(past.scan()), past)
+
+    return lambda key, revision: base().value(key, revision)
 
 
 def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) -> SnapshotInfo:
     """Write a table and a commit with the state of a snapshot."""
-    store, blocks, leased = load_into_table(name, engine, _chunks(engine.disk, SNAPSHOT_FOLDER, snapshot))
-    return _write_commit_file(engine.disk, name, _head_of(snapshot), CommitView(store), blocks, leased)
+    reader = open_reader(SnapshotReader, engine.disk, f"{SNAPSHOT_FOLDER}/{snapshot.name}")
+    store, blocks, leased = load_into_table(name, engine, reader)
+    view = CommitView(store)
+    return _write_commit_file(engine, name, _head_of(snapshot), view, view.overlay.base.value, blocks, leased)[0]
 
 
 def load_into_table(
-    name: str, engine: StorageEngine, chunks: Iterator[bytes]
-) -> tuple[Store, list[bytes], dict[bytes, int]]:
+    name: str, engine: StorageEngine, reader: SnapshotReader, progress: Callable[[int], None] = lambda chunks: None
+) -> tuple[Store, Blocks, dict[bytes, int]]:
     """Write the records of a snapshot to a new table; return the state, its blocks, and the lease of each leased key.
 
+    :param reader: the state reads large values of its history there, and closes it.
+    :param progress: called with the number of chunks so far.
     :raises SnapshotError: the state does not match its digest.
     """
-    restorer = CommitRestorer()
-    sizes, leased, following = {b"": 0}, {}, []
+    large_bytes = MAX_BIN_BYTES if reader.label else engine.large_value_bytes  # a cipher has no random access
+    restorer, past = CommitRestorer(large_bytes), PastValues(reader, ValueIndex(large_bytes))
+    maker, leased, following = BlockMaker(), dict[bytes, int](), list[bytes]()
+
+    def counted() -> Iterator[bytes]:
+        for number, chunk in enumerate(past.scan(), 1):
+            yield chunk
+            progress(number)
 
     def records() -> Iterator[tuple[bytes, bytes]]:
-        pack, first = msgpack.Packer().pack, b""
+        pack = msgpack.Packer().pack
         for chunk in chunks:
             if chunk_kind(chunk) != RECORDS:
                 following.append(chunk)
                 return
             restorer.feed(chunk)
             for key, record in zip(*msgpack.unpackb(chunk)[2:], strict=True):
-                if sizes[first] == BLOCK_KEYS:
-                    first, sizes[key] = key, 0
-                sizes[first] += 1
+                packed = pack(record)
+                maker.add(key, 1, len(packed))
                 if record[4]:
                     leased[key] = record[4]
-                yield key, pack(record)
+                yield key, packed
 
+    chunks = counted()
     restorer.feed(next(chunks, b""))
     engine.write(name, "", records())
-    blocks = list(mapping_chunks(BLOCKS, sizes))
-    restorer.overlay.base = TableBase(engine.open(name), blocks)
+    restorer.overlay.base = TableBase(engine.open(name), maker.blocks, past)
     for chunk in chain(following, chunks):
         restorer.feed(chunk)
-    return restorer.finish(), blocks, leased
+    return restorer.finish(), maker.blocks, leased
 
 
 def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> SnapshotInfo:
     """Write a snapshot with the state of a commit, and compare all records with its digest."""
     store, _ = open_store(commit, engine, for_long=True)
+    writer = _writer(engine.disk, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
     try:
-        return _write_file(engine.disk, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info), store.capture())
+        for chunk in store.capture():
+            writer.write(chunk)
     except SnapshotError as error:
         raise CorruptData(f"{engine.disk.root}/{ENGINE_FOLDER}/{commit.table}", 0, str(error)) from error
+    return writer.commit()
 
 
 def check_table(commit: EngineCommit, engine: StorageEngine) -> int:
@@ -167,22 +214,48 @@ def _head_of(info: SnapshotInfo) -> SnapshotHead:
     return SnapshotHead(cluster_id=info.cluster_id, meta=info.meta, revision=info.revision)
 
 
-def _chunks(disk: IDisk, folder: str, info: SnapshotInfo) -> Iterator[bytes]:
-    with closing(open_reader(SnapshotReader, disk, f"{folder}/{info.name}")) as reader:
+def _chunks(disk: IDisk, commit: SnapshotInfo) -> Iterator[bytes]:
+    with closing(open_reader(SnapshotReader, disk, f"{COMMIT_FOLDER}/{commit.name}")) as reader:
         yield from reader.chunks()
 
 
-def _write_commit_file(
-    disk: IDisk, name: str, head: SnapshotHead, view: Iterable[bytes], blocks: list[bytes], leased: dict[bytes, int]
-) -> SnapshotInfo:
-    state = (chunk for chunk in view if chunk_kind(chunk) not in (CHANGES, SIGNS))
-    chunks = chain([next(state), msgpack.packb((TABLE, name))], blocks, mapping_chunks(LEASED, leased), state)
-    return _write_file(disk, temporary_file(COMMIT_FOLDER, name), head, chunks)
+def _past_of(engine: StorageEngine, file: str) -> PastValues:
+    return PastValues(open_reader(SnapshotReader, engine.disk, file), ValueIndex(engine.large_value_bytes))
 
 
-def _write_file(disk: IDisk, temporary: str, head: SnapshotHead, chunks: Iterable[bytes]) -> SnapshotInfo:
-    name = snapshot_name(head.meta.index, head.meta.term)
-    writer = SnapshotWriter(disk, temporary=temporary, name=name, head=head, install=lambda _, info: info)
+def _block_chunks(blocks: Blocks) -> list[bytes]:
+    largest = [*mapping_chunks(TABLE, blocks.largest)] or [msgpack.packb((TABLE, (), ()))]
+    return [*mapping_chunks(BLOCKS, blocks.sizes), *largest]
+
+
+def _read_blocks(chunks: Iterable[bytes]) -> Blocks:
+    found: dict[int, dict[bytes, int]] = {}
     for chunk in chunks:
-        writer.write(chunk)
-    return writer.commit()
+        if chunk_kind(chunk) in (BLOCKS, TABLE) and len(content := msgpack.unpackb(chunk)) == 3:
+            found.setdefault(content[0], {}).update(zip(*content[1:], strict=True))
+    return Blocks(found[BLOCKS], found[TABLE] if TABLE in found else dict.fromkeys(found[BLOCKS], UNMEASURED))
+
+
+def _write_commit_file(
+    engine: StorageEngine,
+    name: str,
+    head: SnapshotHead,
+    view: Iterable[bytes],
+    value_of: Callable[[bytes, int], bytes],
+    blocks: Blocks,
+    leased: dict[bytes, int],
+) -> tuple[SnapshotInfo, list[bytes]]:
+    state = (chunk for chunk in view if chunk_kind(chunk) not in (CHANGES, SIGNS))
+    writer = _writer(engine.disk, temporary_file(COMMIT_FOLDER, name), head)
+    index, of_base = ValueIndex(engine.large_value_bytes), _block_chunks(blocks)
+    for chunk in chain([next(state), msgpack.packb((TABLE, name))], of_base, mapping_chunks(LEASED, leased), state):
+        if chunk_kind(chunk) == PAST:
+            write_past(writer, chunk, value_of, index)
+        else:
+            writer.write(chunk)
+    return writer.commit(), [*of_base, *index.chunks()]
+
+
+def _writer(disk: IDisk, temporary: str, head: SnapshotHead) -> SnapshotWriter:
+    name = snapshot_name(head.meta.index, head.meta.term)
+    return SnapshotWriter(disk, temporary=temporary, name=name, head=head, install=lambda _, info: info)

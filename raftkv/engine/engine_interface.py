@@ -47,7 +47,12 @@ class EngineTable(Protocol):
 
 
 class StorageEngine(Protocol):
-    """The tables in the folder ``engine`` of a data directory."""
+    """The tables in the folder ``engine`` of a data directory.
+
+    :ivar large_value_bytes: the history leaves values of this length or more on disk.
+    """
+
+    large_value_bytes: int
 
     @property
     def disk(self) -> IDisk:

@@ -26,6 +26,8 @@ class TableFolders:
     :param root: the data directory.
     """
 
+    large_value_bytes = 1024
+
     def __init__(self, root: str) -> None:
         self.disk = LocalDisk(root)
 

@@ -13,7 +13,7 @@ from raftkv.etcd.etcd_calls import EtcdCall, Response, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TXN, Operation
+from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TARGET_VALUE, TXN, Operation
 from raftkv.kvstore.ranges import Item, RecordSorter, Selection
 from raftkv.reading.range_reads import STEP_RECORDS, RangeRequest, RangeSteps
 
@@ -29,6 +29,7 @@ class SortedRange:
 
     :ivar request: the keys to read, and their order.
     :ivar revision: 0 for the current one.
+    :ivar certain_bytes: of the collected values that will be in the result.
     """
 
     def __init__(self, operation: Operation) -> None:
@@ -37,7 +38,7 @@ class SortedRange:
         self._items: list[Item] = []  # if they are sorted by key
         wanted = min(self._limit or sys.maxsize, sys.maxsize)
         self._sorter = RecordSorter(self._selection.sort_by, wanted, reverse=bool(self._flags & REVERSE))
-        self._matches = 0
+        self._matches = self.certain_bytes = 0
         is_reversed = bool(self._flags & REVERSE) and self._selection.sort_by == BY_KEY
         self.request = RangeRequest(start=start, end=end, reverse=is_reversed)
         self.revision: int = rest[0] if rest else 0
@@ -56,6 +57,13 @@ class SortedRange:
     def add(self, items: Iterable[Item]) -> bool:
         """Add the next records, and return whether further ones can change the result."""
         matches = [item for item in items if self._selection.has(item[1])]
+        # With an engine, collected values are copies, and a range may have more than fit into memory.
+        if self._flags & KEYS_ONLY:
+            if self._selection.sort_by != TARGET_VALUE:
+                matches = [(key, (b"", *record[1:])) for key, record in matches]
+        elif not self._limit or self._selection.sort_by == BY_KEY:
+            certain = matches[: self._limit - self.length] if self._limit else matches
+            self.certain_bytes += sum([len(record[0]) for _, record in certain])
         self._matches += len(matches)
         if self._selection.sort_by != BY_KEY:
             self._sorter.add(matches)
@@ -113,6 +121,7 @@ class RevisionReader:
             self._records_in_turn += len(page.items)
             if not found.add(page.items) or page.next is None:
                 break
+            self._check_size(found.certain_bytes)
             place = page.next
             await self._pause(found.collected)
             for moved in found.trim():
@@ -124,11 +133,14 @@ class RevisionReader:
             if kvs:
                 await self._pause()
             self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in step])
-            if self._bytes_left < 0:
-                setting = LIMIT_KEYS["max_unread_bytes"]
-                raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
+            self._check_size(0)
             kvs += [key_value(*item) for item in step]
         return (CONVERTED_RANGE, kvs, count, found.has_more)
+
+    def _check_size(self, more_bytes: int) -> None:
+        if more_bytes > self._bytes_left:
+            setting = LIMIT_KEYS["max_unread_bytes"]
+            raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
 
     async def transaction(self, command: Command) -> Result:
         """Return the result of a transaction that only reads."""

@@ -20,6 +20,7 @@ _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole s
 _FRAGMENT_BYTES: Final = 1024 * 1024
 _MERGED_BYTES: Final = 64 * 1024  # of several revisions in one message
 _ENCODED_AT_ONCE: Final = 256  # events; a revision with more is encoded while it arrives
+_ENCODED_BYTES: Final = 4 * 1024 * 1024  # likewise of their values
 _EVENT_BYTES: Final = 96  # besides keys and values
 _RESPONSE: Final = METHODS["/etcdserverpb.Watch/Watch"].response
 #: Errors that end only one watch, by the names that Go's client expects in the reason. Others end the stream.
@@ -150,6 +151,7 @@ class _Watcher:
             from_revision=request.start_revision or None,
             puts=FilterType.NOPUT not in request.filters,
             deletes=FilterType.NODELETE not in request.filters,
+            with_previous=request.prev_kv,
             merges_revisions=owner.stream.is_binary,
         )
         self.watch = self._call.store.watch(watched, self)
@@ -191,7 +193,8 @@ class _Watcher:
     def _add(self, events: Sequence[WatchEvent], *, is_whole: bool) -> None:
         # Fragments wait for the whole revision too: Go's client drops other messages that arrive between them.
         self._events += events
-        if self._large or len(self._events) > _ENCODED_AT_ONCE:
+        is_large = not is_whole and sum([event.size_bytes for event in self._events]) > _ENCODED_BYTES
+        if self._large or is_large or len(self._events) > _ENCODED_AT_ONCE:
             self._encode_events(is_whole=is_whole)
             return
         if not is_whole:
@@ -221,7 +224,9 @@ class _Watcher:
                 large.end_message(is_fragment=True)
                 self._fragment_bytes = 0
             if part:
-                large.add([_message(event, self._with_previous) for event in part])
+                # The values that a delete has replaced may exceed the memory of a node with an engine.
+                with_previous = self._with_previous and large.size_bytes < member.limits.max_unread_bytes
+                large.add([_message(event, with_previous) for event in part])
                 self._fragment_bytes += sum(map(_size_of, part))
         member.encoded_event_bytes = others_bytes + large.size_bytes
         if is_whole:

@@ -6,8 +6,7 @@ exist, ``anonymous`` is no administrator, and a closed cluster has one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from raftkv.kvstore import commands
@@ -218,12 +217,18 @@ class AccountExecution:
         number, name = min(removed.rows.values())
         if (yield from self._leases_and_locks.end_tickets_in(number, limit, now_ms)):
             return (OK, True)
-        keys = list(islice(records.keys(*Namespace(name, number).range(b"", b""), reverse=False), limit))
-        if keys:
-            yield from records.remove_runs([keys], self._leases_and_locks.budget)
+        runs = _first_keys(records.runs(*Namespace(name, number).range(b"", b"")), limit)
+        if (yield from records.remove_runs(runs, self._leases_and_locks.budget)):
             yield from records.commit_open(self._leases_and_locks.budget)
         elif not (yield from self._leases_and_locks.end_leases_in(number, limit, now_ms)):
             removed.set(number, None)
             # A compaction keeps the changes of its own revision, so this one has none.
             self._accounts.counters.set(FREED_REVISION, (FREED_REVISION, records.commit([])))
         return (OK, bool(removed.rows))
+
+
+def _first_keys(runs: Iterator[list[bytes]], limit: int) -> Iterator[list[bytes]]:
+    """Yield runs with up to ``limit`` keys in all, one at a time, since an engine reads their values."""
+    while limit > 0 and (run := next(runs, [])[:limit]):
+        limit -= len(run)
+        yield run

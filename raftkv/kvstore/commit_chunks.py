@@ -5,15 +5,16 @@ They are those of a snapshot without records and history, and these kinds, which
 - ``(CHANGES, keys, records)`` and ``(SIGNS, keys, signs)``: each frozen layer, the oldest first, for the engine;
 - ``(SUMS, sum of the records in the digest, usage of the namespaces, first revision of the history)``;
 - ``(PAST, flat slots)``, the oldest first. With the new and the previous record in each slot, a start reads nothing
-  from the engine. Unless a revision has one change, ``(number of changes, None, None)`` precedes its slots;
+  from the engine. Unless a revision has one change, ``(number of changes, None, None)`` precedes its slots. A
+  large value may be left to the job that writes the commit; the file has all of them;
 - ``(LEASED, keys, leases)``, which the engine adds: the keys that have a lease.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate, chain, islice
 from operator import length_hint
 from typing import Any, Final, cast
 
@@ -22,15 +23,24 @@ import msgpack
 from raftkv.errors import InvariantViolation
 from raftkv.kvstore import digest
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.history import SEGMENT_REVISIONS, History
+from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage
-from raftkv.kvstore.overlay import EmptyBase, Overlay
+from raftkv.kvstore.overlay import EmptyBase, Overlay, RecordBase
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.revision_slots import blocks_of, slots_in, stored_revision
+from raftkv.kvstore.revision_slots import (
+    Slot,
+    blocks_of,
+    is_on_disk,
+    slots_in,
+    stored_revision,
+    value_bytes,
+    without_value,
+)
 from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, CHUNK_RECORDS, SnapshotError
 from raftkv.kvstore.store import Store
 from raftkv.kvstore.store_restorer import Restorer
+from raftkv.kvstore.work_steps import BYTES_AS_KEY
 
 # Kinds of chunks: part of the format.
 CHANGES: Final = 64
@@ -38,6 +48,8 @@ SIGNS: Final = 65
 SUMS: Final = 66
 PAST: Final = 67
 LEASED: Final = 68
+
+_PORTION_BYTES: Final = 1024 * 1024  # of values that are read together
 
 
 def chunk_kind(chunk: bytes) -> int:
@@ -56,6 +68,48 @@ class OverlayRecords(Records):
         # The overlay has the methods of both that reads and commands use. All other users are overridden here.
         self._by_key = self._keys = cast(Any, self.overlay)
         self._usage = NamespaceUsage()
+
+    def with_value(self, key: bytes, record: Record) -> Record:
+        return (self.overlay.base.value(key, record[2]), *record[1:]) if is_on_disk(record) else record
+
+    def _for_history(self, old: Record) -> Record:
+        # The next commit copies the value from the base before it replaces the record there.
+        return without_value(old, self.large_bytes) if old[2] <= self.overlay.base.revision else old
+
+    def _put_back(self, key: bytes, old: Record) -> None:
+        if is_on_disk(self._for_history(old)):
+            self.overlay.undo(key)
+        else:
+            self.overlay[key] = old
+
+    @property
+    def read_work(self) -> int:
+        return self.overlay.base.read_bytes // BYTES_AS_KEY
+
+    @property
+    def reads_much(self) -> bool:
+        return self.overlay.base.has_large_values
+
+    def portions(self, keys: list[bytes]) -> Iterator[tuple[list[bytes], list[Record]]]:
+        if not self.reads_much:
+            yield from super().portions(keys)
+            return
+        start = size_bytes = 0
+        found: list[Record] = []
+        for stop, key in enumerate(keys, 1):
+            found.append(cast(Record, self.overlay.get(key)))
+            size_bytes += len(found[-1][0])
+            if size_bytes >= _PORTION_BYTES or stop == len(keys):
+                yield keys[start:stop], found
+                start, size_bytes, found = stop, 0, []
+
+    def capture_history(self) -> Iterator[tuple[int, Slot | None]]:
+        return (
+            (revision, (slot[0], slot[1], self.with_value(slot[0], cast(Record, slot[2]))))
+            if slot and is_on_disk(slot[2])
+            else (revision, slot)
+            for revision, slot in self.history.capture()
+        )
 
     def capture(self) -> Iterator[tuple[bytes, Record]]:
         """Yield all records by key. No write may follow until the last one is read.
@@ -99,7 +153,7 @@ class CommitView:
     """
 
     def __init__(self, store: Store) -> None:
-        records = store.records
+        records = self._records = store.records
         self.overlay = overlay_of(store)
         self._others = store.capture(with_records=False)
         self._segments = deque(records.history.capture_segments())
@@ -122,6 +176,20 @@ class CommitView:
             for parts in _portions(segment if is_flat else _flattened(segment), 3, SEGMENT_REVISIONS):
                 yield pack((PAST, parts))
         yield from others
+
+    def renew(self, base: RecordBase) -> list[Callable[[int], bool]]:
+        """Continue the store on the base that was written from this view.
+
+        :return: functions that free the memory of about so many keys, and return whether more is left.
+        """
+        large_bytes = self._records.large_bytes = base.large_bytes
+        revisions = range(self.overlay.base.revision + 1, base.revision + 1 if base.has_large_values else 0)
+        steps = self._records.history.drop_values(revisions, large_bytes)
+
+        def drop_values(limit: int) -> bool:
+            return any(4 * done >= limit for done in accumulate(steps))
+
+        return [*[unused.discard for unused in self.overlay.renew(base)], drop_values]
 
     def close(self) -> None:
         """Release the captured state; closing twice is allowed. The overlay stays frozen."""
@@ -158,14 +226,16 @@ def _flattened(segment: list[Any]) -> Iterator[Any]:
 class CommitRestorer(Restorer):
     """Restores a store with an overlay, from the chunks of a commit or of a snapshot.
 
+    :param large_bytes: the base has all values of the history with this length or more.
     :ivar overlay: the caller sets its base; for a snapshot, before the first chunk after the records.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, large_bytes: int) -> None:
         super().__init__(OverlayRecords)
+        self._records.large_bytes = large_bytes
         self.overlay = cast(OverlayRecords, self._records).overlay
         self._first_revision: int | None = None
-        self._past: list[tuple[Any, ...]] = []
+        self._past: list[list[Any]] = []
 
     def feed(self, chunk: bytes) -> None:
         if chunk_kind(chunk) not in (SUMS, PAST, LEASED):
@@ -173,7 +243,13 @@ class CommitRestorer(Restorer):
             return
         kind, *contents = msgpack.unpackb(chunk, use_list=False)
         if kind == PAST:
-            self._past += contents
+            large_bytes = self._records.large_bytes
+            self._past.append(
+                [
+                    without_value(part, large_bytes) if type(part) is tuple and len(part[0]) >= large_bytes else part
+                    for part in contents[0]
+                ]
+            )
         elif kind == SUMS:
             self._records.weight, usage, self._first_revision = contents
             self._records.count_usage().restore(usage)
@@ -196,12 +272,12 @@ class CommitRestorer(Restorer):
                 if record is None:
                     tombstones.add(key, revision)
                 else:
-                    size_bytes += len(record[0])
+                    size_bytes += value_bytes(record)
                     if tombstones.size:
                         tombstones.remove(key)
             segment += stored_revision(changes)
             revision += 1
-            if len(segment) == 3 * SEGMENT_REVISIONS:
+            if len(segment) == 3 * SEGMENT_REVISIONS or size_bytes >= SEGMENT_BYTES:
                 segments.append((segment, size_bytes))
                 segment, size_bytes = [], 0
         if self.header is None or revision != self.header.revision + 1:

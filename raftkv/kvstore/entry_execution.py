@@ -112,6 +112,7 @@ class EntryExecution:
         self.remaining_steps: Steps[None] | None = None
         self.is_ending_leases = False
         self.last_number_before = 0
+        self._grown_revision = 0
         self._entry: tuple[int, int, list[Result]] = (0, 0, [])
         self._digest_before: _Sums | str = ""
         # Likewise the time, author and quota of the current command, and a cache of the last two.
@@ -196,7 +197,9 @@ class EntryExecution:
         """Execute commands of one author and append their results; stop at one that pauses, and return its steps."""
         put, other = self._records.put, self._execute
         try:
-            if self._quota is not None:
+            if self._records.reads_much:
+                put = other = self._execute_in_time
+            elif self._quota is not None:
                 put = other
             elif run and run[0][0] == SESSION:
                 self._sessions.carry_out(run, self.cluster_time_ms, results, put=put, other=other)
@@ -208,12 +211,31 @@ class EntryExecution:
             return paused.steps
         return None
 
+    def _execute_in_time(self, command: Command) -> Result:
+        """Execute a command; in the next step, if the previous ones have read much from the disk."""
+        budget = self._leases_and_locks.budget
+        budget.note_reads(self._records.read_work)
+        if budget.left <= 0:
+            raise _Paused(self._execute_later(command))
+        return self._execute(command)
+
+    def _execute_later(self, command: Command) -> Steps[Result]:
+        budget = self._leases_and_locks.budget
+        budget.begin_step(budget.step_keys)
+        budget.note_reads(self._records.read_work)
+        try:
+            return self._execute(command)
+        except _Paused as paused:
+            steps = paused.steps
+        yield
+        return (yield from steps)
+
     def _finish_run(
         self, paused: Steps[Result] | None, commands: Sequence[Command], stop: int, results: list[Result]
     ) -> Steps[None]:
         """Finish the paused command of an entry, and execute the following ones up to the position ``stop``."""
         while paused is not None:
-            self.is_ending_leases = innermost(commands[len(results)])[0] not in (TXN, DELETE_RANGE)
+            self.is_ending_leases = innermost(commands[len(results)])[0] not in (TXN, DELETE_RANGE, COMPACT)
             yield
             results.append((yield from paused))
             paused = self._execute_run(commands[len(results) : stop], results)
@@ -260,7 +282,9 @@ class EntryExecution:
     def _end_entry(self, index: int, size_bytes: int, commands: int) -> None:
         records = self._records
         self.applied_index = index
-        records.history.grow(size_bytes)
+        if records.revision > self._grown_revision:  # the history retains nothing of other entries
+            records.history.grow(size_bytes)
+            self._grown_revision = records.revision
         if self.cluster_time_ms >= self.revision_times.next_ms:
             self.revision_times.note(self.cluster_time_ms, records.revision)
         self._sessions.reap()
@@ -358,7 +382,7 @@ class EntryExecution:
         if code == UNLOCK:
             return _first_step(leases_and_locks.unlock(command, now_ms))
         if code == COMPACT:
-            return self._compact(command)
+            return _first_step(self._compact(command))
         raise ValueError(f"unknown command {code!r}")
 
     def _execute_transaction(self, command: Command) -> Steps[Result]:
@@ -385,7 +409,7 @@ class EntryExecution:
         result = yield from self._execute_transaction((TXN, 0, (), (command,), ()))
         return (OK, result[1], *result[3][0][1:]) if result[0] == OK else result
 
-    def _compact(self, command: Command) -> Result:
+    def _compact(self, command: Command) -> Steps[Result]:
         _, namespace, revision = command
         if namespace != 0 or type(revision) is not int or revision <= 0:
             raise ValueError(f"not a revision of this namespace: {namespace!r}, {revision!r}")
@@ -397,6 +421,7 @@ class EntryExecution:
         self._records.history.compact(revision)
         self.revision_times.compact(revision)
         self.authors.compact(revision)
+        yield from self._records.history.forget_previous(self._leases_and_locks.budget)
         return (OK, revision)
 
     def _in_session(self, command: Command) -> Result:
@@ -455,7 +480,7 @@ class EntryExecution:
     def _drop_accounts(self) -> None:
         """Remove what is left of removed users and namespaces, since a program of a lower level cannot hold it."""
         if freed_revision := self.accounts.counter(FREED_REVISION):
-            self._compact((COMPACT, 0, freed_revision))
+            complete(self._compact((COMPACT, 0, freed_revision)))
         self._sessions.remove_prefix(OWNED_SESSION)
         self._leases_and_locks.leases.owners = digest.DigestedTable()
         self._leases_and_locks.author = None

@@ -6,7 +6,8 @@ a key at an earlier revision is found by going back from one previous record to 
 references.
 
 Compaction removes the oldest slots. Their memory is freed in small portions by :meth:`History.tidy`, which does not
-affect the state or its digest.
+affect the state or its digest. The oldest revision that is left keeps its changes, but not more than a few previous
+values, since these are the state before it.
 """
 
 from __future__ import annotations
@@ -19,11 +20,23 @@ from typing import Any, Final
 
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.read_results import Change
-from raftkv.kvstore.revision_slots import LargeRevision, Previous, Slot, blocks_of, slots_in, stored_revision
-from raftkv.kvstore.work_steps import ShardedDict
+from raftkv.kvstore.revision_slots import (
+    Block,
+    LargeRevision,
+    Previous,
+    Slot,
+    blocks_of,
+    replaced_bytes,
+    slots_in,
+    stored_revision,
+    without_previous,
+    without_value,
+)
+from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget
 
 SEGMENT_REVISIONS: Final = 1024  #: size of a segment, so that freeing one is not a pause
 SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes of log entries, for the size of the history
+KEPT_PREVIOUS_BYTES: Final = 4 * 1024 * 1024  #: if the compact revision has replaced more, it loses these values
 _COMMAND_BYTES: Final = 50  # approximate size of a command without its value
 _STRIDE: Final = 3  # a segment is flat: three elements for each revision
 
@@ -38,12 +51,16 @@ class History:
     :ivar removed: the compacted segments that :meth:`tidy` has yet to free; only for reading.
     """
 
-    __slots__ = ("_firsts", "_segments", "_shared", "_sizes", "_tail", "_tail_bytes", "_tail_first", "note", "removed")
+    __slots__ = (
+        *("_firsts", "_replaced", "_segments", "_shared", "_sizes"),
+        *("_tail", "_tail_bytes", "_tail_first", "note", "removed"),
+    )
 
     def __init__(self) -> None:
         self._segments: deque[list[Any]] = deque()
         self._firsts: list[int] = []  # the first revision of each segment
         self._sizes: deque[int] = deque()
+        self._replaced: deque[int] = deque()  # the size of the previous values in each segment
         self._tail: list[Any] = []
         self._tail_first = 1
         self._tail_bytes = 0
@@ -66,8 +83,28 @@ class History:
         """Approximate size of the log entries that have made these changes."""
         return sum(self._sizes) + self._tail_bytes
 
+    @property
+    def replaced_bytes(self) -> int:
+        """Size of the previous values, in memory or on disk."""
+        return sum(self._replaced) + replaced_bytes(self._tail)
+
+    def last_replacing(self, size_bytes: int) -> int:
+        """Return the last revision from which on the previous values have more than ``size_bytes``; 0 for none."""
+        segments = list(zip(self._firsts, self._segments, self._replaced, strict=True))
+        segments.append((self._tail_first, self._tail, replaced_bytes(self._tail)))
+        for first, segment, size in reversed(segments):
+            if size <= size_bytes:
+                size_bytes -= size
+                continue
+            for place in range(len(segment) - _STRIDE, -1, -_STRIDE):
+                size_bytes -= replaced_bytes(segment[place : place + _STRIDE])
+                if size_bytes < 0:
+                    revision: int = first + place // _STRIDE
+                    return revision
+        return 0
+
     def first_within(self, size_bytes: int) -> int:
-        """Return the oldest revision after which the history has a size of about ``size_bytes`` or less."""
+        """Return the oldest revision from which on the history has a size of about ``size_bytes`` or less."""
         first, left = self._tail_first, size_bytes - self._tail_bytes
         for start, size in zip(reversed(self._firsts), reversed(self._sizes), strict=True):
             left -= size
@@ -85,6 +122,7 @@ class History:
             self._segments.append(self._tail)
             self._firsts.append(self._tail_first)
             self._sizes.append(self._tail_bytes)
+            self._replaced.append(replaced_bytes(self._tail))
             self._begin_tail(self.next_revision, [])
 
     def _begin_tail(self, first_revision: int, tail: list[Any]) -> None:
@@ -122,7 +160,7 @@ class History:
         return previous
 
     def changes(self, revision: int, start: int = 0, limit: int | None = None) -> list[Change]:
-        """Return the changes of a revision, in order.
+        """Return the changes of a revision, in order. Their values may be on disk.
 
         :param start: number of changes to skip.
         :param limit: the largest number of changes to return; ``None`` for all.
@@ -134,7 +172,7 @@ class History:
             slots = () if start or limit == 0 else (segment[place : place + _STRIDE],)
         else:
             slots = islice(slots_in(stored[start * _STRIDE :]) if type(stored) is tuple else stored.slots(start), limit)
-        return [Change(key, record, before if type(before) is tuple else None) for key, record, before in slots]
+        return [Change(key, new, old if type(old) is tuple and old[2] else None) for key, new, old in slots]
 
     def slots_after(self, revision: int) -> Iterator[Slot]:
         """Yield the changes after a revision, up to the one that is the last when the iteration begins."""
@@ -161,12 +199,14 @@ class History:
         while self._segments and (self._firsts[1] if len(self._firsts) > 1 else self._tail_first) <= revision:
             self.removed.append((self._firsts.pop(0), self._segments.popleft()))
             self._sizes.popleft()
+            self._replaced.popleft()
         if self._segments:
             first, segment = self._firsts[0], self._segments[0]
             cut = (revision - first) * _STRIDE
             if cut > 0:
                 self.removed.append((first, segment[:cut]))
                 self._sizes[0] = self._sizes[0] * (len(segment) - cut) // len(segment)
+                self._replaced[0] -= replaced_bytes(segment[:cut])
                 self._segments[0] = segment[cut:]
                 self._firsts[0] = revision
         elif revision > self._tail_first:
@@ -176,6 +216,31 @@ class History:
             self.removed.append((first, tail[:cut]))
             self._begin_tail(revision, tail[cut:])
             self._tail_bytes = left_bytes
+
+    def forget_previous(self, budget: WorkBudget) -> Steps[None]:
+        """Make the previous records of the first revision blank, if they have more than ``KEPT_PREVIOUS_BYTES``."""
+        segment = self._segments[0] if self._segments else self._tail
+        size_bytes = replaced_bytes(segment[:_STRIDE])
+        if size_bytes <= KEPT_PREVIOUS_BYTES:
+            return
+        if self._segments:
+            segment = self._segments[0] = segment.copy()  # a snapshot may be reading the original
+            self._replaced[0] -= size_bytes
+        if type(segment[0]) is LargeRevision:
+            segment[0] = segment[0].copy()
+            segment[0].replaced_bytes = 0
+        for keys in _rewrite(segment, 0, without_previous):
+            yield from budget.spend(keys)
+
+    def drop_values(self, revisions: range, large_bytes: int) -> Iterator[int]:
+        """Replace the large values of some revisions by their lengths; yields about how many keys each step had."""
+
+        def rewritten(block: Block) -> Block:
+            return tuple([without_value(part, large_bytes) for part in block])
+
+        for revision in range(max(revisions.start, self.first_revision), revisions.stop):
+            if revision >= self.first_revision:
+                yield from _rewrite(*self._place(revision), rewritten)
 
     def tidy(self, limit: int, ended: Callable[[bytes, int], None]) -> bool:
         """Free the memory of about ``limit`` removed slots; return whether more are left.
@@ -240,10 +305,31 @@ class History:
                 first -= revisions
                 history._segments.appendleft(segment)
                 history._sizes.appendleft(size_bytes + revisions * _COMMAND_BYTES)
+                history._replaced.appendleft(replaced_bytes(segment))
                 history._firsts.append(first)
         history._firsts.reverse()
         history._begin_tail(next_revision, [])
         return history
+
+
+def _rewrite(segment: list[Any], place: int, rewritten: Callable[[Block], Block]) -> Iterator[int]:
+    """Replace each block of a revision by one with the same keys; yields the work for each one, in keys."""
+    stored = segment[place]
+    if type(stored) is bytes:
+        segment[place : place + _STRIDE] = rewritten(tuple(segment[place : place + _STRIDE]))
+        yield 1
+        return
+    blocks, places = (segment, [place]) if type(stored) is tuple else (stored.blocks, range(len(stored.blocks)))
+    for at in places:
+        work = _work_of(blocks[at])
+        blocks[at] = rewritten(blocks[at])
+        yield work
+
+
+def _work_of(block: Block) -> int:
+    """Return how long it takes to free a block, in keys."""
+    values = [old[0] for old in block[2::_STRIDE] if type(old) is tuple and type(old[0]) is bytes]
+    return len(block) // _STRIDE + sum(map(len, values)) // (16 * BYTES_AS_KEY)
 
 
 def _free_last(segment: list[Any], revision: int, ended: Callable[[bytes, int], None]) -> int:
@@ -263,7 +349,7 @@ def _free_last(segment: list[Any], revision: int, ended: Callable[[bytes, int], 
         for key, record, _ in slots_in(block):
             if record is None:
                 ended(key, revision)
-    return len(block) // _STRIDE or 1
+    return _work_of(block) or 1
 
 
 def _draw(segments: list[tuple[int, list[Any]]]) -> Iterator[tuple[int, Any]]:

@@ -144,6 +144,8 @@ class LeasesAndLocks:
         if deleted == 1:  # as for each key with a time to live
             (key,) = self.leases.unordered_keys(lease)
             self._records.delete((DELETE, 0, key))
+            if self._records.reads_much:
+                yield from self.budget.spend_reads(self._records.read_work)
         elif deleted:
             runs = yield from self.leases.sorted_keys(lease, self.budget)
             yield from self._records.remove_runs(runs, self.budget)

@@ -7,7 +7,8 @@ base. The records are the same before and after, so the state does not depend on
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import chain, filterfalse, islice
 from typing import Final, Protocol
 
@@ -33,10 +34,26 @@ class BaseUnreadable(Fenced):
 
 
 class RecordBase(Protocol):
-    """The records at one index of the log. Reads may raise :exc:`BaseUnreadable`; an ``end`` of ``None`` is no end."""
+    """The records at one index of the log. Reads may raise :exc:`BaseUnreadable`; an ``end`` of ``None`` is no end.
+
+    :ivar revision: of the store at that index.
+    :ivar edges: keys in order, up to which :meth:`count` reads nothing; the first one is ``b""``.
+    :ivar large_bytes: :meth:`value` has the values of this length or more.
+    :ivar read_bytes: how much it has read so far.
+    :ivar has_large_values: whether reading one record may take much longer than usual.
+    """
+
+    revision: int
+    edges: Sequence[bytes]
+    large_bytes: int
+    read_bytes: int
+    has_large_values: bool
 
     def get(self, key: bytes) -> Record | None:
         """Return the record of a key, or ``None``."""
+
+    def value(self, key: bytes, mod_revision: int) -> bytes:
+        """Return a large value of a record that was current at that index, or in the history."""
 
     def run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bool]:
         """Return the first keys of a range in order, at most ``limit``, and whether more may follow."""
@@ -50,8 +67,15 @@ class RecordBase(Protocol):
 class EmptyBase:
     """The base before the first commit."""
 
+    revision = large_bytes = read_bytes = 0
+    edges: Sequence[bytes] = (b"",)
+    has_large_values = False
+
     def get(self, key: bytes) -> Record | None:
         return None
+
+    def value(self, key: bytes, mod_revision: int) -> bytes:
+        raise BaseUnreadable()  # only a discarded store has values on disk and no base
 
     def run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bool]:
         return [], False
@@ -104,7 +128,7 @@ class OverlayLayer(dict[bytes, Record | None]):
             for _ in range(min(limit, len(mapping))):
                 mapping.popitem()
         left = [keys.discard(limit) for keys in self.ordered.values()]
-        return bool(self) or any(left)
+        return bool(self or self.signs) or any(left)
 
 
 class SparseRanges:
@@ -190,6 +214,13 @@ class Overlay:
             del self[key]
         return record
 
+    def undo(self, key: bytes) -> None:
+        """Give a key its record in the base again, after changes that no commit has captured."""
+        for layer in self.layers[: len(self.layers) - self._frozen]:
+            if key in layer:
+                record = layer.pop(key)
+                layer.size_bytes -= len(key) + _CHANGE_BYTES + (len(record[0]) if record else 0)
+
     def base_keys(self, payload: bytes) -> list[bytes]:
         """Return the keys that the simple commands of an entry will read from the base."""
         try:
@@ -254,6 +285,8 @@ class Overlay:
                 yield keys
             if edge is not None:
                 start, end = (start, edge) if reverse else (edge + b"\x00", end)
+                if not keys and self.base.has_large_values:
+                    start, end = self._without_deleted(start, end, reverse=reverse)
             elif low != start:
                 end = low
             elif high is not None and high != end:
@@ -261,6 +294,14 @@ class Overlay:
             else:
                 return
             limit = min(8 * limit, _LONGEST_RUN_KEYS)
+
+    def _without_deleted(self, start: bytes, end: bytes | None, *, reverse: bool) -> tuple[bytes, bytes | None]:
+        """Shorten a range by its first blocks without present keys, since the base would read their values."""
+        edges, rank = self.base.edges, partial(self.count, b"")
+        if not reverse:
+            return max(start, edges[bisect_right(edges, rank(start), key=rank) - 1]), end
+        place = bisect_left(edges, rank(end), key=rank)
+        return start, edges[place] if place < len(edges) and (end is None or edges[place] < end) else end
 
     def _run(self, start: bytes, end: bytes | None, limit: int, *, reverse: bool) -> tuple[list[bytes], bytes | None]:
         """Return the first keys of a range, and the key up to which they are complete; ``None`` if they are all."""
@@ -310,13 +351,13 @@ class Overlay:
         lower, upper = self.frozen_layers()[-2:]
         if upper and len(lower) + len(upper) > _LAYER_KEYS:
             return False
-        for _ in range(min(limit, len(upper))):
-            key, record = upper.popitem()
-            lower[key] = record
+        moved = [upper.popitem() for _ in range(min(limit, len(upper)))]
+        lower.update(moved)
+        for key in [key for key, _ in moved] or [*islice(reversed(upper.signs), limit)]:  # undo() leaves signs
             if sign := upper.signs.get(key):
                 upper.count_key(key, -sign)
                 lower.count_key(key, sign)
-        if not upper:
+        if not upper and not upper.signs:
             lower.size_bytes += self.layers.pop(-self._frozen).size_bytes
             self._frozen -= 1
         return True
@@ -325,6 +366,7 @@ class Overlay:
         """Replace the base and the frozen layers by a base with both; return what has to be discarded."""
         unused: list[OverlayLayer | OrderedKeys] = [*self.frozen_layers()]
         del self.layers[-self._frozen :]
+        base.read_bytes += self.base.read_bytes
         self.base, self._frozen = base, 0
         if self._sparse.edges and not any(layer.ordered[-1].count(b"", None) >= _SWEEP_KEYS for layer in self.layers):
             unused.append(self._sparse.keys)

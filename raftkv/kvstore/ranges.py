@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import accumulate, islice
 from operator import add, itemgetter
 from typing import NamedTuple
@@ -18,10 +18,11 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import prefix_end
 from raftkv.kvstore.read_results import RangePage
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.revision_slots import Slot
+from raftkv.kvstore.revision_slots import Slot, value_bytes
 
 Item = tuple[bytes, Record]
 
+_FEW_KEYS = 8  # are read quickly, whatever their values
 _AFTER = b"\x00"  # appended to a key, it gives the next possible key
 
 
@@ -30,7 +31,7 @@ def items(
 ) -> Iterator[tuple[bytes, Record]]:
     """Yield the keys and records of a range, in order, at a revision that was not compacted.
 
-    Except at revision 0, nothing may change until all are read.
+    Except at revision 0, nothing may change until all are read. Values of the history may be on disk.
 
     :param revision: 0 for the current state, with the changes of the current transaction.
     """
@@ -51,7 +52,7 @@ def _looks(
     if records.tombstones.size:
         keys = heapq.merge(keys, records.tombstones.keys(start, end, reverse=reverse), reverse=reverse)
     for key in keys:
-        yield key, records.get_at(key, revision)
+        yield key, records.find_at(key, revision)
 
 
 def page(
@@ -64,28 +65,40 @@ def page(
     reverse: bool = False,
     max_bytes: int | None = None,
     max_looks: int | None = None,
+    with_values: bool = True,
 ) -> RangePage:
     """Return the first ``limit`` records of a range, or fewer if keys and values reach ``max_bytes``.
 
     :param max_looks: the largest number of keys to check, whether they existed at the revision or not; ``None`` for no
-        limit.
+        limit. Large records that are read from the disk count as several.
+    :param with_values: whether to read the values of the history that are on disk.
     """
     if not revision:
         return _current_page(records, start, end, min(limit, max_looks or limit), reverse, max_bytes)
     found: list[tuple[bytes, Record]] = []
     size_bytes = 0
-    last = b""
+    last, is_over = b"", _meter(records, max_looks)
     for looks, (key, record) in enumerate(_looks(records, start, end, revision, reverse=reverse)):
-        if looks == max_looks:
+        if looks == max_looks or (is_over and looks and is_over()):
             return RangePage(found, [], last if reverse else key)
         if record is not None:
             if len(found) >= limit or (max_bytes is not None and size_bytes >= max_bytes):
                 # Not the last checked key: which deleted keys remain in memory differs between nodes (B33).
                 return RangePage(found, [], found[-1][0] if reverse else key)
+            if type(record[0]) is not bytes and with_values:
+                record = records.with_value(key, record)
             found.append((key, record))
-            size_bytes += len(key) + len(record[0])
+            size_bytes += len(key) + (len(record[0]) if with_values else 0)
         last = key
     return RangePage(found, [], None)
+
+
+def _meter(records: Records, max_looks: int | None) -> Callable[[], bool] | None:
+    """Return a function that returns whether the reads since this call took as long as ``max_looks`` keys."""
+    if max_looks is None or not records.reads_much:
+        return None
+    end = records.read_work + max_looks
+    return lambda: records.read_work >= end
 
 
 def _current_page(
@@ -94,16 +107,18 @@ def _current_page(
     """Return a page of the current state. For speed, built-in functions do the work for each record."""
     found: list[Item] = []
     for run in records.runs(start, end, reverse=reverse):
-        keys = run[: limit - len(found)]
-        values = records.get_all(keys)
-        if bytes_left is not None:
-            sizes = list(map(add, map(len, keys), map(len, map(itemgetter(0), values))))
-            if (size_bytes := sum(sizes)) >= bytes_left:
-                del keys[bisect_left(list(accumulate(sizes, initial=0)), bytes_left) :]
-            bytes_left -= size_bytes
-        found += zip(keys, values, strict=False)
-        if len(keys) < len(run):
-            return RangePage(found, [], found[-1][0] if reverse else run[len(keys)])
+        before = len(found)
+        for keys, values in records.portions(run[: limit - before]):
+            if bytes_left is not None:
+                sizes = list(map(add, map(len, keys), map(len, map(itemgetter(0), values))))
+                if (size_bytes := sum(sizes)) >= bytes_left:
+                    del keys[bisect_left(list(accumulate(sizes, initial=0)), bytes_left) :]
+                bytes_left -= size_bytes
+            found += zip(keys, values, strict=False)
+            if bytes_left is not None and bytes_left <= 0:
+                break
+        if len(found) - before < len(run):
+            return RangePage(found, [], found[-1][0] if reverse else run[len(found) - before])
     return RangePage(found, [], None)
 
 
@@ -190,10 +205,11 @@ def folder_page(
     folders: list[bytes] = []
     low, high = start, end
     size_bytes = looks = 0
+    is_over = _meter(records, max_looks)
     while True:
         folder = None
         for key, record in _looks(records, low, high, revision, reverse=reverse):
-            if looks == max_looks:
+            if looks == max_looks or (is_over and looks and is_over()):
                 return RangePage(found, folders, key + _AFTER if reverse else key)
             looks += 1
             if record is None:
@@ -201,11 +217,11 @@ def folder_page(
             folder = _folder_of(key, prefix, delimiter)
             if len(found) + len(folders) >= limit or (max_bytes is not None and size_bytes >= max_bytes):
                 return RangePage(found, folders, key + _AFTER if reverse else key)
-            size_bytes += len(folder or key) + (0 if folder else len(record[0]))
+            size_bytes += len(folder or key) + (0 if folder else value_bytes(record))
             if folder is not None:
                 folders.append(folder)
                 break
-            found.append((key, record))
+            found.append((key, records.with_value(key, record)))
         if folder is None:
             return RangePage(found, folders, None)
         if reverse:
@@ -242,7 +258,8 @@ def quick_count(
     if not revision or revision >= records.revision + records.is_open:
         return present
     looks = present + records.tombstones.count(start, end)
-    if looks < records.revision - revision:
+    # Checking a current key reads its value, and the changes are in memory.
+    if looks < records.revision - revision and (present <= _FEW_KEYS or not records.reads_much):
         if max_looks is not None and looks > max_looks:
             return None
         return sum(1 for _ in items(records, start, end, revision, reverse=False))

@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import (
     ANY,
     EXISTS,
     KEEP_LEASE,
+    MAX_BIN_BYTES,
     NO_LEASE,
     OK,
     PRECONDITION_FAILED,
@@ -45,14 +46,13 @@ from raftkv.kvstore.revision_slots import (
     sorted_blocks,
     stored_revision,
 )
-from raftkv.kvstore.work_steps import ShardedDict, Steps, WorkBudget
+from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget
 
 _TOKEN_OFFSET = digest.TOKEN_OFFSET
 _MODIFIED = digest.MODIFIED
 _VERSION = digest.VERSION
 _CREATED_NOW = digest.CREATED + digest.MODIFIED  # of a new record, whose two revisions are equal
 _BULK_KEYS = 3  # fewer are deleted faster one by one
-_BYTES_AS_KEY = 8192  # the checksum of so many bytes takes about as long as deleting a key
 
 
 class _ByKey(dict[bytes, Record]):
@@ -75,11 +75,12 @@ class Records:
     :ivar tombstones: the deleted keys.
     :ivar open_slots: the latest changes of the open revision; callers append those of :meth:`change` and
         :meth:`remove`.
+    :ivar large_bytes: the history may leave values of this length or more on disk; without an engine, there are none.
     """
 
     __slots__ = (
         *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "_usage"),
-        *("_open_blocks", "_open_growth", "tombstones", "history", "open_slots", "revision", "weight"),
+        *("_open_blocks", "_open_growth", "tombstones", "history", "large_bytes", "open_slots", "revision", "weight"),
     )
 
     def __init__(self, leases: Leases) -> None:
@@ -90,6 +91,7 @@ class Records:
         self.revision = 0
         self.weight = 0
         self.history = History()
+        self.large_bytes = MAX_BIN_BYTES
         self.open_slots: list[Slot] = []
         self._open_blocks = LargeRevision()  # the earlier changes of the open revision, if there are many
         self._open_growth = (0, 0)  # keys and bytes that these blocks add
@@ -115,6 +117,29 @@ class Records:
 
     def get_at(self, key: bytes, revision: int) -> Record | None:
         """Return the record of a key at an earlier revision that was not compacted, or ``None``."""
+        record = self.find_at(key, revision)
+        return record and self.with_value(key, record)
+
+    def with_value(self, key: bytes, record: Record) -> Record:
+        """Return a record of the history with its value, which may be on disk."""
+        return record
+
+    def _for_history(self, old: Record) -> Record:
+        """Return what the history keeps of a current record with a large value, which is being replaced."""
+        return old
+
+    @property
+    def read_work(self) -> int:
+        """The bytes that were read from the disk so far, as a number of keys that take as long."""
+        return 0
+
+    @property
+    def reads_much(self) -> bool:
+        """Whether reading one record may take much longer than usual."""
+        return False
+
+    def find_at(self, key: bytes, revision: int) -> Record | None:
+        """Return the same as :meth:`get_at`, except that the value may be on disk."""
         found: Previous = self._by_key.get(key) or self.tombstones.revisions.get(key)
         while found is not None:
             if isinstance(found, int):
@@ -134,9 +159,9 @@ class Records:
         """Yield the same keys as lists. The range may change between two lists."""
         return self._keys.runs_back(start, end) if reverse else self._keys.runs(start, end)
 
-    def get_all(self, keys: Iterable[bytes]) -> list[Record]:
-        """Return the records of existing keys."""
-        return cast("list[Record]", list(map(self._by_key.get, keys)))
+    def portions(self, keys: list[bytes]) -> Iterator[tuple[list[bytes], list[Record]]]:
+        """Yield existing keys with their records, in portions that are read quickly and fit into memory."""
+        yield keys, cast("list[Record]", list(map(self._by_key.get, keys)))
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return the number of keys in a range."""
@@ -181,7 +206,7 @@ class Records:
             if mod_revision <= self._captured_revision and key >= self._frontier:
                 self._preserved[key] = old
             record = self._by_key[key] = (value, create_revision, revision, version + 1, 0)
-            self.history.note((key, record, old))
+            self.history.note((key, record, old if len(old_value) < self.large_bytes else self._for_history(old)))
             if lease:
                 self._leases.detach(lease, key)
                 self._leases.remove_without_key()
@@ -276,6 +301,8 @@ class Records:
                 self._preserve(key, old)
             if old[4]:
                 self._leases.detach(old[4], key)
+            if len(old[0]) >= self.large_bytes:
+                before = self._for_history(old)
         self._by_key[key] = record
         if record[4]:
             self._leases.attach(record[4], key)
@@ -302,7 +329,7 @@ class Records:
         self.weight -= token * digest.weight(old)
         if old[4]:
             self._leases.detach(old[4], key)
-        return (key, None, old)
+        return (key, None, old if len(old[0]) < self.large_bytes else self._for_history(old))
 
     def commit(self, slots: list[Slot]) -> int:
         """Complete the next revision with the changes that :meth:`change` and :meth:`remove` have returned, and return
@@ -350,18 +377,18 @@ class Records:
         count, size = 0, budget.portion_keys
         for run in runs:
             for start in range(0, len(run), size):
-                keys = run[start : start + size]
-                olds = self.get_all(keys)
-                if check is not None:
-                    check(keys, olds)
-                self._remove_portion(keys, olds)
-                if len(self.open_slots) >= max(size, 2):
-                    self._seal_open_slots()
-                count += len(keys)
-                yield from budget.spend(len(keys) + sum(map(len, map(itemgetter(0), olds))) // _BYTES_AS_KEY)
+                for keys, olds in self.portions(run[start : start + size]):
+                    if check is not None:
+                        check(keys, olds)
+                    size_bytes = sum(map(len, map(itemgetter(0), olds)))
+                    self._remove_portion(keys, olds, size_bytes)
+                    if len(self.open_slots) >= max(size, 2):
+                        self._seal_open_slots()
+                    count += len(keys)
+                    yield from budget.spend(len(keys) + size_bytes // BYTES_AS_KEY)
         return count
 
-    def _remove_portion(self, keys: list[bytes], olds: list[Record]) -> None:
+    def _remove_portion(self, keys: list[bytes], olds: list[Record], size_bytes: int) -> None:
         """Do the same as :meth:`remove` for each key, in about half the time."""
         if len(keys) < _BULK_KEYS:
             self.open_slots += filter(None, map(self.remove, keys))
@@ -378,6 +405,8 @@ class Records:
         self._keys.remove_sorted(keys)
         self.tombstones.add_sorted(keys, self.revision + 1)
         self.weight -= digest.records_sum(keys, olds)
+        if size_bytes >= (large_bytes := self.large_bytes):
+            olds = [old if len(old[0]) < large_bytes else self._for_history(old) for old in olds]
         self.open_slots += zip(keys, repeat(None), olds)
 
     def _seal_open_slots(self) -> None:
@@ -400,41 +429,44 @@ class Records:
 
     def revert_open(self, budget: WorkBudget) -> Steps[None]:
         """Undo the changes of the open revision."""
-        self._revert(self.open_slots)
-        self.open_slots.clear()
-        while self._open_blocks.blocks:
-            slots = list(slots_in(self._open_blocks.pop()))
-            self._revert(slots)
-            keys, size_bytes = growth_of(slots)
-            self._open_growth = (self._open_growth[0] - keys, self._open_growth[1] - size_bytes)
-            yield from budget.spend(len(slots) + abs(size_bytes) // _BYTES_AS_KEY)
+        slots = self.open_slots
+        while slots or self._open_blocks.blocks:
+            if not slots:
+                slots += slots_in(self._open_blocks.pop())
+                keys, size_bytes = growth_of(slots)
+                self._open_growth = (self._open_growth[0] - keys, self._open_growth[1] - size_bytes)
+            slot = slots.pop()
+            self._revert(*slot)
+            yield from budget.spend(1 + abs(growth_of([slot])[1]) // BYTES_AS_KEY)
         yield from self._leases.remove_many_without_key(budget)
 
-    def _revert(self, slots: Sequence[Slot]) -> None:
-        for key, record, before in reversed(slots):
-            token = digest.token(key)
-            old = before if type(before) is tuple else None
-            if self._usage is not None:
-                self._usage.change(key, record, old)
-            if record is not None:
-                self.weight -= token * digest.weight(record)
-                if record[4]:
-                    self._leases.detach(record[4], key)
-            if record is None and old is not None:
-                self._keys.add(key)
-            elif record is not None and old is None:
-                self._keys.remove(key)
-            if old is not None:
-                self.weight += token * digest.weight(old)
-                self._by_key[key] = old
-                if old[4]:
-                    self._leases.attach(old[4], key)
-            else:
-                del self._by_key[key]
-            if record is None:
-                self.tombstones.remove(key)
-            elif type(before) is int:
-                self.tombstones.add(key, before)
+    def _revert(self, key: bytes, record: Record | None, before: Previous) -> None:
+        token = digest.token(key)
+        old = self.with_value(key, before) if type(before) is tuple else None
+        if self._usage is not None:
+            self._usage.change(key, record, old)
+        if record is not None:
+            self.weight -= token * digest.weight(record)
+            if record[4]:
+                self._leases.detach(record[4], key)
+        if record is None and old is not None:
+            self._keys.add(key)
+        elif record is not None and old is None:
+            self._keys.remove(key)
+        if old is not None:
+            self.weight += token * digest.weight(old)
+            self._put_back(key, old)
+            if old[4]:
+                self._leases.attach(old[4], key)
+        else:
+            del self._by_key[key]
+        if record is None:
+            self.tombstones.remove(key)
+        elif type(before) is int:
+            self.tombstones.add(key, before)
+
+    def _put_back(self, key: bytes, old: Record) -> None:
+        self._by_key[key] = old
 
     def _preserve(self, key: bytes, old: Record) -> None:
         if old[2] <= self._captured_revision and key >= self._frontier:
@@ -457,6 +489,10 @@ class Records:
         self._captured_revision = self.revision
         self._frontier = b""
         return self._draw(self._keys.share())
+
+    def capture_history(self) -> Iterator[tuple[int, Slot | None]]:
+        """Return :meth:`History.capture`, with the previous values."""
+        return self.history.capture()
 
     def _draw(self, blocks: Iterator[list[bytes]]) -> Iterator[tuple[bytes, Record]]:
         live, revision = self._by_key, self._captured_revision

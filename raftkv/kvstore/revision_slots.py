@@ -2,12 +2,16 @@
 
 Several changes form a block: a flat tuple with three elements for each one. The garbage collector stops tracking such
 tuples. A large revision has many blocks, so that it is searched, shared with a snapshot and freed without a pause.
+
+With a storage engine, a record in a slot may have the length of a large value in place of the value, see
+``docs/decisions/previous-values.md``.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
 from itertools import chain, compress, count, islice, pairwise
 from operator import ge
 from typing import Any
@@ -22,6 +26,43 @@ Previous = Record | int | None
 Slot = tuple[bytes, Record | None, Previous]
 
 Block = tuple[Any, ...]
+
+
+def value_bytes(record: tuple[Any, ...]) -> int:
+    """Return the length of a record's value, also if that is on disk."""
+    value: bytes | int = record[0]
+    return value if isinstance(value, int) else len(value)
+
+
+def is_on_disk(state: Previous) -> bool:
+    """Return whether a part of a slot is a record without its value."""
+    return type(state) is tuple and type(state[0]) is not bytes
+
+
+def without_value(state: Any, large_bytes: int) -> Any:
+    """Return a part of a slot; if it is a record with a large value, with the length in place of the value."""
+    if type(state) is tuple and type(value := state[0]) is bytes and len(value) >= large_bytes:
+        return (len(value), *state[1:])
+    return state
+
+
+def without_previous(block: Block) -> Block:
+    """Return a block whose previous records are blank: they have no value, and the mod revision 0.
+
+    They keep the fields that readers of a snapshot compare with the new record.
+    """
+    parts = list(block)
+    parts[2::3] = [(b"", old[1], 0, old[3], 0) if type(old) is tuple else old for old in block[2::3]]
+    return tuple(parts)
+
+
+def replaced_bytes(parts: Sequence[Any]) -> int:
+    """Return the size of the previous values in a block, or in a segment of the history."""
+    values = [old[0] for old in parts[2::3] if type(old) is tuple]
+    size_bytes: int = sum([value if type(value) is int else len(value) for value in values])
+    for stored in [stored for stored in parts[::3] if type(stored) is not bytes]:
+        size_bytes += stored.replaced_bytes if type(stored) is LargeRevision else replaced_bytes(stored)
+    return size_bytes
 
 
 def slots_in(parts: Iterable[Any]) -> Iterator[Slot]:
@@ -39,17 +80,19 @@ def sorted_blocks(slots: Sequence[Slot]) -> list[Block]:
 
 
 class LargeRevision:
-    """The slots of a revision in sorted blocks. It does not change after it was added to the history.
+    """The slots of a revision in sorted blocks. Its keys do not change after it was added to the history.
 
     Ranges and leases delete their keys in order, so the blocks form a few ascending runs, which are bisected.
 
     :ivar blocks: only for reading.
+    :ivar replaced_bytes: size of the previous values.
     """
 
-    __slots__ = ("_firsts", "_offsets", "_runs", "blocks")
+    __slots__ = ("_firsts", "_offsets", "_runs", "blocks", "replaced_bytes")
 
     def __init__(self, blocks: Iterable[Block] = ()) -> None:
         self.blocks: list[Block] = []
+        self.replaced_bytes = 0
         self._firsts: list[bytes] = []  # the first key of each block
         self._offsets = [0]  # number of slots before each block, and of all slots
         self._runs: list[range] = []  # of blocks, the longest first; empty until the next search
@@ -62,6 +105,7 @@ class LargeRevision:
         """Append blocks of :func:`sorted_blocks`."""
         for block in blocks:
             self.blocks.append(block)
+            self.replaced_bytes += replaced_bytes(block)
             self._firsts.append(block[0])
             self._offsets.append(self._offsets[-1] + len(block) // 3)
         self._runs = []
@@ -70,7 +114,14 @@ class LargeRevision:
         """Remove the last block, and return it."""
         del self._firsts[-1], self._offsets[-1]
         self._runs = []
+        self.replaced_bytes -= replaced_bytes(self.blocks[-1])
         return self.blocks.pop()
+
+    def copy(self) -> LargeRevision:
+        """Return a revision whose blocks can be replaced without an effect on this one."""
+        twin = copy(self)
+        twin.blocks = self.blocks.copy()
+        return twin
 
     def slots(self, start: int = 0) -> Iterator[Slot]:
         """Yield the slots in order, except the first ``start``."""
@@ -117,5 +168,5 @@ def growth_of(slots: Iterable[Slot]) -> tuple[int, int]:
             size_bytes += len(key) + len(new[0])
         if type(old) is tuple:
             keys -= 1
-            size_bytes -= len(key) + len(old[0])
+            size_bytes -= len(key) + value_bytes(old)
     return keys, size_bytes

@@ -13,7 +13,7 @@ from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeade
 from raftkv.kvstore import ranges
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
-from raftkv.kvstore.commands import Command, Result
+from raftkv.kvstore.commands import MAX_RANGE_BYTES, Command, Result
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.entry_execution import EntryExecution
 from raftkv.kvstore.history import RevisionTimes
@@ -26,7 +26,7 @@ from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import SnapshotHeader, SnapshotView, account_tables
 from raftkv.kvstore.transactions import TransactionExecution, check_scans
-from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget
+from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget, complete
 
 if TYPE_CHECKING:
     from raftkv.config import Limits
@@ -83,8 +83,7 @@ class Store:
             step of the previous entry.
         """
         if step_keys:
-            budget = self._leases_and_locks.budget
-            budget.left = budget.step_keys = step_keys
+            self._leases_and_locks.budget.begin_step(step_keys)
         return self._state.begin(index, payload)
 
     def resume(self) -> list[Result] | None:
@@ -231,7 +230,7 @@ class Store:
         """
         place: bytes | None = start
         while place is not None and limit > 0 and end != b"":
-            items, _, place = self.page(place, end or b"", min(limit, PORTION_KEYS))
+            items, _, place = self.page(place, end or b"", min(limit, PORTION_KEYS), max_bytes=MAX_RANGE_BYTES)
             for key, _ in items:
                 if record := self.get(key):
                     limit -= 1
@@ -249,6 +248,7 @@ class Store:
         delimiter: bytes = b"",
         max_bytes: int | None = None,
         max_looks: int | None = None,
+        with_values: bool = True,
     ) -> RangePage:
         """Return the first records of a range, in about a microsecond for each.
 
@@ -260,6 +260,7 @@ class Store:
         :param delimiter: return keys with this delimiter after ``prefix`` as one folder; ``b""`` for no folders.
         :param max_bytes: end the page when keys, values and folders have this size.
         :param max_looks: end the page, even if it is empty, after checking so many keys.
+        :param with_values: false to count the keys of an earlier revision without folders; values may then be missing.
         :raises Compacted: the revision was compacted; likewise :exc:`FutureRevision`.
         """
         revision = self._revision_to_read(revision)
@@ -285,6 +286,7 @@ class Store:
             reverse=reverse,
             max_bytes=max_bytes,
             max_looks=max_looks,
+            with_values=with_values,
         )
 
     def count(self, start: bytes, end: bytes | None, revision: int = 0) -> int:
@@ -370,20 +372,29 @@ class Store:
         """
         if from_revision < self._state.compact_revision:
             raise Compacted(self._state.compact_revision)
-        history = self._records.history
         stop = min(from_revision + limit, self._records.revision + 1)
-        return [(revision, history.changes(revision)) for revision in range(from_revision, stop)]
+        return [(revision, self.changes_of(revision, 0, None)) for revision in range(from_revision, stop)]
 
-    def changes_of(self, revision: int, start: int, limit: int) -> list[Change]:
+    def changes_of(self, revision: int, start: int, limit: int | None, *, with_values: bool = True) -> list[Change]:
         """Return up to ``limit`` changes of one revision, in order; for revisions with many changes.
 
         :param revision: from 1 to the current one.
         :param start: number of changes to skip.
+        :param with_values: whether to read the values that are on disk; :meth:`with_values` can do that later.
         :raises Compacted: that revision was compacted.
         """
         if revision < max(self._state.compact_revision, 1):
             raise Compacted(self._state.compact_revision)
-        return self._records.history.changes(revision, start, limit)
+        changes = self._records.history.changes(revision, start, limit)
+        return [*map(self.with_values, changes)] if with_values else changes
+
+    def with_values(self, change: Change) -> Change:
+        """Return a change that was not compacted with its values; the same object if none is on disk."""
+        key, record, previous = change
+        if (record is None or type(record[0]) is bytes) and (previous is None or type(previous[0]) is bytes):
+            return change
+        read = self._records.with_value
+        return Change(key, record and read(key, record), previous and read(key, previous))
 
     def revision_at(self, cluster_time_ms: int) -> int:
         """Return the last revision that is known to have existed at a cluster time; 0 for none."""
@@ -404,9 +415,18 @@ class Store:
         """Approximate size of the log entries of these revisions."""
         return self._records.history.size_bytes
 
+    @property
+    def replaced_bytes(self) -> int:
+        """Size of the values that these revisions have deleted or overwritten, in memory or on disk."""
+        return self._records.history.replaced_bytes
+
     def first_within(self, size_bytes: int) -> int:
         """Return the oldest revision after which the log entries have a total size of about ``size_bytes`` or less."""
-        return min(self._records.history.first_within(size_bytes), self._records.revision)
+        return max(min(self._records.history.first_within(size_bytes), self._records.revision) - 1, 0)
+
+    def last_replacing(self, size_bytes: int) -> int:
+        """Return the last revision from which on :attr:`replaced_bytes` exceeds ``size_bytes``; 0 for none."""
+        return self._records.history.last_replacing(size_bytes)
 
     # -- leases and locks ----------------------------------------------------------------------------------------
 
@@ -533,7 +553,7 @@ class Store:
         self._capture = SnapshotView(
             header=header,
             records=self._records.capture() if with_records else iter(()),
-            history=self._records.history.capture() if with_records else iter(()),
+            history=self._records.capture_history() if with_records else iter(()),
             leases=leases_and_locks.leases.capture(),
             tickets=leases_and_locks.locks.capture(),
             marks=self._state.revision_times.marks(),
@@ -581,6 +601,7 @@ class Store:
         """Return a store with the parts of a snapshot, which :mod:`raftkv.kvstore.store_restorer` has checked."""
         store = cls()
         records.revision = header.revision
+        complete(records.history.forget_previous(WorkBudget()))  # revision ad3ab6f has saved them
         leases_and_locks = LeasesAndLocks(records=records, leases=leases, locks=locks, last_number=header.last_number)
         store._start(records, leases_and_locks, sessions)
         store._state.revision_times = revision_times

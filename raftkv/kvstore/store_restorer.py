@@ -14,11 +14,20 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
-from raftkv.kvstore.history import SEGMENT_REVISIONS, History, RevisionTimes
+from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History, RevisionTimes
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.revision_slots import Block, LargeRevision, Previous, Slot, sorted_blocks, stored_revision
+from raftkv.kvstore.revision_slots import (
+    Block,
+    LargeRevision,
+    Previous,
+    Slot,
+    sorted_blocks,
+    stored_revision,
+    value_bytes,
+    without_value,
+)
 from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import (
     ACCOUNTS,
@@ -214,6 +223,7 @@ class HistoryRestorer:
         :raises ValueError: they do not follow the previous ones; likewise :exc:`TypeError`.
         """
         slots, segment, expected, oldest = self._slots, self._segment, self._expected, self._oldest
+        large_bytes = self._records.large_bytes
         for change in changes:
             revision = change[0]
             if revision != self._current or not slots or len(change) == 1:
@@ -224,7 +234,7 @@ class HistoryRestorer:
                     segment.append(slots.pop())
                 else:
                     self._end_revision()
-                if len(segment) >= SEGMENT_REVISIONS:
+                if len(segment) >= SEGMENT_REVISIONS or self._segment_bytes >= SEGMENT_BYTES:
                     self._end_segment()
                 if len(change) == 1:
                     segment.append(stored_revision(()))
@@ -237,7 +247,12 @@ class HistoryRestorer:
             if record is None:
                 self._check_deletion(revision, key, since, deleted)
             else:
-                self._segment_bytes += len(record[0])
+                size_bytes = value_bytes(record)
+                self._segment_bytes += size_bytes
+                if size_bytes >= large_bytes:
+                    record = without_value(record, large_bytes)
+            if type(previous) is tuple and len(previous[0]) >= large_bytes:
+                previous = without_value(previous, large_bytes)
             if previous is not None or record is None or record[3] != 1:
                 if not _can_precede(previous, record, revision):
                     raise ValueError(f"before revision {revision}, {key!r} cannot have been {previous!r}")

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore import ranges
@@ -38,6 +38,7 @@ from raftkv.kvstore.commands import (
     KEYS_ONLY,
     LEASE_NOT_FOUND,
     LESS,
+    MAX_BIN_BYTES,
     MAX_DEPTH,
     MAX_RANGE_BYTES,
     MAX_READ_BYTES,
@@ -65,6 +66,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import OF_KEY
 from raftkv.kvstore.ranges import Item
 from raftkv.kvstore.records import Records
+from raftkv.kvstore.revision_slots import is_on_disk, without_value
 from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 if TYPE_CHECKING:
@@ -159,6 +161,8 @@ class TransactionExecution:
         operations = success if succeeded else failure
         results: list[Result] = []
         for operation in operations:
+            if self._records.reads_much:
+                yield from self._spend_reads()
             code = operation[0]
             if operation[1] != 0:
                 raise ValueError(f"unknown namespace {operation[1]!r}")
@@ -179,6 +183,9 @@ class TransactionExecution:
                 results.append(self._carry_out(operation))
         return succeeded, tuple(results)
 
+    def _spend_reads(self) -> Steps[None]:
+        return self._budget.spend_reads(self._records.read_work)
+
     # -- conditions ----------------------------------------------------------------------------------------------
 
     def _succeeds(self, command: Command, depth: int) -> Steps[bool]:
@@ -189,6 +196,8 @@ class TransactionExecution:
         for target, operator, key, end, operand in compares:  # all of them: a malformed one is always an error
             if type(target) is not int or not TARGET_VALUE <= target <= TARGET_LEASE:
                 raise ValueError(f"unknown target {target!r}")
+            if self._records.reads_much:
+                yield from self._spend_reads()
             if end is not None:
                 succeeds &= yield from self._holds_in_range(target, operator, key, end, operand)
             elif record := self._record(key, self._revision):
@@ -321,6 +330,7 @@ class TransactionExecution:
                 max_looks=size,
             )
             budget.left -= size
+            budget.note_reads(self._records.read_work)
             yield items
             if place is None:
                 return
@@ -339,7 +349,7 @@ class TransactionExecution:
             most = MAX_READ_BYTES // RECORD_BYTES if self._is_logged else count
             selection, wanted = ranges.Selection(*order), min(limit or most, most) + 1
             portions = yield from self._select(start, end, revision, selection, wanted, reverse=bool(flags & REVERSE))
-            found, has_more = yield from self._complete_range(portions, limit, flags)
+            found, has_more = yield from self._complete_range(portions, revision, limit, flags)
             return (RANGE, tuple(found), count, has_more)
         found, place = yield from self._page(start, end, revision, limit, reverse=bool(flags & REVERSE))
         items = [(key, (b"", *record[1:])) for key, record in found] if flags & KEYS_ONLY else found
@@ -350,6 +360,7 @@ class TransactionExecution:
         records, budget = self._records, self._budget
         looks = budget.portion_keys if 0 < revision < records.revision + records.is_open else 0
         count = ranges.quick_count(records, start, end or None, revision, max_looks=looks)
+        budget.note_reads(records.read_work)
         yield from budget.spend(_COUNT_KEYS + looks + (count or 0) // _COUNTED_AS_KEY)
         if count is None and (self._is_logged or not records.is_open):  # another command's open revision may change
             count = yield from self._count_by_changes(start, end or None, revision)
@@ -400,15 +411,18 @@ class TransactionExecution:
             portions = ([item for item in portion if selection.has(item[1])] for portion in portions)
         if sort_by == BY_KEY:
             return portions
+        large_bytes = MAX_BIN_BYTES if sort_by == TARGET_VALUE else self._records.large_bytes
         sorter = ranges.RecordSorter(sort_by, wanted, reverse=reverse)
         for portion in portions:
-            sorter.add(portion)
+            sorter.add([(key, without_value(each, large_bytes)) for key, each in portion])
             yield from budget.spend(1)
             for moved in sorter.trim(budget.portion_keys):
                 yield from budget.spend(moved)
         return sorter.portions(budget.portion_keys)
 
-    def _complete_range(self, portions: Iterator[list[Item]], limit: int, flags: int) -> Steps[tuple[list[Item], bool]]:
+    def _complete_range(
+        self, portions: Iterator[list[Item]], revision: int, limit: int, flags: int
+    ) -> Steps[tuple[list[Item], bool]]:
         found: list[Item] = []
         for portion in portions:
             yield from self._budget.spend(len(portion))
@@ -416,6 +430,9 @@ class TransactionExecution:
                 if limit and len(found) == limit:
                     return found, True
                 shown = (b"", *record[1:]) if flags & KEYS_ONLY else record
+                if is_on_disk(shown):  # sorting has left the value out
+                    yield from self._spend_reads()
+                    shown = cast(Record, self._record(key, revision))
                 self._count_read(len(key) + len(shown[0]) + RECORD_BYTES)
                 found.append((key, shown))
         return found, False

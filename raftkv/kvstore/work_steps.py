@@ -15,31 +15,51 @@ Steps = Generator[None, None, _T]  #: yields between two steps, and returns the 
 
 STEP_KEYS: Final = 1024  #: keys that are read or deleted in one step: a few milliseconds
 PORTION_KEYS: Final = 256  #: keys that are handled together, between two checks of the budget
+BYTES_AS_KEY: Final = 4096  #: reading so many bytes, or computing their checksum, takes about as long as a key
 _SHARDS: Final = 64
 
 
 class WorkBudget:
     """The work that is left in the current step, in keys.
 
-    :ivar left: assign :attr:`step_keys` to begin a step.
+    :ivar left: may be negative.
     """
 
-    __slots__ = ("left", "step_keys")
+    __slots__ = ("_read_work", "left", "step_keys")
 
     def __init__(self, step_keys: int = STEP_KEYS) -> None:
         self.left = self.step_keys = step_keys
+        self._read_work: int | None = None
 
     @property
     def portion_keys(self) -> int:
         """How many keys to handle together."""
         return min(self.step_keys, PORTION_KEYS)
 
+    def begin_step(self, step_keys: int) -> None:
+        """Forget the work so far."""
+        self.left = self.step_keys = step_keys
+        self._read_work = None
+
+    def note_reads(self, read_work: int) -> None:
+        """Count the reads from the disk since the last call in this step.
+
+        :param read_work: of the records.
+        """
+        self.left -= 0 if self._read_work is None else read_work - self._read_work
+        self._read_work = read_work
+
+    def spend_reads(self, read_work: int) -> Steps[None]:
+        """Do the same as :meth:`note_reads`, and end the step if it was enough."""
+        self.note_reads(read_work)
+        return self.spend(0)
+
     def spend(self, keys: int) -> Steps[None]:
         """Count work, and end the step if it was enough."""
         self.left -= keys
         if self.left <= 0:
             yield
-            self.left = self.step_keys
+            self.begin_step(self.step_keys)
 
 
 def complete(steps: Steps[_T]) -> _T:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
@@ -304,23 +305,21 @@ def read_snapshot(
     """
     reader = place.open_snapshot()
 
-    def chunks() -> Iterator[bytes]:
-        for number, chunk in enumerate(reader.chunks(), 1):
-            yield chunk
-            progress("reading the snapshot", number, reader.info.chunks)
+    def report(chunks: int) -> None:
+        progress("reading the snapshot", chunks, reader.info.chunks)
 
     try:
         if engine is None:
-            restorer = Restorer(make_records)
-            for chunk in chunks():
-                restorer.feed(chunk)
+            with closing(reader):
+                restorer = Restorer(make_records)
+                for number, chunk in enumerate(reader.chunks(), 1):
+                    restorer.feed(chunk)
+                    report(number)
             store = restorer.finish()
         else:
-            store, _, _ = load_into_table("snapshot", engine, chunks())
+            store, _, _ = load_into_table("snapshot", engine, reader, report)
     except SnapshotError as error:
         raise CorruptData(place.path, 0, str(error)) from error
-    finally:
-        reader.close()
     if store.applied_index != reader.info.meta.index:
         raise CorruptData(
             place.path,

@@ -16,6 +16,7 @@ from typing import Any, Final
 from raftkv.errors import CorruptData
 from raftkv.kvstore import Restorer, SnapshotError
 from raftkv.kvstore.digest import Record
+from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.persistence.disk import LocalDisk, forget_cached
@@ -24,6 +25,7 @@ from raftkv.persistence.key_file import NO_KEY
 from raftkv.snapshot.snapshot_format import TAIL, SnapshotTail, decode_tail, new_digest
 
 PARTIAL_SUFFIX = ".partial"
+_KEPT_VALUE_BYTES: Final = 64  # of the history; a check needs only the length of a value
 _PIECE_BYTES: Final = 1024 * 1024
 
 
@@ -120,6 +122,10 @@ def _recent_records(place: StoredFile) -> type[Records]:
     class RecentRecords(Records):
         _count = 0
         _last: Sequence[bytes] = ()
+
+        def __init__(self, leases: Leases) -> None:
+            super().__init__(leases)
+            self.large_bytes = _KEPT_VALUE_BYTES
 
         def __len__(self) -> int:
             return self._count

@@ -127,7 +127,7 @@ def _key_changes(store: Store, start: Position) -> Iterator[AuditEntry]:
     for revision in range(max(start[0] + start[1], _since_revision(store)), store.revision + 1):
         _, wall_ms, author = store.authors.of(revision)
         place = start[2] if revision == start[0] else 0
-        while changes := store.changes_of(revision, place, _CHANGES_AT_ONCE):
+        while changes := store.changes_of(revision, place, _CHANGES_AT_ONCE, with_values=False):
             for key, record, _ in changes:
                 number, action = number_of(key), "delete" if record is None else "put"
                 namespace = store.accounts.namespace_by_number(number) or Namespace(f"(removed {number})", number)

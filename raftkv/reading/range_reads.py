@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 STEP_RECORDS: Final = 400  #: in a step, which takes one or two milliseconds
 STEP_BYTES: Final = 64 * 1024  #: size of keys and values in a step; a single value can be larger
 STEP_LOOKS: Final = 2_000  #: keys to examine in a step, if most did not exist at the revision
+_COUNTED_BYTES: Final = 4 * 1024 * 1024  # of the records that are only counted in a step
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +105,15 @@ class RangeSteps:
             return quick
         count, start = 0, request.start
         while True:
-            page = self._state().page(start, request.end, STEP_LOOKS, revision=revision, max_looks=STEP_LOOKS)
+            page = self._state().page(
+                start,
+                request.end,
+                STEP_LOOKS,
+                revision=revision,
+                max_bytes=_COUNTED_BYTES,
+                max_looks=STEP_LOOKS,
+                with_values=False,
+            )
             count += len(page.items)
             if page.next is None:
                 return count

@@ -25,6 +25,7 @@ from raftkv.snapshot.snapshot_format import (
     LABEL_FIELD,
     MAX_CHUNK_BYTES,
     TAIL,
+    FrameHead,
     HeadFormat,
     SnapshotHead,
     SnapshotTail,
@@ -116,11 +117,7 @@ class FramedFile:
         digest.update(self.read_raw(0, self._first_frame))
         offset = self._first_frame
         while offset < self.tail_offset:
-            fixed = self.read_raw(offset, FRAME.size)
-            head = decode_frame_head(fixed, self.path, offset)
-            data = self.read_raw(offset + FRAME.size, head.length)
-            if not frame_checks_out(head, data):
-                raise CorruptData(self.path, offset, "a part of the file is damaged")
+            fixed, head, data = self._frame_at(offset)
             if (compressed := cipher.unseal(data, frame_context(digest))) is None:
                 raise CorruptData(self.path, offset, "the file was changed after its encryption")
             digest.update(fixed)
@@ -129,6 +126,14 @@ class FramedFile:
             offset += FRAME.size + len(data)
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
+
+    def _frame_at(self, offset: int) -> tuple[bytes, FrameHead, bytes]:
+        fixed = self.read_raw(offset, FRAME.size)
+        head = decode_frame_head(fixed, self.path, offset)
+        data = self.read_raw(offset + FRAME.size, head.length)
+        if not frame_checks_out(head, data):
+            raise CorruptData(self.path, offset, "a part of the file is damaged")
+        return fixed, head, data
 
     def close(self) -> None:
         """Close the file; closing twice is allowed."""
@@ -154,14 +159,26 @@ class SnapshotReader(FramedFile):
 
         :raises raftkv.errors.CorruptData: a chunk is damaged, or the content does not match the tail.
         """
+        return (chunk for _, chunk in self.placed_chunks())
+
+    def placed_chunks(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the same with their offsets."""
         digest = new_digest()
         count, raw_bytes = 0, 0
-        for _offset, chunk in self.frames(digest):
+        for offset, chunk in self.frames(digest):
             count += 1
             raw_bytes += len(chunk)
-            yield chunk
+            yield offset, chunk
         if SnapshotTail(chunks=count, raw_bytes=raw_bytes, digest=digest.digest()) != self._expected:
             raise CorruptData(self.path, self.tail_offset, "the content does not match the end of the snapshot")
+
+    def chunk_at(self, offset: int) -> bytes:
+        """Return one chunk of a file that is not encrypted.
+
+        :raises raftkv.errors.CorruptData: it is damaged.
+        """
+        _, head, data = self._frame_at(offset)
+        return decompress(data, head.raw_length, self.path, offset)
 
     def verify(self) -> None:
         """Read and check the whole file.

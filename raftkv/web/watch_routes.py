@@ -122,6 +122,7 @@ class WatchRoutes:
             resumes=resumes,
             puts=puts,
             deletes=deletes,
+            with_previous=with_previous,
             progress_seconds=interval_seconds,
             is_progress_regular=progress_seconds is not None,
             merges_revisions=poll_seconds is None,

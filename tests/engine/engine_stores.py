@@ -8,7 +8,6 @@ from raftkv.engine import commit_files
 from raftkv.engine.commit_files import EngineCommit, temporary_file
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.engine.engine_interface import StorageEngine
-from raftkv.engine.table_base import TableBase
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import CommitView
 from raftkv.persistence.data_directory import COMMIT_FOLDER, SNAPSHOT_FOLDER, Meta, make_snapshot_folder
@@ -41,9 +40,12 @@ class Commits:
 
     def finish(self, view: CommitView, head: SnapshotHead) -> None:
         name, chunks = next(self._names), [chunk for chunk in view if chunk]
-        info, blocks = commit_files.write_commit(name, getattr(self, "newest", None), head, chunks, self.engine)
+        info, of_base = commit_files.write_commit(name, getattr(self, "newest", None), head, chunks, self.engine)
+        base = commit_files.open_base(name, of_base, self.engine)
         self._install(name, info)
-        view.overlay.renew(TableBase(self.engine.open(name), blocks))
+        for free in view.renew(base):
+            while free(1000):
+                pass
 
     def _install(self, name: str, info: SnapshotInfo) -> None:
         self.newest = EngineCommit(

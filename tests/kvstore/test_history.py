@@ -8,7 +8,7 @@ import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Compacted, FutureRevision
-from raftkv.kvstore import Store, entry_execution
+from raftkv.kvstore import Store, entry_execution, history
 from raftkv.kvstore.commands import (
     COMPACTED,
     FUTURE_REVISION,
@@ -301,3 +301,49 @@ class BoundedTests(SynchronousTestCase):
         self.assertEqual(
             ([key for key, _ in page.items], page.folders, page.next), ([b"f000", b"f002", b"f003"], [b"f001"], b"f004")
         )
+
+
+class CompactRevisionTests(SynchronousTestCase):
+    """The compact revision keeps its changes, but not the large state before it."""
+
+    def replaced(self, keys: int, value_bytes: int) -> Store:
+        store = Store()
+        apply(store, *[put(b"%04d" % number, bytes(value_bytes)) for number in range(keys)])
+        apply(store, transaction((), (put(b"0000", b"new"), delete_range(b"0001", b"")), ()))
+        return store
+
+    def test_large(self) -> None:
+        """Compacting at a large delete frees its values, and watches still get its events."""
+        for keys in (20, 1000):
+            store = self.replaced(keys, 10_000_000 // keys)
+            self.assertEqual(store.replaced_bytes, 10_000_000)
+            apply(store, compact(store.revision), put(b"0001", b"again"))
+            self.assertLess(sum(map(len, snapshot(store))), 100_000)
+            for each in (store, restore(snapshot(store))):
+                changes = each.changes_of(keys + 1, 0, keys)
+                self.assertEqual(changes[0], (b"0000", (b"new", 1, keys + 1, 2, 0), None))
+                self.assertEqual(changes[1:], [(b"%04d" % number, None, None) for number in range(1, keys)])
+                self.assertEqual(each.replaced_bytes, 0)
+
+    def test_small(self) -> None:
+        """A few previous values stay."""
+        store = self.replaced(20, 1000)
+        apply(store, compact(store.revision))
+        self.assertEqual(store.changes_of(21, 1, 1)[0].previous, (bytes(1000), 2, 2, 1, 0))
+
+    def test_running_snapshot(self) -> None:
+        """A snapshot that began before the compaction keeps the values."""
+        store, twin = self.replaced(1000, 10_000), self.replaced(1000, 10_000)
+        for each in (store, twin):
+            apply(each, put(b"large", bytes(history.SEGMENT_BYTES)))
+        view = store.capture()
+        apply(store, compact(1001))
+        self.assertTrue(list(view) == snapshot(twin))
+
+    def test_released_snapshot(self) -> None:
+        """The values that ad3ab6f has saved for the compact revision are freed when its snapshot is loaded."""
+        store = self.replaced(20, 500_000)
+        limit = self.patch(history, "KEPT_PREVIOUS_BYTES", 2**40)
+        apply(store, compact(store.revision))
+        limit.restore()
+        self.assertEqual((store.replaced_bytes, restore(snapshot(store)).replaced_bytes), (10_000_000, 0))

@@ -13,7 +13,12 @@ from raftkv.kvstore.overlay import Overlay
 
 
 class DictionaryBase(dict[bytes, Record]):
-    runs = 0
+    runs = read_bytes = 0
+    has_large_values = False
+
+    @property
+    def edges(self) -> list[bytes]:
+        return [b"", *sorted(self)[3::3]]
 
     def between(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> list[bytes]:
         return sorted((key for key in self if start <= key and (end is None or key < end)), reverse=reverse)
@@ -46,6 +51,7 @@ class OverlayTests(SynchronousTestCase):
             if rng.random() < 0.03:
                 overlay.freeze()
                 frozen = DictionaryBase(model)
+                frozen.has_large_values = step % 2 == 0
             if not overlay.merge_frozen(1) and len(overlay.layers) == 2 and rng.random() < 0.05:
                 overlay.renew(frozen)
             start, end, reverse = rng.choice(keys), rng.choice((rng.choice(keys), None)), rng.random() < 0.5

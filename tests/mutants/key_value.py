@@ -83,8 +83,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RECORDS,
-                "                self._by_key[key] = old\n                if old[4]:\n",
-                "                self._by_key[key] = old\n                if False:\n",
+                "            self._put_back(key, old)\n            if old[4]:\n",
+                "            self._put_back(key, old)\n            if False:\n",
             ),
         ),
         hints=TRANSACTION_TESTS,

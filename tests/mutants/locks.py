@@ -70,8 +70,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RECORDS,
-                "        if old[4]:\n            self._leases.detach(old[4], key)\n        return (key, None, old)",
-                "        return (key, None, old)",
+                "        if old[4]:\n            self._leases.detach(old[4], key)\n        return (key, None, old ",
+                "        return (key, None, old ",
             ),
         ),
         hints=LEASE_TESTS,

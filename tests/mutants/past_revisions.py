@@ -159,7 +159,7 @@ MUTANTS = (
         name="change-without-what-was-before",
         rule="A change includes the previous value of the key.",
         reference="our design",
-        edits=(Edit(HISTORY, "before if type(before) is tuple else None", "None"),),
+        edits=(Edit(HISTORY, "old if type(old) is tuple and old[2] else None", "None"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(
@@ -274,5 +274,26 @@ MUTANTS = (
             ),
         ),
         hints=HOUSEKEEPING_TESTS,
+    ),
+    Mutant(
+        name="delete-compacts-itself",
+        rule="Replaced values are kept for five minutes, whatever their size.",
+        reference="B33",
+        edits=(Edit(HOUSEKEEPING, "_UNDO_SECONDS = 300.0", "_UNDO_SECONDS = 200.0"),),
+        hints=HOUSEKEEPING_TESTS,
+    ),
+    Mutant(
+        name="compaction-changes-a-running-snapshot",
+        rule="A snapshot keeps the previous values that a later compaction discards.",
+        reference="B48",
+        edits=(Edit(HISTORY, "segment[0] = segment[0].copy()", "pass"),),
+        hints=HISTORY_TESTS,
+    ),
+    Mutant(
+        name="uncommitted-value-dropped",
+        rule="The history leaves a value to the engine only if a commit has it.",
+        reference="B110",
+        edits=(Edit("raftkv/kvstore/commit_chunks.py", "if old[2] <= self.overlay.base.revision", "if True"),),
+        hints=("tests.engine.test_past_values",),
     ),
 )

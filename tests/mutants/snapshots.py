@@ -110,7 +110,7 @@ MUTANTS = (
         rule="Every byte of a snapshot is checked before it is used.",
         reference="B42",
         edits=(
-            Edit(READING, "            if not frame_checks_out(head, data):\n", "            if False:\n"),
+            Edit(READING, "if not frame_checks_out(head, data):\n", "if False:\n"),
             Edit(
                 READING,
                 "if SnapshotTail(chunks=count, raw_bytes=raw_bytes, digest=digest.digest()) != self._expected:",

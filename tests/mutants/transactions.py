@@ -126,12 +126,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RECORDS,
-                (
-                    "            if record is None:\n"
-                    "                self.tombstones.remove(key)\n"
-                    "            elif type(before)"
-                ),
-                "            if record is not None and type(before)",
+                ("        if record is None:\n            self.tombstones.remove(key)\n        elif type(before)"),
+                "        if record is not None and type(before)",
             ),
         ),
         hints=TRANSACTION_TESTS,
@@ -140,11 +136,7 @@ MUTANTS = (
         name="revert-forgets-a-ghost",
         rule="A deleted key that a refused transaction would have created stays in the list of deleted keys.",
         reference="our design",
-        edits=(
-            Edit(
-                RECORDS, "            elif type(before) is int:\n                self.tombstones.add(key, before)\n", ""
-            ),
-        ),
+        edits=(Edit(RECORDS, "        elif type(before) is int:\n            self.tombstones.add(key, before)\n", ""),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(

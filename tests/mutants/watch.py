@@ -235,8 +235,8 @@ MUTANTS = (
         edits=(
             Edit(
                 HISTORY,
-                "Change(key, record, before if type(before) is tuple else None) for key",
-                "Change(key, record, None) for key",
+                "Change(key, new, old if type(old) is tuple and old[2] else None) for key",
+                "Change(key, new, None) for key",
             ),
         ),
         hints=("tests.kvstore.test_history", *HUB_TESTS),

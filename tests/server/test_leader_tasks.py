@@ -14,6 +14,7 @@ from raftkv.kvstore.commands import (
     EXPIRE,
     EXPIRE_SESSIONS,
     compact,
+    delete_range,
     grant,
     in_session,
     keepalive,
@@ -270,6 +271,27 @@ class CompactionTests(HousekeepingTestCase):
         compaction.tick()
         self.carry_out()
         self.assertLessEqual(self.store.history_bytes, 3_000_000)
+
+    def test_few_large_revisions(self) -> None:
+        """Large revisions are compacted although they are few among the others."""
+        self.store_much(50)
+        self.put_many(1000)
+        self.look_and_carry_out(self.compaction(size_bytes=3_000_000))
+        self.assertLessEqual(self.store.history_bytes, 3_000_000)
+
+    def test_large_delete(self) -> None:
+        """A delete can be undone for five minutes. Then its values count towards the limit, and its events stay."""
+        compaction = self.compaction(size_bytes=1024 * 1024)
+        for number in range(8):
+            self.apply(put(b"%d" % number, bytes(1024 * 1024)))
+        self.apply(delete_range(b"", b""))
+        for _ in range(600):  # five minutes
+            self.look_and_carry_out(compaction)
+        self.assertEqual(self.store.count(b"", b"", 8), 8)
+        for _ in range(2):
+            self.look_and_carry_out(compaction)
+        self.assertEqual((self.store.compact_revision, self.store.replaced_bytes), (9, 0))
+        self.assertEqual(len(self.store.changes_of(9, 0, 100)), 8)
 
     def test_by_age(self) -> None:
         """Revisions that were over so long ago are compacted."""

@@ -135,8 +135,10 @@ class EngineJobs:
                         job.check()
                         end = self._clock.seconds() + _SLICE_SECONDS
             write = partial(commit_files.write_commit, job.name, previous, head, chunks)
-            info, blocks = await self._run(job, self._commit_calls, write)
-            base = await self._call(job, self._commit_calls, lambda: TableBase(self._engine.open(job.name), blocks))
+            info, of_base = await self._run(job, self._commit_calls, write)
+            base = await self._call(
+                job, self._commit_calls, partial(commit_files.open_base, job.name, of_base, self._engine)
+            )
             return await self._install_commit(job, info), base
 
     async def ingest(self, snapshot: SnapshotInfo) -> SnapshotInfo:

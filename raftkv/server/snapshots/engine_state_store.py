@@ -160,9 +160,9 @@ class EngineStateStore:
         finally:
             self._is_committing = False
         self._use(commit, base)
-        for unused in view.overlay.renew(base):
+        for free in view.renew(base):
             if not self._given_up:
-                self._background_work.add(partial(unused.discard, DISCARDED_AT_ONCE))
+                self._background_work.add(partial(free, DISCARDED_AT_ONCE))
         return commit.info
 
     def _use(self, commit: EngineCommit, base: TableBase) -> None:

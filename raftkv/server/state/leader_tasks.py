@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from math import ceil
 from typing import Any, ClassVar
 
 from twisted.logger import Logger
@@ -25,6 +26,7 @@ _ENDED_AT_ONCE = 1_000  # leases and waits for locks: a few milliseconds of work
 _TIME_MARK_MS = 1_000  # while there are leases, the time is written to the log at least this often
 _COMPACTION_LOOK_SECONDS = 1.0
 _COMPACTION_SLACK = 16  # compaction waits until at least this fraction of the history can go
+_UNDO_SECONDS = 300.0  # for how long the values that a revision has replaced are kept, whatever their size
 _NEXT_PAGE_SECONDS = 60.0  # how long the revision of a page is kept for the next page,
 _READING_FACTOR = 4  # unless the history exceeds this multiple of its limits
 _TIDIED_AT_ONCE = 2_000  # compacted revisions that are freed in a tick: a millisecond or two
@@ -204,7 +206,8 @@ class Compaction(LeaderTask):
     nodes send; clients that read large ranges ask the leader.
 
     :param max_revisions: number of past revisions that are kept; 0 for no limit, also in the others.
-    :param max_bytes: approximate size of the entries that created them.
+    :param max_bytes: approximate size of the entries that created them, and likewise of the values that they have
+        replaced. These were in the state before, so they need no further space, and are kept for some minutes.
     :param max_age_seconds: how long they are kept, in cluster time.
     :param now_ms: returns the current cluster time of this leader.
     """
@@ -231,6 +234,10 @@ class Compaction(LeaderTask):
         self._ticks_between_looks = max(1, round(_COMPACTION_LOOK_SECONDS / tick_interval_seconds))
         self._next_page_ticks = round(_NEXT_PAGE_SECONDS / tick_interval_seconds)
         self._ticks = 0
+        # The revision at each check; the first one is old enough once the queue is full.
+        self._seen: deque[int] = deque(
+            maxlen=ceil(_UNDO_SECONDS / tick_interval_seconds / self._ticks_between_looks) + 1
+        )
         self._continued: deque[tuple[int, int]] = deque()  # tick, and the lowest revision of which a page was sent
 
     def soft_state_changed(self, state: SoftState) -> None:
@@ -250,17 +257,28 @@ class Compaction(LeaderTask):
         while self._continued and self._continued[0][0] <= self._ticks - self._next_page_ticks:
             self._continued.popleft()
         is_time = self._ticks % self._ticks_between_looks == 0
+        if is_time:
+            self._seen.append(store.revision)
         # Large values can exceed the limit between two checks.
         is_large = self._max_bytes and store.history_bytes > self._max_bytes + self._max_bytes // 4
         if not (is_time or is_large) or not self._may_propose:
             return
         oldest = max(store.compact_revision, 1)
-        target = self._target(store, 1)
+        replaced = self._replaced_target(store) if is_time else 0
+        target = max(self._target(store, 1), replaced)
         if self._continued:
             needed = min(revision for _, revision in self._continued)
             target = min(target, max(needed, self._target(store, _READING_FACTOR)))
-        if target - oldest > (store.revision - oldest) // _COMPACTION_SLACK:
+        # A few revisions may have most of the bytes.
+        if target - oldest > (0 if is_large or replaced else (store.revision - oldest) // _COMPACTION_SLACK):
             self._propose(compact(target), self._compacted)
+
+    def _replaced_target(self, store: Store) -> int:
+        """Return the oldest revision to keep because of the replaced values, which it loses itself; 0 to keep all."""
+        is_known = len(self._seen) == self._seen.maxlen and self._seen[0] > store.compact_revision
+        if not (self._max_bytes and is_known) or store.replaced_bytes <= self._max_bytes + self._max_bytes // 4:
+            return 0
+        return min(store.last_replacing(self._max_bytes), self._seen[0])
 
     def _target(self, store: Store, factor: int) -> int:
         """Return the oldest revision to keep; 0 to keep all.

@@ -15,6 +15,8 @@ from itertools import islice
 from typing import Final, Protocol
 
 from raftkv.kvstore import Store
+from raftkv.kvstore.read_results import Change
+from raftkv.kvstore.revision_slots import is_on_disk
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import Group, WatchIndex
 from raftkv.watches import MERGED_EVENTS, WatchEvent, by_revision
@@ -27,6 +29,15 @@ _SYNCED: Final = State.SYNCED  # members of an enum are slow to look up
 Send = Callable[
     [ServerWatch, list[WatchEvent], bool], bool
 ]  #: sends events; the flag says whether they complete their last revision
+
+
+def read_values(store: Store, change: Change, groups: Iterable[Group]) -> Change:
+    """Return a change with its values on disk, as far as some watches need them."""
+    if is_on_disk(change.previous) and not any(
+        each.request.with_previous for group in groups for each in group.watches
+    ):
+        change = change._replace(previous=None)
+    return store.with_values(change)
 
 
 class NewEvents:
@@ -229,18 +240,21 @@ class LaggingWatches:
         if self._revision < store.compact_revision:
             self._drop_compacted(store.compact_revision)
         self._found, self._held = self._held, {}
-        changes_left, matches_left = SLICE_CHANGES, SLICE_MATCHES
+        changes_left, matches_left, bytes_left = SLICE_CHANGES, SLICE_MATCHES, TURN_BYTES
         while self._revision <= store.revision and changes_left > 0 and matches_left > 0 and self._members.count:
-            changes = store.changes_of(self._revision, self._sub_revision, changes_left)
-            for sub_revision, change in enumerate(changes, self._sub_revision):
+            changes = store.changes_of(self._revision, self._sub_revision, changes_left, with_values=False)
+            for change in changes:
+                if bytes_left <= 0:
+                    return
                 groups = self._members.concerned(change.key, is_delete=change.record is None)
                 if groups:
-                    matches_left -= self._find(groups, WatchEvent(self._revision, sub_revision, change))
+                    event = WatchEvent(self._revision, self._sub_revision, read_values(store, change, groups))
+                    matches_left -= self._find(groups, event)
+                    bytes_left -= event.size_bytes
+                self._sub_revision += 1
             if len(changes) < changes_left:
                 self._revision += 1
                 self._sub_revision = 0
-            else:
-                self._sub_revision += len(changes)
             changes_left -= len(changes) + 1
 
     def _find(self, groups: list[Group], event: WatchEvent) -> int:

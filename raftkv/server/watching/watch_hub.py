@@ -23,8 +23,9 @@ from raftkv.config import Limits
 from raftkv.errors import Compacted, FutureRevision, Overflow, Overloaded, RaftKVError, ShuttingDown
 from raftkv.interfaces import Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.messages import Entry
-from raftkv.server.watching.event_delivery import MAX_PENDING, LaggingWatches, NewEvents
+from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, LaggingWatches, NewEvents, read_values
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
@@ -32,6 +33,7 @@ from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, the watches read them from the history
+_READ_BYTES: Final = 4 * TURN_BYTES  # likewise of values from the disk for pending events
 _LEADER_SECONDS: Final = 1.0  # between two checks for a leader, while notifications are withheld
 
 Barrier = Callable[[Callable[[RaftKVError | None], None]], None]
@@ -76,6 +78,7 @@ class Watches:
         self._revision = store().revision  # events up to it are found for all synced watches
         self._synced = WatchIndex()
         self._new_events = NewEvents()
+        self._read_bytes = 0  # since there were no new events
         self._ahead = WatchHeap()  # by first revision
         self._near = LaggingWatches(store=store, host=self)
         self._far = LaggingWatches(store=store, host=self)
@@ -117,7 +120,10 @@ class Watches:
         if not self._open:
             return
         if self._synced.count:
-            self._find_concerned(store, first)
+            try:
+                self._find_concerned(store, first)
+            except BaseUnreadable:
+                self.interrupt(BaseUnreadable)
         if self._ahead:
             self._start_due()
         self._wake()
@@ -136,17 +142,27 @@ class Watches:
 
     def _find_concerned(self, store: Store, first: int) -> None:
         synced, fresh = self._synced, self._new_events
+        if not fresh.count:
+            self._read_bytes = 0
         for revision in range(first, self._revision + 1):
             # If one entry both wrote and compacted a revision, its events are gone; the watches are ended with
             # ``Compacted``.
-            changes = store.changes_of(revision, 0, MANY_CHANGES) if revision >= store.compact_revision else None
+            is_kept = revision >= store.compact_revision
+            changes = store.changes_of(revision, 0, MANY_CHANGES, with_values=False) if is_kept else None
             if changes is None or len(changes) == MANY_CHANGES:
                 self._fall_behind([*synced], revision)
                 return
             for sub_revision, change in enumerate(changes):
                 groups = synced.concerned(change.key, is_delete=change.record is None)
-                if groups:
-                    fresh.add(groups, WatchEvent(revision, sub_revision, change))
+                if not groups:
+                    continue
+                event = WatchEvent(revision, sub_revision, whole := read_values(store, change, groups))
+                fresh.add(groups, event)
+                if whole is not change:
+                    self._read_bytes += event.size_bytes
+                    if self._read_bytes > _READ_BYTES:
+                        self._fall_behind([*synced], revision)
+                        return
         if fresh.count > MAX_PENDING:
             self._fall_behind([*fresh], self._revision + 1)
 
@@ -388,8 +404,11 @@ class Watches:
     def _run_turn(self) -> None:
         self._turn = None
         self._new_events.send(self.send, self._report_wanted_progress, self.merged_bytes)
-        self._near.step()
-        self._far.step()
+        try:
+            self._near.step()
+            self._far.step()
+        except BaseUnreadable:
+            self.interrupt(BaseUnreadable)
         self._wake()
 
     def _stop_timers(self) -> None:

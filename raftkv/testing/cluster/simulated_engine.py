@@ -52,6 +52,8 @@ class SimulatedTable:
 class SimulatedEngine:
     """A :class:`~raftkv.engine.engine_interface.StorageEngine`."""
 
+    large_value_bytes = 4
+
     def __init__(self, disk: MemoryDisk) -> None:
         self.disk = disk
 
