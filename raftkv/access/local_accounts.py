@@ -82,7 +82,9 @@ class LocalAccounts:
     def tick(self) -> None:
         """Note whether the node follows a leader. The age of the state is only kept up to date by reads."""
         if (self._is_new or self.accounts.has_users) and self.node.is_ready()[0]:
-            self._ready_at, self._is_new = self.clock.seconds(), False
+            status, self._is_new = self.node.status(), False
+            if status["applied_index"] >= status["commit_index"]:  # a ready node may lag for some seconds
+                self._ready_at = self.clock.seconds()
 
     def check_guards(self) -> None:
         """End the watches and waits that have lost their right."""

@@ -57,6 +57,7 @@ class Membership:
 
     :param describe: returns the JSON object of ``GET /v1/cluster`` as this node knows it.
     :param required_level: returns the feature level in use.
+    :param is_level_known: returns whether this leader knows that no unapplied entry raises that level.
     :param seconds: the monotonic clock for time-outs.
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
@@ -75,6 +76,7 @@ class Membership:
         forwarder: IForwarder,
         describe: Callable[[], dict[str, Any]],
         required_level: Callable[[], int],
+        is_level_known: Callable[[], bool],
         seconds: Callable[[], float],
         wake: Callable[[], None],
         in_next_turn: Callable[[Callable[[], None]], None],
@@ -88,6 +90,7 @@ class Membership:
         self._forwarder = forwarder
         self._describe = describe
         self._required_level = required_level
+        self._is_level_known = is_level_known
         self._seconds = seconds
         self._wake = wake
         self._in_next_turn = in_next_turn
@@ -129,12 +132,20 @@ class Membership:
             the node.
         """
 
+        def is_level_in_doubt() -> bool:
+            # The log may have any level that this member supports.
+            return document.get("feature_level", 0) < self._identity.feature_level and not self._is_level_known()
+
         def plan(configuration: Configuration) -> Configuration:
             self._check_level(document)  # again, since the level may have risen in the meantime
+            if is_level_in_doubt():
+                raise ProposalDropped
             return with_joined_node(member, configuration)
 
         async def lead(deadline: float) -> dict[str, Any]:
             self._check_level(document)
+            while self._node.role is Role.LEADER and is_level_in_doubt():
+                await self._turn(deadline, RequestTimeout("the leader has not applied its log yet", "not_applied"))
             busy = RequestTimeout("another change of the members is in progress", "not_applied")
             await self._wait_for_former_node(member, deadline)
             while not await self._take_in(member, plan, deadline, busy):

@@ -504,7 +504,12 @@ def _create_requests(context: NodeContext, data: _Data) -> _Requests:
         patience_seconds=lambda: limits.request_timeout_seconds,
     )
     catch_up_check = CatchUpCheck(
-        node=raft, barrier=reads.barrier, applied_index=context.applied_index, seconds=clock.seconds
+        node=raft,
+        barrier=reads.barrier,
+        state_machine=context.state_machine,
+        applied_index_of=reachability.applied_index_of,
+        seconds=clock.seconds,
+        lag_seconds=lambda: limits.request_timeout_seconds,
     )
     return _Requests(reachability, levels, proposals, initial_accounts, reads, lock_waiters, catch_up_check)
 
@@ -521,6 +526,7 @@ def _create_members(context: NodeContext, data: _Data, requests: _Requests) -> _
         forwarder=context.forwarder,
         describe=lambda: context.replica().local_cluster(),
         required_level=requests.levels.required_level,
+        is_level_known=requests.proposals.is_settled,
         seconds=context.clock.seconds,
         wake=driver.wake,
         in_next_turn=driver.in_next_turn,

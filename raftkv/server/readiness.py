@@ -5,10 +5,10 @@ A leader that lacks connections, and a node that cannot reach its leader, ask ot
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from twisted.internet.defer import ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
 from raftkv.errors import NoLeader, RaftKVError
@@ -18,9 +18,11 @@ from raftkv.raft.configuration import Configuration
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.background_work import ProgressLog
+from raftkv.server.state.state_machine import StateMachine
 
 _PATIENT_CHECKS: Final = 3  # failed checks before a warning, since a restart of a member takes a moment
 _CHECKS_BETWEEN_LINES: Final = 30
+_COMPARE_SECONDS: Final = 1.0  # after which an unapplied entry is a reason to ask the leader, and between questions
 _NO_LEADER: Final = "no leader is known"
 
 
@@ -131,6 +133,15 @@ class Reachability:
             asked = ensureDeferred(self._learn_from(addresses[self._asked % len(addresses)]))
             asked.addErrback(lambda failure: self._log.failure("asking a member failed", failure))
 
+    async def applied_index_of(self, member: str) -> int | None:
+        """Ask a member for its applied index; return ``None`` if it does not answer."""
+        address = self._directory.addresses(member).rpc_addr
+        try:
+            return int((await self._forwarder.call(address, "status", {}))["applied_index"]) if address else None
+        except (RaftKVError, ValueError, KeyError, TypeError) as reason:
+            self._log.debug("no status from {peer}: {reason}", peer=member, reason=reason)
+            return None
+
     async def _learn_from(self, address: str) -> None:
         try:
             self._transport.suggest(self._addresses_in(await self._forwarder.call(address, "cluster", {})))
@@ -160,45 +171,89 @@ Barrier = Callable[[Consistency, Callable[[RaftKVError | None], None]], None]
 
 
 class CatchUpCheck:
-    """Checks whether the state is as recent as the leader's was when it became known; called in the driver's turns.
+    """Checks whether the state has caught up with the leader's, and keeps up with it; called in the driver's turns.
 
     The commit index that a node knows says little after a start or an isolation, since the leader's may be far ahead.
     So it sends a linearizable read to each new leader, and has caught up when that succeeds.
 
+    Afterwards, unapplied entries are normal, and during a long command all nodes have them. So a node that waits for
+    one compares itself with the leader's applied index. The leader never falls behind, so one node always stays ready.
+
     :param barrier: waits until a read can be served; see :meth:`raftkv.interfaces.IKeyValue.barrier`.
-    :param applied_index: returns the index of the state.
+    :param applied_index_of: see :meth:`Reachability.applied_index_of`.
     :param seconds: a monotonic clock.
-    :ivar is_done: whether the node has caught up since the leader became known.
+    :param lag_seconds: returns how long the node may lack an entry that the leader has applied.
+    :ivar is_done: whether the node has caught up since the leader became known, and since it last fell behind.
     """
 
     _log = Logger()
 
     def __init__(
-        self, *, node: RaftNode, barrier: Barrier, applied_index: Callable[[], int], seconds: Callable[[], float]
+        self,
+        *,
+        node: RaftNode,
+        barrier: Barrier,
+        state_machine: StateMachine,
+        applied_index_of: Callable[[str], Coroutine[Deferred[Any], Any, int | None]],
+        seconds: Callable[[], float],
+        lag_seconds: Callable[[], float],
     ) -> None:
         self.is_done = False
         self._node = node
         self._barrier = barrier
-        self._applied_index = applied_index
+        self._state_machine = state_machine
+        self._applied_index_of = applied_index_of
+        self._seconds = seconds
+        self._lag_seconds = lag_seconds
         self._progress = ProgressLog("applied {count} of the {total} entries known to be committed", seconds=seconds)
         self._leader: str | None = None
         self._is_asking = False
         self._was_told = False
+        self._awaited_index = 0  # a commit index
+        self._next_comparison = 0.0  # if that is not applied by then
+        self._leader_index = 0  # an applied index of the leader
+        self._leader_seconds = 0.0  # when it was reported
 
     def soft_state_changed(self, state: SoftState) -> None:
         """Ask a new leader."""
         if state.leader != self._leader:
-            self._leader = state.leader
+            self._leader, self._leader_index = state.leader, 0
             self.is_done = False
             self._ask()
+            if self._state_machine.store.is_applying:
+                self._compare()
 
     def tick(self) -> None:
-        """Ask again after a failure, and log the progress."""
+        """Notice a lag, ask again after a failure, and log the progress."""
+        applied, now = self._applied_index(), self._seconds()
+        is_behind = applied < self._leader_index
+        if self._state_machine.is_restoring or (is_behind and now - self._leader_seconds >= self._lag_seconds()):
+            self.is_done = False
+        if applied >= self._awaited_index:
+            self._awaited_index, self._next_comparison = self._node.commit_index, now + _COMPARE_SECONDS
+        elif now >= self._next_comparison and not is_behind:
+            self._next_comparison = now + _COMPARE_SECONDS
+            self._compare()
         if not self.is_done:
             self._ask()
-            applied = self._applied_index()
             if applied < self._node.commit_index:
                 self._progress(applied, self._node.commit_index)
+
+    def _applied_index(self) -> int:
+        return self._state_machine.store.applied_index
+
+    def _compare(self) -> None:
+        if self._was_told and self._leader is not None:
+            compared = ensureDeferred(self._compare_with(self._leader))
+            compared.addErrback(lambda failure: self._log.failure("asking the leader failed", failure))
+
+    async def _compare_with(self, leader: str) -> None:
+        index = self._applied_index() if leader == self._node.node_id else await self._applied_index_of(leader)
+        if index is None or leader != self._leader or self._applied_index() < self._leader_index:
+            return
+        self._leader_index, self._leader_seconds = index, self._seconds()
+        if self._state_machine.store.is_applying and self._applied_index() >= index:
+            self.is_done = True  # the read for a new leader waits for the same long entry as the leader does
 
     def _ask(self) -> None:
         if self._leader is not None and not self._is_asking:

@@ -565,7 +565,6 @@ class Replica(Service):
         return answer
 
     def is_ready(self) -> tuple[bool, str]:
-        node, store = self._node, self.state_machine.store
         if self._parts.removal.is_removed:
             return False, "the node was removed from the cluster"
         if not self.running or self.driver.failure is not None:
@@ -578,9 +577,8 @@ class Replica(Service):
             return False, problem
         if self.state_machine.is_restoring:
             return False, "a snapshot is being restored"
-        heard = node.term_at(node.commit_index) == node.current_term
-        if not heard or store.applied_index < node.commit_index or not self._parts.catch_up_check.is_done:
-            return False, f"applied index {store.applied_index} is behind the cluster's"
+        if not self._parts.catch_up_check.is_done:
+            return False, f"applied index {self.state_machine.store.applied_index} is behind the cluster's"
         if awaited := self._parts.initial_accounts.refusal():
             return False, str(awaited)
         return True, "ready"

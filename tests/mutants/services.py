@@ -222,14 +222,21 @@ MUTANTS = (
         name="ready-by-its-own-account",
         rule="A node is ready when it has applied the leader's commit index, not its own.",
         reference="B32",
-        edits=(Edit(REPLICA, " or not self._parts.catch_up_check.is_done:", ":"),),
+        edits=(Edit(REPLICA, "if not self._parts.catch_up_check.is_done:", "if False:"),),
+        hints=("tests.server.test_readiness",),
+    ),
+    Mutant(
+        name="ready-although-behind",
+        rule="A node that stays behind its leader is not ready.",
+        reference="our design",
+        edits=(Edit(READINESS, "is_behind = applied < self._leader_index", "is_behind = False"),),
         hints=("tests.server.test_readiness",),
     ),
     Mutant(
         name="ready-for-an-earlier-leader",
         rule="When there is a new leader, a node asks it for its commit index.",
         reference="our design",
-        edits=(Edit(READINESS, "            self.is_done = False\n", ""),),
+        edits=(Edit(READINESS, "state.leader, 0\n            self.is_done = False\n", "state.leader, 0\n"),),
         hints=("tests.server.test_readiness",),
     ),
     Mutant(

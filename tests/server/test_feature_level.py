@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -11,6 +12,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import (
     OK,
     SET_FEATURE_LEVEL,
+    delete_range,
     grant,
     increment,
     put,
@@ -20,6 +22,7 @@ from raftkv.kvstore.commands import (
     transaction,
     unpack_batch,
 )
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.server.requests.level_changes import LevelChanges
 from raftkv.server.requests.write_batches import PendingWrite
 from tests.kvstore.helpers import apply
@@ -127,6 +130,44 @@ class NewLeaderTests(SynchronousTestCase):
         self.assertIsInstance(changes.refusal(write), LevelNotSupported)
         apply(store, put(b"k", b"v"))
         self.assertEqual((changes.refusal(write), changes.complete([write])), (None, ([write], None)))
+
+
+class JoinTests(TrioTestCase):
+    """A node asks to join while a new leader has not applied the entry that raises the level."""
+
+    settings = replace(TrioTestCase.settings, step_keys=2, step_seconds=0.3)
+
+    def join(self, level: int, *behind: Any) -> Any:
+        """Return the response or the error; ``behind`` is written after a long command."""
+        leader = self.stabilize()
+        successor = next(name for name in NAMES if name != leader)
+        self.write(leader, transaction([], [put(b"%d" % number, b"") for number in range(20)]))
+        for command in (delete_range(b"", b""), *behind):
+            self.run_for(0.2)
+            self.write(leader, command)
+        self.run_for(0.2)
+        self.cluster.transfer_leadership(successor)
+        self.run_for(0.3)
+        self.assertEqual((self.cluster.leader(), self.replica(successor).state().is_applying), (successor, True))
+        addresses = {"raft_addr": "n4:8082", "rpc_addr": "n4:8081", "http_addr": "n4:8080"}
+        request, answers = {"id": "n4", "incarnation": "i", "feature_level": level, **addresses}, list[Any]()
+        self.run_in(successor, lambda: self.replica(successor).calls()["join"](request).addBoth(answers.append))
+        self.cluster.clock.run_while(lambda: not answers, limit_seconds=10)
+        self.was_applying = self.replica(successor).state().is_applying
+        return getattr(answers[0], "value", answers[0])
+
+    def test_below_the_level(self) -> None:
+        """A program below the level at the end of the log is refused."""
+        self.assertIn("the cluster uses level 1", str(self.join(0, grant(60_000, 77))))
+
+    def test_level_is_unchanged(self) -> None:
+        """It is admitted during the long command if the log does not raise the level."""
+        self.assertEqual(("configuration" in self.join(0), self.was_applying), (True, True))
+
+    def test_same_program(self) -> None:
+        """A program that supports all that the leader's does need not wait."""
+        answer = self.join(HIGHEST_LEVEL, grant(60_000, 77))
+        self.assertEqual(("configuration" in answer, self.was_applying), (True, True))
 
 
 class LowerTests(LevelTestCase):

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
+from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader, RaftKVError
-from raftkv.kvstore.commands import put
+from raftkv.kvstore.commands import delete_range, put, transaction
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.background_work import ProgressLog
 from raftkv.server.readiness import CatchUpCheck
@@ -19,6 +22,7 @@ from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests.server.trio import NAMES, TrioTestCase
 
 
 class LoggingTestCase(SynchronousTestCase):
@@ -58,13 +62,15 @@ class CatchingUpTests(LoggingTestCase):
         super().setUp()
         self.clock = Clock()
         self.node = StandInNode()
-        self.applied_index = 0
+        self.store = SimpleNamespace(applied_index=0, is_applying=False)
         self.asked: list[Callable[[RaftKVError | None], None]] = []
         self.catching_up = CatchUpCheck(
             node=self.node,  # type: ignore[arg-type]
             barrier=lambda consistency, done: self.asked.append(done),
-            applied_index=lambda: self.applied_index,
+            state_machine=SimpleNamespace(store=self.store, is_restoring=False),
+            applied_index_of=lambda name: succeed(None),
             seconds=self.clock.seconds,
+            lag_seconds=lambda: 5.0,
         )
 
     def lead(self, leader: str | None) -> None:
@@ -102,7 +108,7 @@ class CatchingUpTests(LoggingTestCase):
         self.lead("b")
         self.node.commit_index = 1000
         for applied in range(0, 1000, 40):
-            self.applied_index = applied
+            self.store.applied_index = applied
             self.clock.advance(0.1)
             self.catching_up.tick()
         self.asked.pop()(None)
@@ -110,6 +116,59 @@ class CatchingUpTests(LoggingTestCase):
         self.asked.pop()(None)
         formats = [line["log_format"] for line in self.lines if line.get("log_format")]
         self.assertEqual([f.split()[0] for f in formats], ["applied", "applied", "{node_id}"])
+
+
+class LoadTests(TrioTestCase):
+    """Three nodes that have caught up, and then get much to do."""
+
+    settings = replace(TrioTestCase.settings, step_keys=2, step_seconds=0.3, election_timeout_seconds=1.0)
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.leader = self.stabilize()
+        self.follower = next(name for name in NAMES if name != self.leader)
+        self.write(self.leader, transaction([], [put(b"%d" % number, b"") for number in range(80)]))
+        self.run_for(1)
+
+    def not_ready_within(self, seconds: float) -> set[str]:
+        """Return the nodes that are not ready after some event."""
+        found: set[str] = set()
+
+        def look() -> bool:
+            found.update(name for name in NAMES if not self.replica(name).is_ready()[0])
+            return True
+
+        self.cluster.clock.run_while(look, limit_seconds=seconds)
+        return found
+
+    def test_steady_writes(self) -> None:
+        """Entries that are committed and not applied yet do not make a node unready."""
+        for number in range(100):
+            self.cluster.clock.callLater(number / 200, self.write, self.leader, put(b"k", b"%d" % number))
+        self.assertEqual(self.not_ready_within(1), set())
+
+    def test_long_command(self) -> None:
+        """All nodes stay ready during a command of twelve seconds."""
+        answers = self.write(self.leader, delete_range(b"", b""))
+        self.assertEqual((self.not_ready_within(11), answers), (set(), []))
+        self.assertEqual((self.not_ready_within(9), len(answers)), (set(), 1))
+
+    def test_new_leader_during_a_long_command(self) -> None:
+        """After an election, the nodes are ready again without waiting for the end of the command."""
+        self.write(self.leader, delete_range(b"", b""))
+        self.run_for(1)
+        self.cluster.transfer_leadership(self.follower)
+        self.run_for(0.5)
+        self.assertEqual((self.not_ready_within(9), self.cluster.leader()), (set(), self.follower))
+
+    def test_slow_node(self) -> None:
+        """A node that is behind its leader for a request timeout is not ready until it has caught up."""
+        self.replica(self.follower).state_machine.step_seconds = 0.6
+        self.write(self.leader, delete_range(b"", b""))
+        self.assertEqual(self.not_ready_within(16), set())
+        self.assertEqual(self.not_ready_within(5), {self.follower})
+        self.run_for(6)
+        self.assertEqual(self.not_ready_within(1), set())
 
 
 class RestartTests(SynchronousTestCase):
