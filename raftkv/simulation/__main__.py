@@ -11,12 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
-from raftkv.simulation.account_simulation import run_account_seed
-from raftkv.simulation.address_changes import run_address_change_seed
-from raftkv.simulation.backup_simulation import run_backup_seed
 from raftkv.simulation.discovery_simulation import run_discovery_seed
-from raftkv.simulation.encryption_simulation import run_encryption_seed
-from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED
+from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from raftkv.simulation.simulation import run_seed
@@ -33,22 +29,16 @@ def main(arguments: list[str] | None = None) -> int:
     :return: the exit status: 1 if a seed failed.
     """
     options = _parse(arguments)
-    first = options.start + (FIRST_ENGINE_SEED if options.engines else 0)
-    seeds = range(first, first + options.seeds)
+    seeds = range(options.start, options.start + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
-    run: Run = run_backup_seed if options.backups else run_address_change_seed if options.moves else run_seed
-    if options.accounts:
-        run = run_account_seed
-    if options.discovery:
-        run = run_discovery_seed
-    if options.encryption:
-        run = run_encryption_seed
+    run: Run = run_discovery_seed if options.discovery else partial(run_seed, features=options.features)
+    flags = [f"--{name}" for name in (*options.features, *(("discovery",) if options.discovery else ()))]
     if options.trace:
         return _print_traces(seeds, reduction, run)
     began = time.monotonic()
     tally = _run_all(seeds, reduction, options.jobs or os.cpu_count() or 1, run)
     shrunk = _shrink_all(tally.failed[: options.shrink] if reduction == COMPLETE else [], run)
-    summary = tally.summary(time.monotonic() - began, shrunk)
+    summary = tally.summary(time.monotonic() - began, shrunk, [*flags, *reduction.arguments()])
     print(json.dumps(summary, indent=2) if options.json else describe(summary))
     return 1 if summary["failures"] else 0
 
@@ -60,18 +50,31 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=1, help="number of processes, 0 for one per core (default: 1)")
     parser.add_argument("--json", action="store_true", help="print the summary as JSON")
     parser.add_argument("--trace", action="store_true", help="print every event")
-    parser.add_argument("--backups", action="store_true", help="include backups and archives")
-    parser.add_argument("--accounts", action="store_true", help="change accounts and namespaces while users write")
-    storage = parser.add_mutually_exclusive_group()
-    storage.add_argument("--encryption", action="store_true", help="encrypt all files, and change the keys")
-    storage.add_argument("--engines", action="store_true", help="use the seeds in which nodes have storage engines")
-    parser.add_argument("--discovery", action="store_true", help="found clusters through an unreliable source")
-    parser.add_argument("--moves", action="store_true", help="restart nodes at other addresses")
+    parser.add_argument("--mixed", action="store_true", help="use the seeds that draw their features")
+    added = parser.add_argument_group("features", "each flag adds one to all seeds")
+    for name, feature in FEATURES.items():
+        summary = (feature.__doc__ or "").partition("\n")[0]
+        added.add_argument(f"--{name}", dest="features", action="append_const", const=name, default=[], help=summary)
+    parser.add_argument("--discovery", action="store_true", help="only found clusters, through an unreliable source")
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")
     parser.add_argument("--without", type=_numbers, default=frozenset(), help="faults to leave out, such as 2,5,1006")
     parser.add_argument("--clients", type=int, help="largest number of clients")
     parser.add_argument("--until", type=float, help="end the faults after so many simulated seconds")
-    return parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
+    if options.discovery and (options.features or options.mixed):
+        parser.error("--discovery simulates only the founding of a cluster, and cannot be combined with features")
+    if options.mixed and options.start < FIRST_MIXED_SEED:
+        options.start += FIRST_MIXED_SEED
+    if "engines" in options.features and options.start < FIRST_ENGINE_SEED:
+        options.start += FIRST_ENGINE_SEED
+    if "encryption" in options.features and "backups" not in options.features:
+        options.features.append("backups")  # so that backups and archives are encrypted too
+    try:
+        for seed in (options.start, options.start + options.seeds - 1):
+            features_of(seed, options.features)
+    except ValueError as error:
+        parser.error(str(error))
+    return options
 
 
 def _numbers(text: str) -> frozenset[int]:

@@ -21,6 +21,8 @@ from raftkv.simulation.store_queries import Query, answer_of
 from raftkv.testing.network import ProcessConnections, SimulatedNetwork
 from raftkv.testing.transport import RemoteCall
 
+SendToPort = Callable[[ProcessConnections, ClientOperation, Command, Callable[[Any], None]], bool]
+
 
 class Sender(Protocol):
     """The part of a workload that a request uses.
@@ -29,6 +31,8 @@ class Sender(Protocol):
     :ivar served_by_fenced: answers of nodes that knew that their state was wrong.
     :ivar is_excused: returns whether a node may answer incorrectly, because its state was corrupted on purpose; given
         its name, its index and the query (``None`` for a plain key).
+    :ivar send_to_port: may send an operation through a port of a process, and returns whether it does; given the
+        command of a write, and a function for the response.
     """
 
     network: SimulatedNetwork
@@ -38,6 +42,7 @@ class Sender(Protocol):
     seen: dict[bytes, int]
     served_by_fenced: list[str]
     is_excused: Callable[[str, int, Query | None], bool]
+    send_to_port: SendToPort
 
     @property
     def patience_seconds(self) -> float:
@@ -51,7 +56,7 @@ class Served:
     :ivar staleness_seconds: largest age of the state, as the node reports it.
     :ivar at: virtual time of the response.
     :ivar revision: of the state.
-    :ivar index: applied index of the state.
+    :ivar index: applied index of the state; ``None`` if the response does not have it.
     :ivar is_excused: whether the state was corrupted on purpose.
     """
 
@@ -59,7 +64,7 @@ class Served:
     staleness_seconds: float | None
     at: float
     revision: int
-    index: int
+    index: int | None
     is_excused: bool
     is_within_entry: bool = False
 
@@ -119,6 +124,8 @@ class SimulatedRead(SimulatedRequest):
             raise RuntimeError("the process has no store")
 
         operation = self._operation
+        if self._workload.send_to_port(process, operation, (), answer):
+            return
 
         def may_read(error: RaftKVError | None) -> None:
             if error is not None:
@@ -195,7 +202,8 @@ class SimulatedWrite(SimulatedRequest):
         super().send()
 
     def _ask(self, process: ProcessConnections, answer: Callable[[Any], None]) -> None:
-        if process.key_value is not None:
+        is_sent = self._workload.send_to_port(process, self._operation, self._command, answer)
+        if not is_sent and process.key_value is not None:
             process.key_value.write([self._command], answer)
 
     def _handle(self, attempt: int, answer: Any) -> None:

@@ -30,9 +30,9 @@ from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun
 from raftkv.server.replica import Replica
-from raftkv.simulation.address_changes import with_real_transport
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
+from raftkv.simulation.features.address_changes import with_real_transport
 from raftkv.simulation.outcome import Outcome, count_disks
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.clock import NodeClock

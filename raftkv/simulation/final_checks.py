@@ -16,6 +16,19 @@ from raftkv.simulation.store_queries import difference, past_difference
 _COMPARED_REVISIONS = 12  # of the history of each node
 
 
+def check_plain_keys(history: OperationHistory, cluster: CheckedCluster) -> OperationHistory:
+    """Check what needs no reference store: writes got the results of the log, and plain keys are linearizable.
+
+    :return: the history with the results that clients did not get.
+    :raises Violation: a result is wrong.
+    """
+    completed = cluster.applied_writes.complete(history, cluster.replay.excused)
+    verdict = check_history(completed)
+    if not verdict.linearizable:
+        raise Violation("linearizability", verdict.reason)
+    return completed
+
+
 def check_results(history: OperationHistory, cluster: CheckedCluster) -> dict[str, int]:
     """Check the results of all client operations.
 
@@ -24,10 +37,7 @@ def check_results(history: OperationHistory, cluster: CheckedCluster) -> dict[st
     :raises Violation: a result is wrong.
     """
     replay = cluster.replay
-    completed = cluster.applied_writes.complete(history, replay.excused)
-    verdict = check_history(completed)
-    if not verdict.linearizable:
-        raise Violation("linearizability", verdict.reason)
+    completed = check_plain_keys(history, cluster)
     cluster.key_timelines.check(history)
     return {
         "reads_compared": check_reads(completed, replay),

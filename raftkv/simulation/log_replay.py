@@ -16,7 +16,8 @@ from typing import Final
 import msgpack
 
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore.callers import NODE_USER
+from raftkv.kvstore.callers import ANONYMOUS_USER, NODE_USER
+from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
     ANY,
     COMPACT,
@@ -202,9 +203,11 @@ class AppliedWrites:
             return
         self._index = entry.index
         if entry.kind is EntryKind.COMMANDS:
-            _, _, _, commands, *_authors = msgpack.unpackb(entry.payload, use_list=False)
-            for command, result in zip(commands, results, strict=True):
-                self._note_command(command, result)
+            _, _, _, commands, *runs = msgpack.unpackb(entry.payload, use_list=False)
+            users = [author[0] for author, count in runs[0] for _ in range(count)] if runs else [0] * len(commands)
+            for command, result, user in zip(commands, results, users, strict=True):
+                if user <= ANONYMOUS_USER and command[0] not in ACCOUNT_CODES:  # the others are not in the history
+                    self._note_command(command, result)
 
     def _note_command(self, command: Command, result: Result) -> None:
         if command[0] == DELETE:

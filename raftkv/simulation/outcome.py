@@ -29,6 +29,7 @@ class Outcome:
     """
 
     seed: int
+    features: tuple[str, ...] = ()
     failure: str = ""
     details: str = ""
     digest: str

@@ -35,7 +35,6 @@ class RandomSources:
         self.cache = random.Random(f"raftkv cache {seed}")
         self.churn = random.Random(f"raftkv churn {seed}")
         self.corruption = random.Random(f"corruption {seed}")
-        self.engines = random.Random(f"raftkv engines {seed}")
         self.losses = random.Random(f"raftkv losses {seed}")
         self.operations = random.Random(f"raftkv errands {seed}")
         self.programs = random.Random(f"raftkv programs {seed}")

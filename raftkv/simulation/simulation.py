@@ -9,10 +9,12 @@ from __future__ import annotations
 import random
 import time
 import traceback
+from collections.abc import Collection
 from dataclasses import replace
 
 from twisted.logger import globalLogPublisher
 
+from raftkv.persistence.file_cipher import NO_KEYS
 from raftkv.server.node import assemble
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
@@ -20,10 +22,10 @@ from raftkv.simulation.churn import Churn, draw_churn
 from raftkv.simulation.corruption import Corruption, draw_corruption
 from raftkv.simulation.disk_faults import StorageFaults, StorageFaultSettings, draw_storage_faults, with_reserve
 from raftkv.simulation.disk_losses import DiskLosses, DiskLossSettings, draw_disk_losses
-from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED, EngineFaults
 from raftkv.simulation.fault_schedule import FaultSchedule
 from raftkv.simulation.faults import Faults, draw_faults, draw_network
-from raftkv.simulation.final_checks import LoggedFailures, check_results, check_states, describe_event
+from raftkv.simulation.features import FEATURES, features_of
+from raftkv.simulation.final_checks import LoggedFailures, check_plain_keys, check_results, check_states, describe_event
 from raftkv.simulation.final_scenarios import (
     ClusterShrinkage,
     LeadershipRotation,
@@ -56,23 +58,42 @@ from raftkv.testing.cluster import ClusterSettings, Composition
 
 
 def run_seed(
-    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
+    seed: int,
+    compose: Composition = assemble,
+    *,
+    features: Collection[str] = (),
+    keep_trace: bool = False,
+    reduction: Reduction = COMPLETE,
 ) -> Outcome:
     """Simulate one seed."""
-    return Simulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()
+    return Simulation(seed, compose, features=features, keep_trace=keep_trace, reduction=reduction).run()
 
 
 class Simulation:
     """One run.
 
     :param compose: assembles a node.
+    :param features: names of features to add to those of the seed, see :mod:`raftkv.simulation.features`.
     :param keep_trace: whether the outcome has a line for each event.
     :param reduction: the parts that are left out of the run.
+    :raises ValueError: the features cannot be combined.
+    :ivar features: by name.
+    :ivar keyring: opens the files that the nodes write.
+    :ivar others_keep_states: whether a node that loses its state can rely on those of the others.
     """
 
     def __init__(
-        self, seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
+        self,
+        seed: int,
+        compose: Composition = assemble,
+        *,
+        features: Collection[str] = (),
+        keep_trace: bool = False,
+        reduction: Reduction = COMPLETE,
     ) -> None:
+        self.compose = compose
+        self.keyring = NO_KEYS
+        self.without = reduction.without
         self.seed = seed
         self.fault_seconds = FAULT_SECONDS if reduction.seconds is None else reduction.seconds
         self.history = OperationHistory()
@@ -92,7 +113,7 @@ class Simulation:
             settings=draw_digests(digest_interval, settings),
             network_settings=draw_network(sources.main),
             seed=sources.main.getrandbits(64),
-            compose=compose,
+            compose=lambda config, environment: self.compose(config, environment),
             keep_trace=keep_trace,
         )
         faults = draw_faults(sources.main)
@@ -138,13 +159,9 @@ class Simulation:
         )
         self.survivor = draw_survivor(sources.shrinkage)
         self._shrinkage_rng = sources.shrinkage
-        self._logged = LoggedFailures(alarms_count=not corruption.pause_seconds)
-        self.engine_faults: list[EngineFaults] = []
-        if seed >= FIRST_ENGINE_SEED:
-            may_damage = not (members_change or corruption.pause_seconds)
-            self.engine_faults.append(
-                EngineFaults(self.cluster, random=sources.engines, may_damage=may_damage, without=without)
-            )
+        self.logged = LoggedFailures(alarms_count=not corruption.pause_seconds)
+        self.others_keep_states = not (members_change or corruption.pause_seconds)
+        self.features = {name: FEATURES[name](self) for name in features_of(seed, features)}
 
     def _make_workload(self, sources: RandomSources, reduction: Reduction) -> Workload:
         settings = draw_operations(sources.operations, draw_workload(sources.main))
@@ -164,16 +181,13 @@ class Simulation:
         return workload
 
     def _make_watchers(self, rng: random.Random) -> Watchers:
-        watchers = Watchers(
+        return Watchers(
             network=self.cluster.network,
             nodes=self.cluster.names,
             random=rng,
             settings=draw_watchers(rng),
             past_is_right=lambda: self.cluster.safety_checker.states.past_is_right,
         )
-        if watchers.settings.watchers:
-            self.cluster.observers.append(watchers.expected)
-        return watchers
 
     def _is_excused(self, name: str, index: int, query: Query | None) -> bool:
         """Return whether a node may answer a query incorrectly, because its state was corrupted on purpose."""
@@ -185,45 +199,57 @@ class Simulation:
         """Simulate everything and check the results."""
         began = time.process_time()
         failure = details = ""
-        globalLogPublisher.addObserver(self._logged)
+        globalLogPublisher.addObserver(self.logged)
         try:
             self._simulate()
         except Exception as error:
             failure = f"{type(error).__name__}: {error}".splitlines()[0]
             details = traceback.format_exc()
         finally:
-            globalLogPublisher.removeObserver(self._logged)
+            globalLogPublisher.removeObserver(self.logged)
         return self._outcome(failure, details, time.process_time() - began)
 
     def _simulate(self) -> None:
+        features, live = self.features.values(), self.liveness
+        for feature in features:
+            feature.prepare()
         self._run_with_faults()
-        self._require_progress()
+        for feature in features:
+            feature.recover()
+        if self.cluster.starts_empty:
+            self._require_progress()
+        else:
+            live.require(live.has_stable_members, "the members are running, and no change of them is in progress")
+            live.require(live.has_answered_all_writes, "every accepted write is answered")
+        for feature in features:
+            feature.settle()
         self._check()
+        for feature in features:
+            feature.check()
 
     def _run_with_faults(self) -> None:
         """Inject faults until their time is over."""
         self.losses.start_all()
         self.workload.start()
-        self.watchers.start()
+        if self.cluster.starts_empty and self.watchers.settings.watchers:
+            self.cluster.observers.append(self.watchers.expected)
+            self.watchers.start()
         self.faults.start()
         self.churn.start()
         self.corruption.start()
         self.storage_faults.start()
         self.program_changes.start()
-        self._run_until_faults_end()
+        for feature in self.features.values():
+            feature.start()
+        self.cluster.clock.run_until(self.fault_seconds)
+        for feature in self.features.values():
+            feature.end()
         self.losses.end()
         self.storage_faults.end()
         self.faults.end_all()
         self.churn.end()
         self.corruption.end()
         self.program_changes.end()
-
-    def _run_until_faults_end(self) -> None:
-        for engines in self.engine_faults:
-            engines.start(self._logged.expected_alarms)
-        self.cluster.clock.run_until(self.fault_seconds)
-        for engines in self.engine_faults:
-            engines.end()
 
     def _require_progress(self) -> None:
         """Require that the cluster recovers and answers."""
@@ -258,19 +284,26 @@ class Simulation:
         """Check what the clients saw, and the final state of each node."""
         if self.workload.served_by_fenced:
             raise Violation("fenced node serves", self.workload.served_by_fenced[0])
-        self.checked = check_results(self.corruption.without_excused(self.history), self.cluster)
-        check_states(self.cluster)
-        if self._logged.events:
-            raise Violation("logged failure", "; ".join(map(describe_event, self._logged.events)))
+        history = self.corruption.without_excused(self.history)
+        if self.cluster.starts_empty:
+            self.checked = check_results(history, self.cluster)
+            check_states(self.cluster)
+        else:
+            check_plain_keys(history, self.cluster)
+        if self.logged.events:
+            raise Violation("logged failure", "; ".join(map(describe_event, self.logged.events)))
 
     def _outcome(self, failure: str, details: str, cpu_seconds: float) -> Outcome:
         cluster = self.cluster
         schedules: tuple[FaultSchedule, ...] = (
             *(self.faults, self.churn, self.losses, self.corruption, self.storage_faults),
-            *(self.program_changes, *self.engine_faults),
+            self.program_changes,
+            *(schedule for feature in self.features.values() for schedule in feature.schedules),
         )
+        of_features = dict(item for feature in self.features.values() for item in feature.counts.items())
         return Outcome(
             seed=self.seed,
+            features=tuple(self.features),
             failure=failure,
             details=details,
             digest=cluster.trace.digest(),
@@ -279,7 +312,7 @@ class Simulation:
             events=cluster.clock.events,
             terms=len(cluster.safety_checker.leaders),
             entries=len(cluster.safety_checker.committed),
-            operations={**count_operations(self.history), **self.checked, **cluster.long_entries},
+            operations={**count_operations(self.history), **self.checked, **of_features, **cluster.long_entries},
             faults=dict(item for each in schedules for item in each.counts.items()) | dict(self.watchers.counts),
             network=dict(cluster.network.counts),
             disks=count_disks(cluster),

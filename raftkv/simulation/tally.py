@@ -10,7 +10,7 @@ from typing import Any
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.shrinking import Shrunk
 
-_COUNTERS = ("operations", "faults", "network", "disks")
+_COUNTERS = ("features", "operations", "faults", "network", "disks")
 
 
 class Tally:
@@ -43,17 +43,18 @@ class Tally:
         for name, counter in self._counters.items():
             counter.update(getattr(outcome, name))
 
-    def summary(self, wall_seconds: float, shrunk: Iterable[Shrunk] = ()) -> dict[str, Any]:
+    def summary(self, wall_seconds: float, shrunk: Iterable[Shrunk] = (), flags: Sequence[str] = ()) -> dict[str, Any]:
         """Return the totals as a JSON object.
 
         :param wall_seconds: real time that all runs took.
         :param shrunk: the reduced runs, if any.
+        :param flags: that added features to the runs.
         """
         small = {each.outcome.seed: each for each in shrunk}
         cpu = self._cpu_seconds or [0.0]
         return {
             "seeds": len(self),
-            "failures": [describe_failure(outcome, small.get(outcome.seed)) for outcome in self.failed],
+            "failures": [describe_failure(outcome, small.get(outcome.seed), flags) for outcome in self.failed],
             "wall_seconds": round(wall_seconds, 1),
             "seeds_per_second": round(len(self) / max(wall_seconds, 1e-9), 2),
             "median_cpu_seconds": round(statistics.median(cpu), 3),
@@ -66,7 +67,7 @@ class Tally:
         }
 
 
-def describe_failure(outcome: Outcome, shrunk: Shrunk | None) -> dict[str, Any]:
+def describe_failure(outcome: Outcome, shrunk: Shrunk | None, flags: Sequence[str]) -> dict[str, Any]:
     """Return a failure as a JSON object, with the command that repeats it."""
     arguments = shrunk.reduction.arguments() if shrunk is not None else []
     injected = shrunk.outcome.injected if shrunk is not None else outcome.injected
@@ -75,7 +76,8 @@ def describe_failure(outcome: Outcome, shrunk: Shrunk | None) -> dict[str, Any]:
         "failure": outcome.failure,
         "details": outcome.details,
         "digest": outcome.digest,
-        "command": command_for(outcome.seed, arguments),
+        "command": command_for(outcome.seed, [*flags, *arguments]),
+        "features": list(outcome.features),
         "shrunk": shrunk is not None,
         "story": [{"number": number, "seconds": seconds, "fault": kind} for number, seconds, kind in injected],
         **({"ends": shrunk.outcome.failure} if shrunk is not None else {}),
@@ -97,7 +99,7 @@ def describe(summary: Mapping[str, Any]) -> str:
         f" {summary['entries']} committed entries",
         f"{summary['situations']} different situations (roles, terms and logs), {summary['steps']} different changes",
     ]
-    for name in _COUNTERS:
+    for name in filter(summary.get, _COUNTERS):
         counts = summary[name]
         lines.append(f"{name}: " + ", ".join(f"{count} {kind.replace('_', ' ')}" for kind, count in counts.items()))
     for failure in summary["failures"]:
@@ -113,6 +115,7 @@ def _describe_failure(failure: Mapping[str, Any]) -> list[str]:
     title = "reduced run" if failure["shrunk"] else "run"
     return [
         f"seed {failure['seed']} failed: {failure['failure']}",
+        *([f"  features: {', '.join(failure['features'])}"] if failure["features"] else []),
         f"  {title} with {len(faults)} faults and changes of members:",
         *faults,
         *([f"  it ends with: {failure['ends']}"] if "ends" in failure else []),

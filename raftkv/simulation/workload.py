@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from raftkv.interfaces import Command, Consistency
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, in_session
 from raftkv.simulation.client_operations import Operations, SharedKnowledge
-from raftkv.simulation.client_requests import SimulatedRead, SimulatedWrite
+from raftkv.simulation.client_requests import SendToPort, SimulatedRead, SimulatedWrite
 from raftkv.simulation.history import ClientOperation, OperationHistory, OperationKind
 from raftkv.simulation.log_replay import command_of
 from raftkv.simulation.store_queries import Query
@@ -81,6 +81,7 @@ class Workload:
         self.known = SharedKnowledge()
         self.served_by_fenced: list[str] = []
         self.is_excused: Callable[[str, int, Query | None], bool] = lambda name, index, query: False
+        self.send_to_port: SendToPort = lambda process, operation, command, answer: False
         self.is_stopped = False
         self.clients = [Client(self, f"c{number}") for number in range(settings.clients)]
         self._burst_client = Client(self, "hasty")

@@ -18,9 +18,7 @@ from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots import engine_jobs
-from raftkv.simulation.account_simulation import run_account_seed
-from raftkv.simulation.backup_simulation import run_backup_seed
-from raftkv.simulation.engine_faults import FIRST_ENGINE_SEED
+from raftkv.simulation.features import FIRST_ENGINE_SEED
 from raftkv.simulation.simulation import run_seed
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.disk import MemoryDisk
@@ -289,7 +287,7 @@ class SeedTests(SynchronousTestCase):
     def test_mixed_engines(self) -> None:
         """B114: clusters with mixed engines pass all checks under all faults, also with accounts and backups."""
         self.patch(engine_jobs, "_MIN_PREFETCH_KEYS", 1)
-        for number, run in ((105, run_seed), (2, run_account_seed), (3, run_backup_seed)):
-            outcome = run(FIRST_ENGINE_SEED + number)
+        for number, features in ((105, []), (2, ["accounts"]), (3, ["backups"])):
+            outcome = run_seed(FIRST_ENGINE_SEED + number, features=features)
             self.assertEqual(outcome.failure, "", outcome.details)
             self.assertIn("change_engine", outcome.faults)

@@ -30,7 +30,7 @@ MUTANTS = (
         rule="A backup has everything that was acknowledged before the request.",
         reference="our design",
         edits=(Edit(BACKUPS, "        await self._until_readable(consistency)\n", ""),),
-        hints=("tests.simulation.test_backup_simulation", *BACKUP_TESTS),
+        hints=("tests.seeds.test_backup_simulation", *BACKUP_TESTS),
     ),
     Mutant(
         name="backup-of-a-wrong-state",

@@ -1,4 +1,4 @@
-"""Simulates many seeds. They are fixed, so that every failure can be repeated."""
+"""Simulates many seeds. They are fixed, so that every failure can be repeated; most draw their features."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.simulation.features import FIRST_MIXED_SEED
 from raftkv.simulation.simulation import run_seed
 
 SEEDS_EACH = 10
@@ -37,5 +38,7 @@ def _add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
         setattr(case, f"test_from_{first:04}", _make_test(range(first, first + SEEDS_EACH)))
 
 
-_add_tests(SeedTests, range(100))
-_add_tests(MoreSeedTests, range(100, 300))
+_add_tests(SeedTests, range(20))
+_add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 60))
+_add_tests(MoreSeedTests, range(20, 60))
+_add_tests(MoreSeedTests, range(FIRST_MIXED_SEED + 60, FIRST_MIXED_SEED + 160))

@@ -145,6 +145,10 @@ class SimulatedCluster:
         life.process.calls = {**node_calls(replica), **replica.calls(), "standing": partial(_standing, replica)}
         clock.run(replica.startService)
 
+    def wall_seconds(self) -> float:
+        """Return the Unix time of all machines."""
+        return 1.7e9 + self.clock.seconds()
+
     def _environment(self, node: SimulatedNode, life: Life) -> Environment:
         """Return the clocks, the disk and the connections of one process; none of them outlives it."""
         name, settings = node.name, self.settings
@@ -174,7 +178,7 @@ class SimulatedCluster:
             clock=life.clock,
             random=random.Random(node.random.getrandbits(64)),
             steady_seconds=life.clock.seconds,
-            wall_seconds=lambda: 1.7e9 + self.clock.seconds(),
+            wall_seconds=self.wall_seconds,
             disk=node.disk,
             log_worker=worker(),
             log_reader=worker(),

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
 from raftkv.simulation.__main__ import main
+from raftkv.simulation.features import Backups
 
 
 class CommandLineTests(SynchronousTestCase):
@@ -48,6 +49,22 @@ class CommandLineTests(SynchronousTestCase):
         status, out, _ = self.run_main(*command.split()[3:])
         self.assertEqual(1, status)
         self.assertIn("Violation: liveness", out)
+
+    def test_command_has_the_features(self) -> None:
+        """The printed command repeats a failure that needs a flag, also without reducing it."""
+        self.patch(Backups, "check", lambda feature: 1 / 0)
+        _, out, _ = self.run_main("--seeds", "1", "--mixed", "--backups", "--until", "2", "--json")
+        (failure,) = json.loads(out)["failures"]
+        arguments = [each for each in failure["command"].split()[3:] if each != "--trace"]
+        (again,) = json.loads(self.run_main(*arguments, "--json")[1])["failures"]
+        self.assertEqual(
+            (again["failure"], again["digest"]), ("ZeroDivisionError: division by zero", failure["digest"])
+        )
+
+    def test_impossible_features(self) -> None:
+        """Flags that exclude each other are refused."""
+        for flags in (("--encryption", "--engines"), ("--discovery", "--accounts")):
+            self.assertEqual(self.assertRaises(SystemExit, self.run_main, *flags).code, 2)
 
     def test_trace(self) -> None:
         """Every event of a run can be printed."""

@@ -7,19 +7,21 @@ import struct
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.persistence import file_cipher
-from raftkv.simulation.encryption_simulation import run_encryption_seed
+from raftkv.simulation.simulation import run_seed
 
 
 class EncryptionSimulationTests(SynchronousTestCase):
     def test_b99(self) -> None:
         """Rotations and wrong keys lose nothing, among torn writes, flipped bits and repairs (B99)."""
-        outcomes = [run_encryption_seed(seed) for seed in (0, 1, 3, 14)]
+        outcomes = [run_seed(seed, features=["encryption", "backups"]) for seed in (0, 1, 3, 14)]
         self.assertEqual([outcome.details for outcome in outcomes if outcome.failure], [])
         for what in ("rotations completed", "starts refused", "reloads refused", "repaired logs"):
             self.assertTrue(any({**outcome.faults, **outcome.disks}.get(what) for outcome in outcomes), what)
-        self.assertEqual(outcomes[0].digest, run_encryption_seed(outcomes[0].seed).digest)
+        self.assertEqual(outcomes[0].digest, run_seed(outcomes[0].seed, features=["encryption", "backups"]).digest)
 
     def test_wrong_key_taken_for_damage(self) -> None:
         """Without the check value in its label, a file with a wrong key looks damaged, and the run fails."""
         self.patch(file_cipher, "_LABEL", struct.Struct("32s16s0s16x"))
-        self.assertTrue(any("unreadable" in run_encryption_seed(seed).failure for seed in range(1, 5)))
+        self.assertTrue(
+            any("unreadable" in run_seed(seed, features=["encryption", "backups"]).failure for seed in range(1, 5))
+        )

@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from twisted.python.failure import Failure
 
@@ -26,20 +26,20 @@ from raftkv.offline.backup_restore import restore
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
-from raftkv.simulation.outcome import Outcome
-from raftkv.simulation.shrinking import COMPLETE, Reduction
-from raftkv.simulation.simulation import Simulation
+from raftkv.simulation.features.feature import Feature
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterObserver, ClusterSettings, Composition
+from raftkv.testing.cluster import ClusterObserver, ClusterSettings
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.network import NetworkSettings
 from raftkv.testing.worker import ClockWorker
+
+if TYPE_CHECKING:
+    from raftkv.simulation.simulation import Simulation
 
 MARGIN: Final = 1000  #: number of revisions that a restored cluster skips
 _PIECE_BYTES: Final = 700
@@ -375,39 +375,29 @@ def _until(cluster: CheckedCluster, condition: Callable[[], bool], what: str) ->
         raise Violation("liveness", f"not within 20 seconds: {what}")
 
 
-class BackupSimulation(Simulation):
-    """A :class:`Simulation` in which each machine has an archive, and backups are fetched.
+class Backups(Feature):
+    """Fetch backups, archive the logs, and restore both.
 
-    No states are corrupted, since a backup would contain the corruption until it is detected.
+    :ivar faults: has the backups and archives.
     """
 
-    def __init__(
-        self, seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-    ) -> None:
-        super().__init__(seed, compose, keep_trace=keep_trace, reduction=reduction)
-        self.survivor = ""  # all nodes have to run until they have archived their logs
-        self._backup_rng = random.Random(f"raftkv backups {seed}")
-        self.backups = BackupFaultSchedule(
-            self.cluster,
-            random=random.Random(self._backup_rng.getrandbits(64)),
-            without=reduction.without,
-        )
+    SHARE = 0.3
 
-    def _simulate(self) -> None:
-        self.corruption.end()
-        self.backups.start()
-        self.cluster.clock.callLater(self.fault_seconds, self.backups.end)
-        super()._simulate()
-        self.liveness.require(self.backups.is_archived, "every node has archived its log")
-        self.backups.check(self._backup_rng)
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation)
+        self._rng = random.Random(f"raftkv backups {simulation.seed}")
+        rng = random.Random(self._rng.getrandbits(64))
+        self.faults = BackupFaultSchedule(self.cluster, random=rng, without=simulation.without)
+        self.schedules.append(self.faults)
 
-    def _outcome(self, failure: str, details: str, cpu_seconds: float) -> Outcome:
-        self.faults.counts.update(self.backups.counts)
-        return super()._outcome(failure, details, cpu_seconds)
+    def prepare(self) -> None:
+        simulation = self.simulation
+        simulation.survivor = ""  # all nodes have to run until they have archived their logs
+        simulation.corruption.end()  # a backup would contain the corruption until it is detected
+        self.faults.keyring = simulation.keyring
+        self.faults.start()
+        self.cluster.clock.callLater(simulation.fault_seconds, self.faults.end)
 
-
-def run_backup_seed(
-    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-) -> Outcome:
-    """Simulate one seed, with backups and archives."""
-    return BackupSimulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()
+    def check(self) -> None:
+        self.simulation.liveness.require(self.faults.is_archived, "every node has archived its log")
+        self.faults.check(self._rng)

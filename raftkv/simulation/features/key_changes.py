@@ -1,7 +1,6 @@
-"""Simulates encrypted clusters whose operator changes the keys of single nodes during all other faults (B99).
+"""An operator of an encrypted cluster changes the keys of single nodes during all other faults (B99).
 
-The checks of the other runs apply, those of backups and archives included. In particular, a node that reports damage
-which no fault has caused fails the run. At the end, a rotation must remove all earlier keys.
+A node that reports damage which no fault has caused fails the run. At the end, a rotation must remove all earlier keys.
 """
 
 from __future__ import annotations
@@ -10,22 +9,21 @@ import random
 from collections.abc import Container
 from dataclasses import replace
 from functools import partial
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from raftkv.errors import ConfigurationError, KeyUnavailable, RaftKVError
 from raftkv.persistence.data_directory import ENCRYPTED_FORMAT_VERSION, FORMAT_VERSION, load_existing_meta
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import KEY_BYTES, NO_KEY, MasterKeys
-from raftkv.server.node import assemble
-from raftkv.simulation.backup_simulation import BackupSimulation
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
+from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.liveness import Liveness
-from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.program_changes import run_in
-from raftkv.simulation.shrinking import COMPLETE, Reduction
-from raftkv.testing.cluster import Composition
+
+if TYPE_CHECKING:
+    from raftkv.simulation.simulation import Simulation
 
 _IDS: Final = ("k1", "k2", "k3")
 _WEIGHTS: Final = {"use_key": 4.0, "remove_key": 3.0, "finish_rotation": 2.0, "start_with_wrong_keys": 1.0}
@@ -136,35 +134,25 @@ def _only_active(keys: MasterKeys) -> MasterKeys:
     return MasterKeys() if keys.active == NO_KEY else replace(keys, by_id={keys.active: keys.by_id[keys.active]})
 
 
-class EncryptionSimulation(BackupSimulation):
-    """A run with backups and archives in which the files are encrypted."""
+class Encryption(Feature):
+    """Encrypt all files, and change the keys."""
 
-    def __init__(
-        self, seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-    ) -> None:
-        super().__init__(seed, compose, keep_trace=keep_trace, reduction=reduction)
-        self.is_downgraded = False
-        rng = random.Random(f"raftkv keys {seed}")
-        self.key_changes = KeyChanges(self.cluster, random=rng, without=reduction.without)
-        self.backups.keyring = Keyring(self.key_changes.keys)
+    SHARE = 0.3
 
-    def _run_with_faults(self) -> None:
-        self.key_changes.start()
-        super()._run_with_faults()
-        self.key_changes.end()
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation)
+        rng = random.Random(f"raftkv keys {simulation.seed}")
+        self._changes = KeyChanges(self.cluster, random=rng, without=simulation.without)
+        self.schedules.append(self._changes)
+        simulation.keyring = Keyring(self._changes.keys)
 
-    def _require_progress(self) -> None:
-        super()._require_progress()
-        self.key_changes.check(self.liveness)
+    def prepare(self) -> None:
+        self.simulation.is_downgraded = False
+        self.simulation.corruption.end()  # a snapshot may have the past of a corrupted state, and would not load
+        self._changes.start()
 
-    def _outcome(self, failure: str, details: str, cpu_seconds: float) -> Outcome:
-        self.faults.counts.update(self.key_changes.counts)
-        self.faults.injected += self.key_changes.injected
-        return super()._outcome(failure, details, cpu_seconds)
+    def recover(self) -> None:
+        self._changes.end()
 
-
-def run_encryption_seed(
-    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-) -> Outcome:
-    """Simulate one seed with encryption."""
-    return EncryptionSimulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()
+    def settle(self) -> None:
+        self._changes.check(self.simulation.liveness)

@@ -6,7 +6,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation.address_changes import run_address_change_seed
+from raftkv.simulation.simulation import run_seed
 
 
 class AddressChangeTests(SynchronousTestCase):
@@ -18,7 +18,7 @@ class AddressChangeTests(SynchronousTestCase):
         counts: Counter[str] = Counter()
         # In 45, a member gets a snapshot whose configuration is older than the address at which it was found.
         for seed in (*range(5), 45):
-            outcome = run_address_change_seed(seed)
+            outcome = run_seed(seed, features=["moves"])
             self.assertEqual(outcome.failure, "", outcome.details)
             counts.update(outcome.faults)
         for what in ("move_all", "exchange", "outdated files"):
@@ -26,4 +26,4 @@ class AddressChangeTests(SynchronousTestCase):
 
     def test_same_story(self) -> None:
         """The same seed gives the same run."""
-        self.assertEqual(*(run_address_change_seed(3).digest for _ in range(2)))
+        self.assertEqual(*(run_seed(3, features=["moves"]).digest for _ in range(2)))

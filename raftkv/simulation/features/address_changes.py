@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from raftkv.config import NodeConfig
 from raftkv.interfaces import Identity
@@ -18,18 +19,16 @@ from raftkv.protocols.raft_port.peer_service import PeerService
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
 from raftkv.raft.messages import Message
 from raftkv.server.environment import Environment
-from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun
-from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
-from raftkv.simulation.outcome import Outcome
-from raftkv.simulation.shrinking import COMPLETE, Reduction
-from raftkv.simulation.simulation import Simulation
+from raftkv.simulation.features.feature import Feature
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import Composition
 from raftkv.testing.network import SimulatedNetwork
 from raftkv.testing.streams import StreamNetwork
+
+if TYPE_CHECKING:
+    from raftkv.simulation.simulation import Simulation
 
 
 class WatchedPeerService(PeerService):
@@ -177,37 +176,23 @@ class AddressChanges(WeightedFaultSchedule):
             cluster.clock.callLater(rng.uniform(0.05, 2.0), cluster.start, name)
 
 
-class AddressChangeSimulation(Simulation):
-    """A :class:`Simulation` whose nodes change their addresses; no states are corrupted."""
+class Moves(Feature):
+    """Restart nodes at other addresses; members connect with the real protocols of the Raft port."""
 
-    def __init__(
-        self, seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-    ) -> None:
-        super().__init__(seed, self._compose, keep_trace=keep_trace, reduction=reduction)
-        self._compose_node = compose
-        rng = random.Random(f"raftkv moves {seed}")
-        self._streams = StreamNetwork(self.cluster.network)
+    SHARE = 0.15
+
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation)
+        rng = random.Random(f"raftkv moves {simulation.seed}")
+        self._changes = AddressChanges(self.cluster, random=rng, without=simulation.without)
+        self.schedules.append(self._changes)
+
+    def prepare(self) -> None:
+        simulation = self.simulation
+        compose, streams = simulation.compose, StreamNetwork(self.cluster.network)
+        simulation.compose = lambda config, environment: compose(config, with_real_transport(environment, streams))
         # Only then the initial members store the cluster id, which has to survive a change of addresses.
         self.cluster.settings = replace(self.cluster.settings, asks_first=True)
-        self.moves = AddressChanges(self.cluster, random=rng, without=reduction.without)
-
-    def _compose(self, config: NodeConfig, environment: Environment) -> Replica:
-        """Assemble a node that uses simulated TCP connections between members."""
-        return self._compose_node(config, with_real_transport(environment, self._streams))
-
-    def _run_with_faults(self) -> None:
-        self.corruption.end()
-        self.moves.start()
-        self.cluster.clock.callLater(self.fault_seconds, self.moves.end)
-        super()._run_with_faults()
-
-    def _outcome(self, failure: str, details: str, cpu_seconds: float) -> Outcome:
-        self.faults.counts.update(self.moves.counts)
-        return super()._outcome(failure, details, cpu_seconds)
-
-
-def run_address_change_seed(
-    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-) -> Outcome:
-    """Simulate one seed, with nodes that change their addresses."""
-    return AddressChangeSimulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()
+        simulation.corruption.end()
+        self._changes.start()
+        self.cluster.clock.callLater(simulation.fault_seconds, self._changes.end)

@@ -1,4 +1,4 @@
-"""Simulates a cluster whose accounts and namespaces change while its users write, under the faults of a normal run.
+"""Changes the accounts and namespaces of a cluster while its users write.
 
 A small model follows the log. No write may be in the log at a place where the model forbids it, and none may be refused
 if the model allowed it during the whole request (B77). The checks of the cluster compare the digests (B76).
@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
@@ -20,15 +20,14 @@ from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, OK, UNAUTHENTICATED
 from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.server.node import assemble
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.final_checks import describe_event
-from raftkv.simulation.outcome import Outcome
+from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.program_changes import run_in
-from raftkv.simulation.shrinking import COMPLETE, Reduction
-from raftkv.simulation.simulation import Simulation
-from raftkv.testing.cluster import ClusterObserver, Composition
+from raftkv.testing.cluster import ClusterObserver
+
+if TYPE_CHECKING:
+    from raftkv.simulation.simulation import Simulation
 
 _USERS: Final = ("u1", "u2")  # each has the role with its name
 _NAMESPACES: Final = ("default", "a", "b")
@@ -181,12 +180,13 @@ class AccountWorkload(ClusterObserver):
             if command[0] in ACCOUNT_CODES and result[0] == OK:
                 self.counts["account_changes"] += 1
                 self._model.change(command)
-            elif address:
+            elif address in self._writes:
                 self.counts["writes_authorized"] += 1
                 self._logged.add(address)
                 caller = self._writes[address]
                 if (caller.token, caller.namespace) not in self._model.allowed[-1]:
                     raise Violation("written without the right", f"entry {entry.index} has {command} of {caller}")
+        self._cluster.applied_writes.note(entry, results)
         self._check_usage(name)
 
     def check(self) -> None:
@@ -220,40 +220,36 @@ class AccountWorkload(ClusterObserver):
         return None if life is None or life.replica is None else life.replica.state_machine.store
 
 
-class AccountSimulation(Simulation):
-    """One run with accounts. It has no reference store, and so neither watchers nor corrupted states."""
+class Accounts(Feature):
+    """Change accounts and namespaces while users write.
 
-    def _simulate(self) -> None:
-        cluster, live = self.cluster, self.liveness
-        cluster.starts_empty = False
-        if self.watchers.expected in cluster.observers:
-            cluster.observers.remove(self.watchers.expected)
-        accounts = AccountWorkload(cluster, random.Random(f"accounts {self.seed}"))
-        self.checked = accounts.counts
-        self.losses.start_all()
-        for started in (self.workload, self.faults, self.churn, self.storage_faults, self.program_changes):
-            started.start()
-        accounts.step()
-        self._run_until_faults_end()
-        self.losses.end()
-        self.storage_faults.end()
-        self.faults.end_all()
-        self.churn.end()
-        self.program_changes.end()
-        self.workload.stop()
-        cluster.clock.run_until(self.fault_seconds + 2 * cluster.settings.request_timeout_seconds)
-        accounts.stop()
-        live.require(live.has_stable_members, "the members are running, and no change of them is in progress")
-        live.require(live.has_answered_all_writes, "every accepted write is answered")
-        live.require(accounts.has_freed_namespaces, "the keys of removed namespaces are deleted")
+    The reference store knows no accounts. So the run has neither watchers nor corrupted states, and of the other
+    clients' results only those for plain keys are checked.
+    """
+
+    SHARE = 0.3
+
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation)
+        self._accounts = AccountWorkload(self.cluster, random.Random(f"accounts {simulation.seed}"))
+        self.counts = self._accounts.counts
+
+    def prepare(self) -> None:
+        self.cluster.starts_empty = False
+        self.simulation.corruption.end()
+
+    def start(self) -> None:
+        self._accounts.step()
+
+    def recover(self) -> None:
+        self.simulation.workload.stop()
+        self.cluster.clock.run_until(self.simulation.fault_seconds + 2 * self.cluster.settings.request_timeout_seconds)
+        self._accounts.stop()
+
+    def settle(self) -> None:
+        live = self.simulation.liveness
+        live.require(self._accounts.has_freed_namespaces, "the keys of removed namespaces are deleted")
         live.require(live.is_in_sync, "all nodes have the same leader and the same log")
-        accounts.check()
-        if self._logged.events:
-            raise Violation("logged failure", "; ".join(map(describe_event, self._logged.events)))
 
-
-def run_account_seed(
-    seed: int, compose: Composition = assemble, *, keep_trace: bool = False, reduction: Reduction = COMPLETE
-) -> Outcome:
-    """Simulate one seed with accounts."""
-    return AccountSimulation(seed, compose, keep_trace=keep_trace, reduction=reduction).run()
+    def check(self) -> None:
+        self._accounts.check()

@@ -5,13 +5,13 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.server.requests.write_authorization import WriteAuthorization
-from raftkv.simulation.account_simulation import run_account_seed
+from raftkv.simulation.simulation import run_seed
 
 
 class AccountSimulationTests(SynchronousTestCase):
     def test_b76_b77_b78(self) -> None:
         """Under faults and with lost disks, all nodes have the same accounts, and writes obey them (B76, B77, B78)."""
-        outcomes = [run_account_seed(seed) for seed in range(4)]
+        outcomes = [run_seed(seed, features=["accounts"]) for seed in range(4)]
         self.assertEqual([outcome.details for outcome in outcomes if outcome.failure], [])
         for what in ("account_changes", "writes_authorized", "writes_refused", "writes_over_quota"):
             self.assertGreater(sum(outcome.operations.get(what, 0) for outcome in outcomes), 5, what)
@@ -20,4 +20,6 @@ class AccountSimulationTests(SynchronousTestCase):
     def test_leader_that_does_not_wait(self) -> None:
         """Without the wait for account changes, a write is committed after its right was revoked."""
         self.patch(WriteAuthorization, "changes_rights", lambda self, write: False)
-        self.assertTrue(any("written without the right" in run_account_seed(seed).failure for seed in range(10)))
+        self.assertTrue(
+            any("written without the right" in run_seed(seed, features=["accounts"]).failure for seed in range(10))
+        )

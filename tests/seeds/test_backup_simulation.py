@@ -14,9 +14,9 @@ from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
-from raftkv.simulation.backup_simulation import BackupSimulation, run_backup_seed
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.program_changes import Downgrade
+from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.snapshot.log_archive import ArchiveWriter
 
 
@@ -28,7 +28,7 @@ class BackupSimulationTests(SynchronousTestCase):
         counts: Counter[str] = Counter()
         # In the last one the state of a revision is a snapshot's alone, whose last entry changed a session and no key.
         for seed in (*range(4), 572):
-            outcome = run_backup_seed(seed)
+            outcome = run_seed(seed, features=["backups"])
             self.assertEqual(outcome.failure, "", outcome.details)
             counts.update(outcome.faults)
         for what in ("backups completed", "states rebuilt from archives", "clusters restored"):
@@ -36,13 +36,13 @@ class BackupSimulationTests(SynchronousTestCase):
 
     def test_same_story(self) -> None:
         """The same seed gives the same run."""
-        self.assertEqual(*(run_backup_seed(3).digest for _ in range(2)))
+        self.assertEqual(*(run_seed(3, features=["backups"]).digest for _ in range(2)))
 
     def test_end_is_told(self) -> None:
         """Every archive is complete after its faults have ended."""
-        story = BackupSimulation(1)
+        story = Simulation(1, features=["backups"])
         self.assertEqual(story.run().failure, "")
-        self.assertTrue(story.backups.is_archived())
+        self.assertTrue(story.features["backups"].faults.is_archived())
 
 
 class BrokenRuleTests(SynchronousTestCase):
@@ -54,7 +54,7 @@ class BrokenRuleTests(SynchronousTestCase):
         :param start: the first seed; one shortly before the failure.
         """
         for seed in range(start, start + 40):
-            outcome = run_backup_seed(seed)
+            outcome = run_seed(seed, features=["backups"])
             if outcome.failure:
                 return outcome
         raise self.failureException("no story has noticed")
@@ -80,7 +80,7 @@ class BrokenRuleTests(SynchronousTestCase):
         self.patch(Archiver, "compaction_limit", lambda archiver, index: index)
         gaps, seed = 0, 0
         while not gaps and seed < 20:
-            story = BackupSimulation(seed)
+            story = Simulation(seed, features=["backups"])
             story.run()
             replicas = [node.life.replica for node in story.cluster.nodes.values() if node.life is not None]
             gaps += sum(replica.archiver.gaps for replica in replicas if replica is not None and replica.archiver)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import random
 from collections.abc import Container
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from raftkv.config import NodeConfig
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.fault_schedule import FaultSchedule
+from raftkv.simulation.features.feature import Feature
 
-FIRST_ENGINE_SEED = 10**9  #: the seeds from this one on have engines, in each kind of simulation
+if TYPE_CHECKING:
+    from raftkv.simulation.simulation import Simulation
 
 
 class EngineFaults(FaultSchedule):
@@ -71,3 +74,22 @@ class EngineFaults(FaultSchedule):
         cluster.trace.note(f"{kind} {name}")
         self._count(kind)
         self._record(number, kind)
+
+
+class Engines(Feature):
+    """Give most nodes a storage engine, change the engines, and damage their tables."""
+
+    SHARE = 0.4
+
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation)
+        rng = random.Random(f"raftkv engines {simulation.seed}")
+        may_damage = simulation.others_keep_states
+        self._faults = EngineFaults(self.cluster, random=rng, may_damage=may_damage, without=simulation.without)
+        self.schedules.append(self._faults)
+
+    def start(self) -> None:
+        self._faults.start(self.simulation.logged.expected_alarms)
+
+    def end(self) -> None:
+        self._faults.end()

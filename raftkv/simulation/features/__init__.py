@@ -1,0 +1,57 @@
+"""The optional features of a run, and which of them a seed has.
+
+A feature adds clients, faults or checks to a :class:`~raftkv.simulation.simulation.Simulation`. The number of a seed
+decides its features, and flags add others.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from raftkv.simulation.features.account_changes import Accounts
+from raftkv.simulation.features.address_changes import Moves
+from raftkv.simulation.features.backup_faults import Backups
+from raftkv.simulation.features.engine_faults import Engines
+from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.key_changes import Encryption
+from raftkv.simulation.features.lock_holders import Locks
+from raftkv.simulation.features.long_commands import LongCommands
+from raftkv.simulation.features.port_clients import Ports
+
+FIRST_ENGINE_SEED: Final = 10**9  #: the seeds before it have no features, and those from it on have engines
+FIRST_MIXED_SEED: Final = 2 * 10**9  #: the seeds from this one on draw their features
+
+#: By name, in the order in which a run calls them.
+FEATURES: Final[Mapping[str, type[Feature]]] = {
+    "accounts": Accounts,
+    "moves": Moves,
+    "engines": Engines,
+    "ports": Ports,
+    "locks": Locks,
+    "long-commands": LongCommands,
+    "encryption": Encryption,
+    "backups": Backups,
+}
+_IMPOSSIBLE: Final = {frozenset(("encryption", "engines")): "a node with a storage engine cannot encrypt its files"}
+
+
+def features_of(seed: int, added: Collection[str] = ()) -> list[str]:
+    """Return the features of a seed with some added ones, which replace the drawn ones that they exclude.
+
+    :raises ValueError: a name is unknown, or two features exclude each other.
+    """
+    names = {*added, *(("engines",) if FIRST_ENGINE_SEED <= seed < FIRST_MIXED_SEED else ())}
+    if unknown := names - FEATURES.keys():
+        raise ValueError(f"unknown feature {min(unknown)!r}; expected some of {', '.join(FEATURES)}")
+    for pair, reason in _IMPOSSIBLE.items():
+        if pair <= names:
+            raise ValueError(f"{' and '.join(sorted(pair))} cannot be combined: {reason}")
+    if seed >= FIRST_MIXED_SEED:
+        # A generator for each feature, so that a new feature does not change what a seed has drawn of the others.
+        draws = sorted((random.Random(f"raftkv {name} of {seed}").random(), name) for name in FEATURES)
+        for draw, name in draws:
+            if draw < FEATURES[name].SHARE and not any(pair <= {*names, name} for pair in _IMPOSSIBLE):
+                names.add(name)
+    return [name for name in FEATURES if name in names]

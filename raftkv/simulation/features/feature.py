@@ -1,0 +1,51 @@
+"""The base class of the optional features of a run."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, ClassVar
+
+if TYPE_CHECKING:
+    from raftkv.simulation.fault_schedule import FaultSchedule
+    from raftkv.simulation.simulation import Simulation
+
+
+class Feature:
+    """Adds clients, faults or checks to one run, which calls the methods in the order in which they stand here.
+
+    A feature draws from generators of its own, so that it changes the other parts of a run as little as possible. The
+    first line of its docstring is the help of its flag.
+
+    :cvar SHARE: of the mixed seeds that draw it.
+    :ivar schedules: its faults, for the statistics and for reducing a run.
+    :ivar counts: of its operations and checks.
+    """
+
+    SHARE: ClassVar[float]
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.simulation = simulation
+        self.cluster = simulation.cluster
+        self.schedules: list[FaultSchedule] = []
+        self.counts: Counter[str] = Counter()
+
+    def prepare(self) -> None:
+        """No node has started yet."""
+
+    def start(self) -> None:
+        """The nodes, the clients and the faults have started."""
+
+    def end(self) -> None:
+        """The time of the faults is over; nodes may still be down."""
+
+    def recover(self) -> None:
+        """All faults have ended, and the nodes were started again."""
+
+    def settle(self) -> None:
+        """The cluster has recovered, and its clients have stopped. It must be idle afterwards."""
+
+    def check(self) -> None:
+        """The run has passed its own checks.
+
+        :raises Violation: a rule of the feature is broken; likewise in the other methods.
+        """

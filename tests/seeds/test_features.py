@@ -1,0 +1,66 @@
+"""Features of the simulator: how seeds draw them, how they combine, and the bugs that the newer ones find."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import combinations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
+from raftkv.server.requests.lock_waiters import _Request
+from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
+from raftkv.simulation.simulation import run_seed
+
+MIXED = range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 200)
+
+
+class DrawTests(SynchronousTestCase):
+    def test_earlier_seeds(self) -> None:
+        """The seeds before the mixed ones draw nothing."""
+        self.assertEqual([features_of(7), features_of(FIRST_ENGINE_SEED, ["backups"])], [[], ["engines", "backups"]])
+
+    def test_all_pairs(self) -> None:
+        """The mixed seeds have every pair of features that is possible."""
+        drawn = {pair for seed in MIXED for pair in combinations(features_of(seed), 2)}
+        self.assertEqual({*combinations(FEATURES, 2)} - drawn, {("engines", "encryption")})
+
+    def test_added(self) -> None:
+        """An added feature replaces a drawn one that it excludes."""
+        seed = next(seed for seed in MIXED if "engines" in features_of(seed))
+        self.assertEqual({*features_of(seed, ["encryption"])}, {*features_of(seed), "encryption"} - {"engines"})
+
+    def test_refused(self) -> None:
+        """Unknown features and impossible pairs are errors."""
+        for seed, added in ((0, ["engines", "encryption"]), (FIRST_ENGINE_SEED, ["encryption"]), (0, ["engine"])):
+            self.assertRaises(ValueError, features_of, seed, added)
+
+
+class RunTests(SynchronousTestCase):
+    def first_failure(self, feature: str, seeds: range) -> str:
+        return next((failure for seed in seeds if (failure := run_seed(seed, features=[feature]).failure)), "")
+
+    def test_combined(self) -> None:
+        """Accounts, encryption, backups and ports work in one run, which can be repeated."""
+        first, second = (run_seed(1, features=["accounts", "encryption", "backups", "ports"]) for _ in range(2))
+        self.assertEqual((first.details, first.digest), ("", second.digest))
+        counts = Counter({**first.operations, **first.faults})
+        for what in ("writes_authorized", "rotations completed", "clusters restored", "results_through_http"):
+            self.assertGreater(counts[what], 0, what)
+
+    def test_all_ports(self) -> None:
+        """Results arrive through each port."""
+        outcome = run_seed(1, features=["ports"])
+        self.assertEqual(outcome.details, "")
+        for port in ("http", "rpc", "grpc", "gateway"):
+            self.assertGreater(outcome.operations.get(f"results_through_{port}", 0), 0, port)
+
+    def test_late_cancellation(self) -> None:
+        """A node that releases the lock of an abandoned request without a condition is detected."""
+        self.patch(_Request, "is_repeatable", False)
+        self.assertIn("lock lost", self.first_failure("locks", range(30)))
+
+    def test_delayed_keepalives(self) -> None:
+        """A lease that ends because its keepalive waits for a long command is detected."""
+        self.patch(DelayedKeepalives, "tick", lambda keepalives, now: None)
+        self.assertIn("renewed lease lost", self.first_failure("long-commands", range(5)))
