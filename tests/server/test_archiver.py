@@ -364,6 +364,11 @@ class LastAttemptTests(ArchivingTestCase):
         self.assertGreater(self.replica.status()["first_index"], 20)
         self.assert_no_gap()
 
+    def test_small_limit(self) -> None:
+        """If the lag exceeds its limit before the archive is due, the log is archived at once."""
+        self.write_some(100, size=1000)
+        self.assert_no_gap()
+
     def test_failed_attempt(self) -> None:
         """If that attempt fails, the log is compacted without further delay."""
         self.patch(type(self.replica.driver.node), "disk_lacks_room", property(lambda _: True))
@@ -376,6 +381,7 @@ class LastAttemptTests(ArchivingTestCase):
 
     def test_slower_than_writes(self) -> None:
         """If the lag grows by the limit once more during that attempt, the log is compacted."""
+        self.patch(self.archiver, "_file_bytes", 3000)
         self.archive_worker.stall()
         self.write_some(100, size=1000)
         self.run_for(1)

@@ -210,7 +210,8 @@ class Archiver(Service):
         elif self._last_attempt is None:
             self._not_before = now = self._clock.seconds()
             self._last_attempt = _LastAttempt(
-                deadline=now + _STALL_SECONDS, max_lag_bytes=self.lag_bytes + self._settings.max_lag_bytes
+                deadline=now + _STALL_SECONDS,
+                max_lag_bytes=self.lag_bytes + max(self._settings.max_lag_bytes, self._file_bytes),
             )
         elif self._is_hopeless:
             self._was_overrun, self._holds_back = True, False
@@ -271,7 +272,7 @@ class Archiver(Service):
                 self._completed(now)
                 return
             is_old = now - self._complete_since >= self._settings.interval_seconds
-            is_much = self.lag_bytes >= min(self._file_bytes, self._settings.max_lag_bytes // 2)
+            is_much = self.lag_bytes >= self._file_bytes
             if not (is_old or is_much or self._waiting or self._last_attempt):
                 return
         self._began = now
