@@ -261,7 +261,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="engine_overlay_bytes",
         kind=Size(MIB, 64 * GIB),
         unit="bytes",
-        doc="Memory for changes that are not yet in the engine. At this limit the disk counts as full.",
+        doc="Memory for changes that are not yet in the engine. Near this limit, writes slow down.",
     ),
     Setting(
         key="raft.snapshotRateLimit",
