@@ -134,7 +134,9 @@ class Run:
         return self._raftkv("bench", *shape, *options, "--timeout", "60s", *self._address)
 
     def _raftkv(self, *arguments: object) -> subprocess.Popen[bytes]:
-        child = subprocess.Popen([*_RAFTKV, *map(str, arguments), "--json"], stdout=subprocess.PIPE)
+        child = subprocess.Popen(
+            [*_RAFTKV, *map(str, arguments), "--json"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+        )
         self._children.append(child)
         return child
 

@@ -333,7 +333,7 @@ MUTANTS = (
         name="overdue-snapshot-waits",
         rule="A snapshot that the log has outgrown waits for no turn.",
         reference="our design",
-        edits=(Edit(SNAPSHOTTER, "if applied_index > node.snapshot_index and not is_replaying:", "if False:"),),
+        edits=(Edit(SNAPSHOTTER, "if applied_index > node.snapshot_index and not is_behind:", "if False:"),),
         hints=PACE_TESTS,
     ),
     Mutant(

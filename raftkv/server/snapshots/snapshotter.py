@@ -129,6 +129,7 @@ class Snapshotter(Service):
         self._idle: list[Deferred[None]] = []
         self._exporting = DeferredLock()
         self._min_sent_index = 0
+        self._recovered_index = node.last_index
         self._receivers: set[str] = set()  # members that catch up from a snapshot of this node
         self._next_take = self._next_export = 0.0  # the earliest times after a lack of space
 
@@ -234,13 +235,15 @@ class Snapshotter(Service):
         self._receivers.update(name for name, peer in node.progress().items() if peer.state is ProgressState.SNAPSHOT)
         if self.can_take and not self.has_failed and self._is_overdue():
             applied_index = self._state_machine().store.applied_index
-            # A node that replays its log would save each part of it.
-            is_replaying = 2 * storage.log_bytes_behind(applied_index) > storage.log_bytes()
-            if applied_index > node.snapshot_index and not is_replaying:
+            # A node that catches up would save each part of the log.
+            is_behind = 2 * storage.log_bytes_behind(applied_index) > storage.log_bytes()
+            if applied_index > node.snapshot_index and not is_behind:
                 self._take_quietly()
 
     def _is_overdue(self) -> bool:
         state_machine, storage = self._state_machine(), self._storage
+        if state_machine.store.applied_index < self._recovered_index:
+            return False  # it would delay the start
         return snapshot_is_overdue(
             log_bytes=storage.log_bytes() - storage.log_bytes_behind(state_machine.store.applied_index),
             threshold_bytes=self._settings.threshold_bytes,
