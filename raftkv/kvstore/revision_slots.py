@@ -13,7 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from itertools import chain, compress, count, islice, pairwise
-from operator import ge
+from operator import ge, itemgetter
 from typing import Any
 
 from raftkv.kvstore.digest import Record
@@ -58,10 +58,13 @@ def without_previous(block: Block) -> Block:
 
 def replaced_bytes(parts: Sequence[Any]) -> int:
     """Return the size of the previous values in a block, or in a segment of the history."""
-    values = [old[0] for old in parts[2::3] if type(old) is tuple]
-    size_bytes: int = sum([value if type(value) is int else len(value) for value in values])
-    for stored in [stored for stored in parts[::3] if type(stored) is not bytes]:
-        size_bytes += stored.replaced_bytes if type(stored) is LargeRevision else replaced_bytes(stored)
+    try:
+        size_bytes = sum(map(len, map(itemgetter(0), filter(None, parts[2::3]))))
+    except TypeError:  # a value is on disk, or a key was deleted before; this is three times slower
+        size_bytes = sum([value_bytes(old) for old in parts[2::3] if type(old) is tuple])
+    if not all(parts[1::3]):
+        for stored in [stored for stored in parts[::3] if type(stored) is not bytes]:
+            size_bytes += stored.replaced_bytes if type(stored) is LargeRevision else replaced_bytes(stored)
     return size_bytes
 
 
