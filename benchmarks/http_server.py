@@ -14,20 +14,21 @@ import multiprocessing
 import selectors
 import socket
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from multiprocessing.connection import Connection
 from typing import Any
 
 from twisted.internet.task import Clock
-from zope.interface import implementer
 
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
+from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.config import NodeConfig
 from raftkv.errors import RaftKVError
-from raftkv.interfaces import Command, Consistency, IKeyValue, INode, Leadership, Record, Result
+from raftkv.interfaces import Command, Consistency, Leadership, Record, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import OK, pack_batch, put
-from raftkv.web import Api, ApiSite
+from raftkv.protocols.handshake import client_identity
+from raftkv.server.unavailable_node import UnavailableNode
+from raftkv.web import ApiSite
 
 LEADERSHIP = Leadership(
     node_id="node1",
@@ -42,43 +43,19 @@ STATE = Store()
 STATE.apply(1, pack_batch(0, 0, [put(b"key-000123", VALUE)]))
 
 
-@implementer(IKeyValue)
-class InstantKeyValue:
-    """A store that answers immediately and keeps nothing."""
+class InstantNode(UnavailableNode):
+    """A leader that answers immediately and keeps nothing, so that only the HTTP server is measured."""
 
     def write(
-        self,
-        commands: Sequence[Command],
-        done: Callable[[Sequence[Result] | RaftKVError], None],
-        *,
-        forwarded: bool = False,
-        **callers: Any,
+        self, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None], **_: Any
     ) -> None:
-        done([(OK, 1, True)])
+        done([(OK, 1, True)] * len(commands))
 
-    def acquire(
-        self, command: Command, done: Callable[[Result | RaftKVError], None], **caller: Any
-    ) -> Callable[[], None]:
-        done((OK, 1, 1, 1))
-        return lambda: None
-
-    def barrier(
-        self,
-        consistency: Consistency,
-        done: Callable[[RaftKVError | None], None],
-        *,
-        max_stale_seconds: float | None = None,
-    ) -> None:
+    def barrier(self, consistency: Consistency, done: Callable[[RaftKVError | None], None], **_: Any) -> None:
         done(None)
-
-    def staleness(self) -> float | None:
-        return None
 
     def get(self, key: bytes) -> Record | None:
         return (VALUE, 1, 1, 1, 0)
-
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, Record]]:
-        return iter(())
 
     def revision(self) -> int:
         return 1
@@ -86,53 +63,24 @@ class InstantKeyValue:
     def state(self) -> Store:
         return STATE
 
-    def at_turn_end(self, call: Callable[[], None]) -> bool:
-        return False
-
-    def on_accounts_changed(self, listener: Callable[[], None]) -> None:
-        """Do nothing."""
-
-    def awaits_accounts(self) -> bool:
-        return False
-
-    def is_replaying_accounts(self) -> bool:
-        return False
-
-
-@implementer(INode)
-class QuietNode:
-    """A leader without followers."""
-
     def leadership(self) -> Leadership:
         return LEADERSHIP
 
-    def status(self) -> dict[str, Any]:
-        return {}
 
-    def local_cluster(self) -> dict[str, Any]:
-        return {}
-
-    def is_ready(self) -> tuple[bool, str]:
-        return True, ""
-
-    def counters(self) -> Mapping[str, float]:
-        return {}
+def make_site(clock: Any, uses_direct_path: bool) -> ApiSite:
+    """Return the HTTP server of such a node."""
+    node = InstantNode(identity=client_identity(), reason=str, seconds=clock.seconds)
+    config = NodeConfig(node_id="node1", data_dir="node1")
+    site = client_ports(node, config, PortEnvironment(clock=clock, wall_seconds=time.time)).site
+    site.uses_direct_path = uses_direct_path
+    return site
 
 
 def serve(pipe: Connection, uses_direct_path: bool, profile: bool) -> None:
     """Run a server until a message arrives on the pipe; return the CPU seconds between its first two messages."""
     from twisted.internet import reactor
 
-    api = Api(
-        authorizer=Authorizer(InstantKeyValue(), QuietNode(), clock=reactor, wall_seconds=time.time),
-        node=QuietNode(),
-        limits=Limits(),
-        clock=reactor,
-        wall_seconds=time.time,
-    )
-    port = reactor.listenTCP(
-        0, ApiSite(reactor=reactor, api=api, uses_direct_path=uses_direct_path), interface="127.0.0.1"
-    )
+    port = reactor.listenTCP(0, make_site(reactor, uses_direct_path), interface="127.0.0.1")
     pipe.send(port.getHost().port)
 
     class Control:
@@ -269,14 +217,7 @@ class Sink:
 def measure_in_memory(uses_direct_path: bool, message: bytes, arguments: argparse.Namespace) -> float:
     """Return requests per second of CPU time without sockets and reactor."""
     clock = Clock()
-    api = Api(
-        authorizer=Authorizer(InstantKeyValue(), QuietNode(), clock=clock, wall_seconds=time.time),
-        node=QuietNode(),
-        limits=Limits(),
-        clock=clock,
-        wall_seconds=time.time,
-    )
-    connection = ApiSite(reactor=clock, api=api, uses_direct_path=uses_direct_path).buildProtocol(None)
+    connection = make_site(clock, uses_direct_path).buildProtocol(None)
     connection.makeConnection(Sink())
     data = message * arguments.pipeline
     count = 0

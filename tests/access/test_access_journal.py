@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.access.access_journal import AccessJournal, append_to_file
-from tests.access.served_cluster import PASSWORD, ServedClusterTestCase, basic
+from tests.support.served_cluster import PASSWORD, ServedClusterTestCase, basic
 
 
 class JournalTests(ServedClusterTestCase):

@@ -11,7 +11,7 @@ from raftkv.access import passwords
 from raftkv.kvstore import account_commands
 from raftkv.protocols.rpc_port.rpc_messages import GET, WRITE
 from raftkv.transport.connection_facts import ConnectionFacts
-from tests.access.served_cluster import (
+from tests.support.served_cluster import (
     CONTROL,
     PASSWORD,
     REMOTE,

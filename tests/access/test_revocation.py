@@ -8,7 +8,7 @@ from random import Random
 from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import UnavailableNode
-from tests.access.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
+from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
 
 STALE = "GET /v1/kv?prefix=app/&consistency=stale"
 

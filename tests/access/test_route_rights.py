@@ -11,7 +11,7 @@ from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import CALL, FORWARDED, GET, WRITE
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.routes import RouteMethod
-from tests.access.served_cluster import CONTROL, PASSWORD, REMOTE, RpcPeer, ServedClusterTestCase, basic
+from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, RpcPeer, ServedClusterTestCase, basic
 
 PUBLIC = {"/", "/dashboard/{name}", "/health/live", "/health/ready", "/openapi.json", "/v1/auth/login", "/version"}
 ABOUT_ONESELF = {"/v1/auth/self", "/v1/auth/logout", "/v1/auth/tokens"}

@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from treq.testing import StubTreq
-from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
-from zope.interface import implementer
 
 from raftkv import errors
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
-from raftkv.interfaces import Command, IKeyValue, INode, Leadership, Result
-from raftkv.interfaces import Record as Stored
+from raftkv.interfaces import Command, Leadership, Result
 from raftkv.kvstore.commands import pack_batch
-from raftkv.kvstore.store import Store
-from raftkv.web.http_api import Api
-from tests.web.fakes import WithoutAccounts
+from tests.support.fake_node import FakeNode, ports_of
 
 
-@implementer(IKeyValue, INode)
-class OneNode(WithoutAccounts):
+class OneNode(FakeNode):
     """A cluster of one, without a log: a command is applied as it comes.
 
     :ivar refusals: errors that the next writes get after they have been applied: their answers are lost.
@@ -31,7 +23,7 @@ class OneNode(WithoutAccounts):
     """
 
     def __init__(self) -> None:
-        self.store = Store()
+        super().__init__()
         self.applied = 0
         self.refusals: list[errors.RaftKVError] = []
         self.leader_rpc_addr = "127.0.0.1:8081"
@@ -39,20 +31,11 @@ class OneNode(WithoutAccounts):
         self.after_write: Callable[[], None] | None = None
         self.hold = False
         self.held_commands = 0
-        self.bounds: list[float | None] = []
-        self.age: float | None = None
         self._held: list[tuple[Sequence[Command], Callable[[Sequence[Result] | errors.RaftKVError], None]]] = []
 
     def treq(self, clock: Clock) -> StubTreq:
         """Return a treq client whose requests all come here."""
-        api = Api(
-            authorizer=Authorizer(self, self, clock=clock, wall_seconds=clock.seconds),
-            node=self,
-            limits=Limits(),
-            clock=clock,
-            wall_seconds=clock.seconds,
-        )
-        return StubTreq(api.app.resource())
+        return StubTreq(ports_of(self, clock).api.app.resource())
 
     def write(
         self,
@@ -87,35 +70,6 @@ class OneNode(WithoutAccounts):
             self.write(commands, done)
         self.hold = holding
 
-    def barrier(
-        self,
-        consistency: str,
-        done: Callable[[errors.RaftKVError | None], None],
-        *,
-        max_stale_seconds: float | None = None,
-    ) -> None:
-        self.bounds.append(max_stale_seconds)
-        done(None)
-
-    def at_turn_end(self, call: Callable[[], None]) -> bool:
-        """There are no turns."""
-        return False
-
-    def staleness(self) -> float | None:
-        return self.age
-
-    def get(self, key: bytes) -> Stored | None:
-        return self.store.get(key)
-
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, Stored]]:
-        return self.store.scan(start, end, limit)
-
-    def revision(self) -> int:
-        return self.store.revision
-
-    def state(self) -> Store:
-        return self.store
-
     def leadership(self) -> Leadership:
         return Leadership(
             node_id="node1",
@@ -144,16 +98,7 @@ class OneNode(WithoutAccounts):
             "alarms": [],
         }
 
-    def cluster(self) -> Deferred[dict[str, Any]]:
-        return succeed(self.local_cluster())
-
     def local_cluster(self) -> dict[str, Any]:
         member = {"id": "node1", "raft_addr": "h:1", "rpc_addr": "h:2", "http_addr": "h:3", "role": "voter"}
         known = {"leader": True, "match_index": self.applied, "healthy": True, "last_contact": 0.0}
         return {"cluster_id": "c0", "leader": "node1", "term": 3, "members": [{**member, **known}]}
-
-    def is_ready(self) -> tuple[bool, str]:
-        return True, ""
-
-    def counters(self) -> Mapping[str, float]:
-        return {}

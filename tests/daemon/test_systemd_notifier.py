@@ -9,7 +9,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.daemon.systemd_notifier import SystemdNotifier
-from tests.web.fakes import FakeNode
+from tests.support.fake_node import FakeNode
 
 
 class Receiver:

@@ -8,7 +8,6 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream
@@ -16,6 +15,7 @@ from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.server.replica import Replica
 from tests.etcd.etcd_model import BY_NAME
 from tests.server.trio import NAMES, TrioTestCase
+from tests.support.fake_node import ports_of
 
 ALL_KEYS = {"key": b"\0", "range_end": b"\0"}
 
@@ -83,15 +83,13 @@ class EtcdTestCase(TrioTestCase):
         replica, life = self.replica(self.node), self.cluster.nodes[self.node].life
         assert life is not None
         if replica not in self._apis:
-            self._apis[replica] = EtcdApi(
-                authorizer=Authorizer(
-                    replica, replica, clock=life.clock, wall_seconds=lambda: 1.7e9 + self.cluster.clock.seconds()
-                ),
-                node=replica,
-                limits=self.limits,
-                clock=life.clock,
+            self._apis[replica] = ports_of(
+                replica,
+                life.clock,
+                wall_seconds=lambda: 1.7e9 + self.cluster.clock.seconds(),
                 random=self.random,
-            )
+                limits=self.limits,
+            ).api.etcd
         return self._apis[replica]
 
     def install(self, level: int, *names: str) -> None:

@@ -9,8 +9,6 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.access.authorizer import Authorizer
-from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAVAILABLE, EtcdError
 from raftkv.mirror.etcd_endpoint import EndpointError
@@ -19,6 +17,7 @@ from raftkv.mirror.mirrored_range import MirroredRange, MirrorError, prefix_boun
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
 from tests.etcd.etcd_model import BY_NAME
+from tests.support.fake_node import ports_of
 
 
 class Killed(Exception):
@@ -38,14 +37,7 @@ class SimulatedEndpoint:
         self.cluster.clock.run_while(lambda: self.cluster.leader() is None, limit_seconds=30)
         name = self.cluster.leader()
         life, limits = self.cluster.nodes[name].life, self.cluster.config(name).limits
-        api = EtcdApi(
-            authorizer=Authorizer(life.replica, life.replica, clock=life.clock, wall_seconds=life.clock.seconds),
-            node=life.replica,
-            limits=limits,
-            clock=life.clock,
-            random=self.random,
-        )
-        return life, api
+        return life, ports_of(life.replica, life.clock, random=self.random, limits=limits).api.etcd
 
     def call(self, name, **request):
         if name == "LeaseKeepAlive":

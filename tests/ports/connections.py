@@ -13,7 +13,7 @@ from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import ERROR, RESULT
-from tests.access.served_cluster import REMOTE
+from tests.support.served_cluster import REMOTE
 from tests.web.api_test_case import Transport
 from tests.web.grpc_test_case import H2Client
 

@@ -7,8 +7,8 @@ import tracemalloc
 from raftkv.kvstore.commands import DELETE
 from raftkv.protocols.rpc_port.rpc_messages import CALL, WRITE
 from raftkv.web.json_documents import MAX_STRUCTURE_BYTES
-from tests.access.served_cluster import ServedClusterTestCase
 from tests.ports.connections import GrpcClient, RpcClient
+from tests.support.served_cluster import ServedClusterTestCase
 
 NESTED = b'{"key":"YQ==","x":[%b]}' % b",".join([b"[" * 250 + b"]" * 250] * 2000)
 MALFORMED = b"\xff" * 40_000

@@ -5,24 +5,19 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from random import Random
 from typing import Any
 
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
 from raftkv.errors import RaftKVError
-from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.kvstore.commands import pack_batch
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.watching import Watches
 from raftkv.web.http.http_connection import HttpConnection
-from raftkv.web.http.http_server import ApiSite
-from raftkv.web.http_api import Api
-from tests.web.fakes import FakeBackups, FakeKeyValue, FakeNode
+from tests.support.fake_node import FakeNode, ports_of
 
 WALL_SECONDS = 1_700_000_000.0
 HOST = b"Host: localhost:8080\r\n"
@@ -103,21 +98,13 @@ class ApiServer:
 
     def __init__(self, *, uses_direct_path: bool, limits: Limits, access_log: bool = False) -> None:
         self.clock = Clock()
-        self.key_value = FakeKeyValue()
-        self.node = FakeNode()
-        self.backups = FakeBackups()
-        authorizer = Authorizer(self.key_value, self.node, clock=self.clock, wall_seconds=lambda: WALL_SECONDS)
-        self.api = Api(
-            authorizer=authorizer,
-            node=self.node,
-            limits=limits,
-            access_log=access_log,
-            clock=self.clock,
-            wall_seconds=lambda: WALL_SECONDS,
-            backups=self.backups,
-            etcd=EtcdApi(authorizer=authorizer, node=self.node, limits=limits, clock=self.clock, random=Random(1)),
+        self.key_value = self.node = FakeNode()
+        self.backups = self.node.backups
+        self.ports = ports_of(
+            self.node, self.clock, wall_seconds=lambda: WALL_SECONDS, limits=limits, http_access_log=access_log
         )
-        self.site = ApiSite(reactor=self.clock, api=self.api, uses_direct_path=uses_direct_path)
+        self.api, self.site = self.ports.api, self.ports.site
+        self.site.uses_direct_path = uses_direct_path
         self.connect()
 
     def connect(self, room_bytes: int = 2**62) -> None:

@@ -13,11 +13,10 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
-from raftkv.web.http_api import Api
+from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.config import NodeConfig
+from tests.support.fake_node import FakeNode
 from tests.web.api_test_case import GET_STATUS, ApiTestCase
-from tests.web.fakes import FakeKeyValue, FakeNode
 
 
 class StatusTests(ApiTestCase):
@@ -205,16 +204,9 @@ class RegistryTests(SynchronousTestCase):
             def collect(self) -> list[GaugeMetricFamily]:
                 return [GaugeMetricFamily("raftkv_more", "more", value=1)]
 
-        clock = Clock()
         for _ in range(2):
-            Api(
-                authorizer=Authorizer(FakeKeyValue(), FakeNode(), clock=clock, wall_seconds=clock.seconds),
-                node=FakeNode(),
-                limits=Limits(),
-                clock=clock,
-                wall_seconds=clock.seconds,
-                collectors=(More(),),
-            )
+            environment = PortEnvironment(clock=Clock(), wall_seconds=float, collectors=(More(),))
+            client_ports(FakeNode(), NodeConfig(node_id="node1", data_dir="node1"), environment)
 
 
 class MembersTests(ApiTestCase):

@@ -16,13 +16,11 @@ from twisted.test.iosim import FakeTransport, connectedServerAndClient
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
-from raftkv.web import Api, ApiSite, HttpService
+from raftkv.web import HttpService
 from raftkv.web.http.http_connection import HttpConnection
 from raftkv.web.http.http_server import FAREWELL_SECONDS
+from tests.support.fake_node import FakeNode, ports_of
 from tests.web.api_test_case import Transport, parse_responses, request
-from tests.web.fakes import FakeKeyValue, FakeNode
 
 GET = b"GET /get?key=a HTTP/1.1\r\nHost: x\r\n\r\n"
 SLOW = b"GET /v1/cluster HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -72,16 +70,8 @@ class ServiceTestCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = Clock()
-        self.key_value = FakeKeyValue()
-        self.node = FakeNode()
-        api = Api(
-            authorizer=Authorizer(self.key_value, self.node, clock=self.clock, wall_seconds=self.clock.seconds),
-            node=self.node,
-            limits=Limits(),
-            clock=self.clock,
-            wall_seconds=self.clock.seconds,
-        )
-        self.site = ApiSite(reactor=self.clock, api=api)
+        self.key_value = self.node = FakeNode()
+        self.site = ports_of(self.node, self.clock).site
         self.endpoint = FakeEndpoint()
         self.service = HttpService(endpoint=self.endpoint, site=self.site)
         self.addCleanup(lambda: self.assertEqual(self.clock.getDelayedCalls(), []))

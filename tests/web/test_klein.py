@@ -7,11 +7,9 @@ from treq.testing import StubTreq
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.access.authorizer import Authorizer
 from raftkv.config import Limits
-from raftkv.web import Api
+from tests.support.fake_node import FakeNode, ports_of
 from tests.web.api_test_case import ApiServer, parse_responses, request
-from tests.web.fakes import FakeKeyValue, FakeNode
 from tests.workers.memory_worker import WorkerServer
 
 URL = "http://localhost:8080"
@@ -21,15 +19,8 @@ class ResourceTests(SynchronousTestCase):
     """``api.app.resource()``."""
 
     def setUp(self) -> None:
-        clock = Clock()
-        self.key_value = FakeKeyValue()
-        self.api = Api(
-            authorizer=Authorizer(self.key_value, FakeNode(), clock=clock, wall_seconds=clock.seconds),
-            node=FakeNode(),
-            limits=Limits(),
-            clock=clock,
-            wall_seconds=clock.seconds,
-        )
+        self.key_value = FakeNode()
+        self.api = ports_of(self.key_value, Clock(), etcd_api=False).api
         self.treq = StubTreq(self.api.app.resource())
 
     def ask(self, method: str, path: str, **more: object) -> tuple[int, bytes]:

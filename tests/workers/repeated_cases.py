@@ -8,8 +8,8 @@ from typing import Any
 
 from raftkv.config import Limits
 from raftkv.transport.connection_facts import ConnectionFacts
-from tests.access.served_cluster import REMOTE, ServedClusterTestCase
 from tests.functional.processes import FunctionalTestCase, Node
+from tests.support.served_cluster import REMOTE, ServedClusterTestCase
 from tests.web.api_test_case import ApiServer, ApiTestCase, Response, parse_responses, request
 from tests.workers.memory_worker import ClientSocket, MemoryWorker, WorkerServer
 

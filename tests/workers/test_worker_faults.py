@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.transport.connection_facts import ConnectionFacts
-from tests.access.served_cluster import REMOTE, ServedClusterTestCase, ServedNode
+from tests.support.served_cluster import REMOTE, ServedClusterTestCase, ServedNode
 from tests.web.api_test_case import parse_responses, request
 from tests.workers.memory_worker import ClientSocket, MemoryWorker
 
