@@ -44,9 +44,16 @@ class SliceSettings:
     late_seconds: float = 0.002
     busy_pauses: float = 64.0
     longest_pause_seconds: float = 0.12
-    longest_slice_seconds: float = 0.025
+    longest_slice_seconds: float = 0.05
     max_waiting_chunks: int = 64
     max_waiting_bytes: int = 8 * 1024 * 1024
+
+    def earned_seconds(self, other_seconds: float, share: float) -> float:
+        """Return the slice that has a share of the time, after so much other work.
+
+        A busy reactor has long turns, so a share is reached by longer slices, not by shorter pauses.
+        """
+        return min(other_seconds * share / (1 - share), self.longest_slice_seconds)
 
     def without_pauses(self) -> SliceSettings:
         """Return settings for a node that serves no requests."""
@@ -191,8 +198,7 @@ class _Taking:
         settings, began = self._settings, self._clock.seconds()
         is_busy = self._is_reactor_busy(began)
         share = self._share() if is_busy else 0.0
-        # A busy reactor has long turns, so a share is reached by longer slices, not by shorter pauses.
-        earned_seconds = min((began - self._slice_ended) * share / (1 - share), settings.longest_slice_seconds)
+        earned_seconds = settings.earned_seconds(began - self._slice_ended, share)
         end = began + (earned_seconds if is_busy else settings.slice_seconds)
         while self._has_room:
             try:

@@ -22,6 +22,7 @@ from raftkv.web.request_parameters import Parameters, consistency_of, flag_of
 from raftkv.web.routes import BYTES_TYPE, HttpRoute, RouteMethod
 
 PIECE_BYTES: Final = 64 * 1024
+_MAX_PIECE_BYTES: Final = 1024 * 1024
 
 _CONSISTENCY: Final = frozenset({"consistency"})
 _RANGE: Final = re.compile(rb"bytes=([0-9]{1,18})-([0-9]{1,18})?")
@@ -203,7 +204,9 @@ def _send_backup(exchange: Exchange, backup: IBackup) -> None:
             exchange.access.require("backup")
         except RaftKVError as refusal:
             return fail(refusal)
-        place, offset = offset, min(stop, offset + PIECE_BYTES)
+        # Pieces grow with the download: each takes a turn of the reactor, and those of a busy node are long.
+        piece_bytes = min(max(offset - start, PIECE_BYTES), _MAX_PIECE_BYTES)
+        place, offset = offset, min(stop, offset + piece_bytes)
         piece: Deferred[Any] = backup.read(place, offset - place)
         return piece
 

@@ -31,6 +31,7 @@ from raftkv.persistence.data_directory import COMMIT_FOLDER, SNAPSHOT_FOLDER
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
 from raftkv.snapshot.snapshot_format import SnapshotHead
+from raftkv.snapshot.snapshot_taker import SliceSettings
 
 T = TypeVar("T")
 
@@ -122,18 +123,24 @@ class EngineJobs:
                 # After an error, the state machine repeats the read and reports it.
                 self._export_calls.run(read).addErrback(Failure.trap, StorageError, ShuttingDown)
 
-    async def commit(self, view: CommitView, head: SnapshotHead) -> tuple[EngineCommit, TableBase]:
-        """Write the commit after the current one, and close the view."""
+    async def commit(
+        self, view: CommitView, head: SnapshotHead, share: Callable[[], float] = float
+    ) -> tuple[EngineCommit, TableBase]:
+        """Write the commit after the current one, and close the view.
+
+        :param share: returns the least part of a busy reactor's time for packing the view.
+        """
         previous, chunks = self.current, []
         with self._job(head.meta.index, previous) as job:
             with closing(view):
                 end = self._clock.seconds() + _SLICE_SECONDS
                 for chunk in view:
                     chunks += [chunk] if chunk else []
-                    if self._clock.seconds() >= end:
+                    if (paused := self._clock.seconds()) >= end:
                         await deferLater(self._clock, 0)
                         job.check()
-                        end = self._clock.seconds() + _SLICE_SECONDS
+                        now = self._clock.seconds()
+                        end = now + max(_SLICE_SECONDS, SliceSettings().earned_seconds(now - paused, share()))
             write = partial(commit_files.write_commit, job.name, previous, head, chunks)
             info, of_base = await self._run(job, self._commit_calls, write)
             base = await self._call(

@@ -145,15 +145,15 @@ class EngineStateStore:
         self, view: CommitView, meta: SnapshotMeta, revision: int, share: Callable[[], float]
     ) -> Deferred[SnapshotInfo]:
         head = SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision)
-        return ensureDeferred(self._commit(view, head))
+        return ensureDeferred(self._commit(view, head, share))
 
-    async def _commit(self, view: CommitView, head: SnapshotHead) -> SnapshotInfo:
+    async def _commit(self, view: CommitView, head: SnapshotHead, share: Callable[[], float]) -> SnapshotInfo:
         self._is_committing = True
         try:
             if self._lacks_commits:
                 view.close()
                 raise CancelledError("the state is being replaced")
-            commit, base = await self.jobs.commit(view, head)
+            commit, base = await self.jobs.commit(view, head, share)
         except CorruptData as error:
             self.read_failed(error)
             raise CancelledError("the engine is damaged") from error
