@@ -19,10 +19,11 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
+from raftkv.offline.backup_stream import BackupStream
 from raftkv.persistence.disk import LocalDisk, forget_cached
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.key_file import NO_KEY
-from raftkv.snapshot.snapshot_format import TAIL, SnapshotTail, decode_tail, new_digest
+from raftkv.snapshot.snapshot_format import TAIL, new_digest
 
 PARTIAL_SUFFIX = ".partial"
 _KEPT_VALUE_BYTES: Final = 64  # of the history; a check needs only the length of a value
@@ -33,18 +34,20 @@ class BackupFile:
     """An incomplete backup file. The ``with`` block removes it unless it was finished.
 
     :param path: the final path.
-    :ivar received_bytes: size of the received data.
     """
 
     def __init__(self, path: str) -> None:
         self._path = os.path.abspath(path)
         self._temporary = self._path + PARTIAL_SUFFIX
-        self._digest = new_digest()
-        self._held = b""  # the last bytes, which can be the tail; the digest does not include it
         self._is_whole = False
-        self.received_bytes = 0
         with storage_errors("create", self._temporary):
             self._file = open(self._temporary, "w+b")  # noqa: SIM115 - closed by the block
+        self._stream = BackupStream(self._file, self._temporary)
+
+    @property
+    def received_bytes(self) -> int:
+        """Size of the received data."""
+        return self._stream.received_bytes
 
     def __enter__(self) -> BackupFile:
         return self
@@ -61,19 +64,14 @@ class BackupFile:
 
         :raises raftkv.errors.StorageError: it cannot be written.
         """
-        with storage_errors("write", self._temporary):
-            self._file.write(data)
-        self.received_bytes += len(data)
-        held = self._held + data
-        self._digest.update(held[: -TAIL.size])
-        self._held = held[-TAIL.size :]
+        self._stream.write(data)
 
     def restart(self) -> None:
         """Discard the received data, because another file follows."""
         with storage_errors("truncate", self._temporary):
             self._file.seek(0)
             self._file.truncate()
-        self._digest, self._held, self.received_bytes = new_digest(), b"", 0
+        self._stream = BackupStream(self._file, self._temporary)
 
     def finish(self, digest: str) -> None:
         """Check, sync and read back the file, and rename it.
@@ -82,14 +80,11 @@ class BackupFile:
         :raises raftkv.errors.CorruptData: the received file is another one or damaged.
         :raises raftkv.errors.StorageError: the disk fails.
         """
-        tail = self._tail()
-        if (tail.digest.hex(), tail.digest) != (digest, self._digest.digest()):
-            raise CorruptData(self._temporary, 0, "the received backup is damaged: the checksums differ")
+        self._stream.finish(digest)
         with storage_errors("fsync", self._temporary):
-            self._file.flush()
             os.fsync(self._file.fileno())
             forget_cached(self._file.fileno())
-        self._read_back()
+        self._read_back(digest)
         self._file.close()
         with storage_errors("rename", self._temporary):
             os.replace(self._temporary, self._path)
@@ -97,18 +92,15 @@ class BackupFile:
         with storage_errors("fsync", os.path.dirname(self._path)):
             LocalDisk(os.path.dirname(self._path)).sync_folder("")
 
-    def _read_back(self) -> None:
+    def _read_back(self, expected: str) -> None:
         digest = new_digest()
         with storage_errors("read", self._temporary):
             self._file.seek(0)
             for offset in range(0, self.received_bytes - TAIL.size, _PIECE_BYTES):
                 digest.update(self._file.read(min(_PIECE_BYTES, self.received_bytes - TAIL.size - offset)))
             tail = self._file.read()
-        if digest.digest() != self._digest.digest() or tail != self._held:
+        if digest.hexdigest() != expected or tail != self._stream.tail:
             raise CorruptData(self._temporary, 0, "the disk returned other data than was written")
-
-    def _tail(self) -> SnapshotTail:
-        return decode_tail(self._held, self._temporary, max(0, self.received_bytes - TAIL.size))
 
 
 def _recent_records(place: StoredFile) -> type[Records]:

@@ -15,12 +15,13 @@ from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest
 
 
 class BackupStream:
-    """Like :class:`~raftkv.offline.backup_file.BackupFile`, for a stream that cannot take back what it has got.
+    """Writes a received backup to a stream, and checks it.
 
     The end of the backup is written only after all of it was checked, so a failed download never looks complete.
 
     :param name: of the stream, for errors.
     :ivar received_bytes: size of the received data.
+    :ivar tail: its last bytes, which the digest does not include.
     """
 
     def __init__(self, stream: IO[bytes], name: str) -> None:
@@ -28,13 +29,13 @@ class BackupStream:
         self._stream = stream
         self._name = name
         self._digest = new_digest()
-        self._held = b""  # the last bytes, which can be the tail
+        self.tail = b""
 
     def write(self, data: bytes) -> None:
         """Append data."""
         self.received_bytes += len(data)
-        held = self._held + data
-        body, self._held = held[: -TAIL.size], held[-TAIL.size :]
+        held = self.tail + data
+        body, self.tail = held[: -TAIL.size], held[-TAIL.size :]
         self._digest.update(body)
         self._send(body)
 
@@ -48,10 +49,10 @@ class BackupStream:
 
     def finish(self, digest: str) -> None:
         """Check the backup against the sender's digest, and write its end."""
-        tail = decode_tail(self._held, self._name, max(0, self.received_bytes - TAIL.size))
+        tail = decode_tail(self.tail, self._name, max(0, self.received_bytes - TAIL.size))
         if (tail.digest.hex(), tail.digest) != (digest, self._digest.digest()):
             raise CorruptData(self._name, 0, "the received backup is damaged: the checksums differ")
-        self._send(self._held)
+        self._send(self.tail)
 
     def _send(self, data: bytes) -> None:
         with storage_errors("write", self._name):
