@@ -351,5 +351,5 @@ class Authorizer(Service):
     def write_as_node(
         self, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
     ) -> None:
-        """Write commands without authorization. No part of them may come from a client."""
+        """Write commands without authorization. A key may come from a client only if the client has written it."""
         self._local.key_value.write(commands, done)

@@ -1,25 +1,55 @@
-"""The store as one client may use it."""
+"""The store as one client may use it, with the rules for the reads and writes of all ports."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import cast
+from typing import TypeVar, cast
 
 from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
 from raftkv.access.guarded_requests import GuardedWait, GuardedWatch
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.permitted_state import PermittedState
-from raftkv.errors import RaftKVError, Unauthenticated
+from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
-from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED
+from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
 from raftkv.kvstore.store import Store
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
+_Request = TypeVar("_Request")
 _Written = Callable[[Sequence[Result] | RaftKVError], None]
+_EachWritten = Callable[[Sequence[_Request], Sequence[Result] | RaftKVError], None]
+
+
+def write_each(
+    write: Callable[[Sequence[Command], _Written], None],
+    requests: Sequence[_Request],
+    commands: Sequence[Command],
+    done: _EachWritten[_Request],
+    count_of: Callable[[_Request], int] = lambda request: 1,
+) -> None:
+    """Write the commands of independent requests together, and each request alone if one may cause a refusal of all.
+
+    Later requests may then be applied first. That is allowed: their sender has not waited for these responses.
+
+    :param requests: any values that stand for them.
+    :param done: gets requests with the results of their commands, or with their error; each request exactly once.
+    :param count_of: returns the number of commands of a request.
+    """
+
+    def written(outcome: Sequence[Result] | RaftKVError) -> None:
+        if not isinstance(outcome, RaftKVError) or len(requests) == 1 or not may_concern_one(outcome):
+            done(requests, outcome)
+            return
+        stop = 0
+        for request in requests:
+            start, stop = stop, stop + count_of(request)
+            write(commands[start:stop], partial(done, (request,)))
+
+    write(commands, written)
 
 
 class Access:
@@ -60,10 +90,31 @@ class Access:
     # -- writes ------------------------------------------------------------------------------------------------------
 
     def write(self, commands: Sequence[Command], done: _Written) -> None:
+        """Write the valid commands of one request. A limit or a full disk refuses all of them or none."""
         if self.rights.has_credentials and self.rights.permissions() is None:
             self._identify(lambda error: self.write(commands, done) if error is None else done(error))
+        elif self._local.config.limits.max_transaction_scan_keys and (refusal := self._scan_refusal(commands)):
+            done(refusal)
         else:
             self._key_value.write(commands, partial(self._written, commands, done), caller=self.rights.caller)
+
+    def write_each(
+        self,
+        requests: Sequence[_Request],
+        commands: Sequence[Command],
+        done: _EachWritten[_Request],
+        count_of: Callable[[_Request], int] = lambda request: 1,
+    ) -> None:
+        """Write several requests, of which each gets the outcome that it would get alone; see :func:`write_each`."""
+        write_each(self.write, requests, commands, done, count_of)
+
+    def _scan_refusal(self, commands: Sequence[Command]) -> RaftKVError | None:
+        try:
+            for command in filter(scans_of, commands):
+                self.state().check_scans(command, self._local.config.limits)
+        except RaftKVError as refusal:
+            return refusal
+        return None
 
     def acquire(self, command: Command, done: Callable[[Result | RaftKVError], None]) -> Callable[[], None]:
         def settled(outcome: Result | RaftKVError) -> None:
@@ -109,16 +160,45 @@ class Access:
 
     # -- reads -------------------------------------------------------------------------------------------------------
 
-    def limit_read(self) -> None:
-        """Count a read against ``requests_per_second`` of the user and the namespace; call it once for each request.
+    def read(
+        self,
+        consistency: Consistency,
+        done: Callable[[RaftKVError | None], None],
+        *,
+        max_stale_seconds: float | None = None,
+    ) -> None:
+        """Begin a request that reads: count it against ``requests_per_second``, and wait for its :meth:`barrier`."""
+        if self.rights.has_rate and (refusal := self._rate_refusal()):
+            done(refusal)
+        else:
+            self.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
 
-        :raises Overloaded: a rate is exceeded.
-        """
+    def read_each(
+        self,
+        requests: Sequence[_Request],
+        consistency: Consistency,
+        done: Callable[[Sequence[_Request], RaftKVError | None], None],
+        *,
+        max_stale_seconds: float | None = None,
+    ) -> None:
+        """Do the same for several requests, with one barrier. ``done`` gets each request exactly once."""
+        if self.rights.has_rate:
+            within_rate = []
+            for request in requests:
+                if refusal := self._rate_refusal():
+                    done((request,), refusal)
+                else:
+                    within_rate.append(request)
+            requests = within_rate
+        if requests:
+            self.barrier(consistency, partial(done, requests), max_stale_seconds=max_stale_seconds)
+
+    def _rate_refusal(self) -> RaftKVError | None:
         rights = self.rights
-        if rights.has_rate and rights.permissions() is not None:
-            result = self._local.read_rates.take(self._local.clock.seconds(), rights.user, rights.namespace)
-            if result is not None:
-                raise rights.refused(error_of_refusal(result), READ)
+        if not rights.has_rate or rights.permissions() is None:
+            return None
+        result = self._local.read_rates.take(self._local.clock.seconds(), rights.user, rights.namespace)
+        return None if result is None else rights.refused(error_of_refusal(result), READ)
 
     def barrier(
         self,
@@ -127,6 +207,7 @@ class Access:
         *,
         max_stale_seconds: float | None = None,
     ) -> None:
+        """Wait until :meth:`state` may be read. A request begins with :meth:`read`, and uses this for later steps."""
         if consistency == "stale" and (self._local.are_loading or self._local.are_outdated):
             max_stale_seconds = 0.0  # asks the leader
         self._key_value.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
@@ -137,8 +218,9 @@ class Access:
             return store  # it has neither accounts nor namespaces
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
 
-    def watch(self, request: WatchRequest, receiver: WatchReceiver) -> IWatch:
-        return GuardedWatch(self._local, self.rights, request, receiver)
+    def watch(self, request: WatchRequest, receiver: WatchReceiver, *, is_request: bool = True) -> IWatch:
+        """Return a watch. Its beginning counts as a read, unless it is only a step of another request."""
+        return GuardedWatch(self._local, self.rights, request, receiver, self._rate_refusal if is_request else None)
 
     def revision(self) -> int:
         return self._key_value.revision()

@@ -18,13 +18,23 @@ class GuardedWatch:
     """Stands between a watch (:class:`~raftkv.watches.IWatch`) and its receiver, and has the methods of both.
 
     Watches of an open cluster are guarded too, since it can be closed while they last.
+
+    :param count: counts the beginning against a rate, and returns the refusal; ``None`` if it does not count.
     """
 
-    __slots__ = ("_is_over", "_local", "_prefix", "_receiver", "_request", "_rights", "_wants_progress", "_watch")
+    __slots__ = (
+        *("_count", "_is_over", "_local", "_prefix", "_receiver", "_request", "_rights", "_wants_progress", "_watch"),
+    )
 
     def __init__(
-        self, local: LocalAccounts, rights: CallerRights, request: WatchRequest, receiver: WatchReceiver
+        self,
+        local: LocalAccounts,
+        rights: CallerRights,
+        request: WatchRequest,
+        receiver: WatchReceiver,
+        count: Callable[[], RaftKVError | None] | None,
     ) -> None:
+        self._count = count
         self._local = local
         self._rights = rights
         self._request = request
@@ -34,7 +44,9 @@ class GuardedWatch:
         self._is_over = self._wants_progress = False
 
     def begin(self) -> None:
-        if not self._local.are_absent or self._refusal() is not None:
+        if self._count is not None and (refusal := self._count()):
+            self.ended(refusal)
+        elif not self._local.are_absent or self._refusal() is not None:
             self._local.confirm(self._begin)
         else:
             self._begin(None)

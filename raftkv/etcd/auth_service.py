@@ -21,7 +21,7 @@ _PERMISSION_TYPES: Final = {
 
 async def authenticate(call: EtcdCall, request: Request) -> Response:
     """Return the token of a login. In an open cluster, the error lets clients continue without one."""
-    await call.read()
+    await call.barrier()
     authorizer = call.member.authorizer
     if authorizer.is_open:
         raise Conflict("authentication is not enabled")
@@ -33,7 +33,7 @@ async def authenticate(call: EtcdCall, request: Request) -> Response:
 
 
 async def auth_status(call: EtcdCall, request: Request) -> Response:
-    await call.read()
+    await call.barrier()
     return {"header": call.header(), "enabled": not call.member.authorizer.is_open}
 
 

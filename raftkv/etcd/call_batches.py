@@ -6,15 +6,16 @@ requested after the last read has arrived, so all of them are linearizable.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from raftkv.access.caller_access import Access
 from raftkv.errors import RaftKVError
-from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response, callback
-from raftkv.etcd.etcd_errors import EtcdError
+from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response
+from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.kv_translation import key_value, put_operations
+from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 
 MAX_CALLS: Final = 64  #: in one batch
@@ -26,22 +27,18 @@ _RANGE: Final = "/etcdserverpb.KV/Range"
 _CALL_BYTES: Final = 256  # what limits.maxPendingBytes adds for each command
 
 _Outcome = Response | EtcdError
+_Call = tuple[Any, Callable[[_Outcome], None]]  # a request or its command, and the callback
 
 
 class CallBatch:
-    """Calls of one method with the same credentials.
+    """Calls of one method with the same credentials."""
 
-    :ivar callbacks: one for each request.
-    """
-
-    __slots__ = ("callbacks", "context", "method", "requests", "room_bytes", "room_calls")
+    __slots__ = ("calls", "context", "method", "room_bytes", "room_calls")
 
     def __init__(self, method: str, context: CallContext, member: EtcdMember) -> None:
         self.method = method
         self.context = context
-        self.requests: list[Request] = []
-        self.callbacks: list[Callable[[_Outcome], None]] = []
-        # A limit that each call meets must not refuse the batch.
+        self.calls: list[_Call] = []
         limits = member.limits
         self.room_calls = min(MAX_CALLS, limits.max_batch_commands, limits.max_pending_writes)
         self.room_bytes = min(limits.max_batch_bytes, limits.max_pending_bytes)
@@ -80,13 +77,12 @@ class CallBatches:
             self._collected.append(batch)
         batch.room_calls -= 1
         batch.room_bytes -= size_bytes
-        batch.requests.append(request)
-        batch.callbacks.append(done)
+        batch.calls.append((request, done))
         return True
 
     def _start_all(self, earlier_count: int = 1, turn: int = 1) -> None:
         # Clients react to the responses of a batch one after the other, and each proposal costs as much as ten puts.
-        count = sum([len(batch.requests) for batch in self._collected])
+        count = sum([len(batch.calls) for batch in self._collected])
         if earlier_count < count < _ENOUGH_CALLS and turn < _MAX_TURNS:
             self._member.clock.callLater(0, self._start_all, count, turn + 1)
             return
@@ -96,29 +92,59 @@ class CallBatches:
 
     def serve(self, batch: CallBatch, access: Access) -> None:
         """Serve the batch of an admitted caller."""
-        self._pending_calls += len(batch.callbacks)
-        call = EtcdCall(self._member, batch.context, partial(self._answer, batch))
-        call.store = access
-        call.run((_put_keys if batch.method == _PUT else _read_keys)(call, batch.requests))
+        self._pending_calls += len(batch.calls)
+        if batch.method == _RANGE:
+            access.read_each(batch.calls, "linearizable", partial(self._respond, batch, access, _read_responses))
+            return
+        checker, puts = self._member.checker, []
+        for request, done in batch.calls:
+            key, value = request.key, request.value
+            try:
+                if key and not (request.lease or request.ignore_lease) and len(value) <= checker.limits.max_value_bytes:
+                    checker.check_key(key)  # the rest is known to be valid, and its check takes a tenth of a call
+                    put = commands.put(key, value)
+                else:
+                    (put,) = put_operations(request)
+                    checker.check(put)
+            except RaftKVError as error:
+                self._answer([(request, done)], etcd_error(error))
+            else:
+                puts.append((put, done))
+        if puts:
+            access.write_each(puts, [put for put, _ in puts], partial(self._respond, batch, access, _put_responses))
 
-    def _answer(self, batch: CallBatch, outcomes: list[_Outcome] | EtcdError) -> None:
-        """Answer the calls of a batch, each with its outcome or all with one error."""
-        self._pending_calls -= len(batch.callbacks)
+    def _respond(
+        self,
+        batch: CallBatch,
+        access: Access,
+        handler: Callable[[EtcdCall, Sequence[_Call], Any], Coroutine[Any, Any, list[_Outcome]]],
+        calls: Sequence[_Call],
+        outcome: Sequence[Result] | RaftKVError | None,
+    ) -> None:
+        """Answer some calls of a batch. As a handler of :class:`EtcdCall`, a fault fails only these."""
+        call = EtcdCall(self._member, batch.context, partial(self._answer, calls))
+        call.store = access
+        if isinstance(outcome, RaftKVError):
+            self._answer(calls, call.translated(outcome))
+        else:
+            call.run(handler(call, calls, outcome))
+
+    def _answer(self, calls: Sequence[_Call], outcomes: list[_Outcome] | EtcdError) -> None:
+        """Answer calls, each with its outcome or all with one error."""
+        self._pending_calls -= len(calls)
         if isinstance(outcomes, EtcdError):
-            outcomes = [outcomes] * len(batch.callbacks)
-        for done, outcome in zip(batch.callbacks, outcomes, strict=True):
+            outcomes = [outcomes] * len(calls)
+        for (_, done), outcome in zip(calls, outcomes, strict=True):
             done(outcome)
 
 
-async def _read_keys(call: EtcdCall, requests: list[Request]) -> list[_Outcome]:
-    get, header = (await call.read()).get, call.header()
-    check_key, limit_read = call.member.checker.check_key, call.store.limit_read
+async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome]:
+    get, header, check_key = call.store.state().get, call.header(), call.member.checker.check_key
     outcomes: list[_Outcome] = []
-    for request in requests:
+    for request, _ in calls:
         key = request.key
         try:
             check_key(key)
-            limit_read()
             record = get(key)
         except RaftKVError as error:
             outcomes.append(call.translated(error))
@@ -129,27 +155,10 @@ async def _read_keys(call: EtcdCall, requests: list[Request]) -> list[_Outcome]:
     return outcomes
 
 
-async def _put_keys(call: EtcdCall, requests: list[Request]) -> list[_Outcome]:
-    checker, puts, refused = call.member.checker, [], {}
-    for position, request in enumerate(requests):
-        key, value = request.key, request.value
-        try:
-            if key and not (request.lease or request.ignore_lease) and len(value) <= checker.limits.max_value_bytes:
-                checker.check_key(key)  # the rest is known to be valid, and its check takes a tenth of a call
-                put = commands.put(key, value)
-            else:
-                (put,) = put_operations(request)
-                checker.check(put)
-        except RaftKVError as error:
-            refused[position] = call.translated(error)
-        else:
-            puts.append(put)
-    results = await callback(partial(call.store.write, puts)) if puts else ()
+async def _put_responses(call: EtcdCall, calls: Sequence[_Call], results: Sequence[Result]) -> list[_Outcome]:
     header = call.header()
     outcomes: list[_Outcome] = []
-    for put, result in zip(puts, results, strict=True):
+    for (put, _), result in zip(calls, results, strict=True):
         failure = commands.error_of_result(put, result)
         outcomes.append({"header": {**header, "revision": result[1]}} if failure is None else call.translated(failure))
-    for position, refusal in refused.items():
-        outcomes.insert(position, refusal)
     return outcomes

@@ -19,7 +19,7 @@ _FULL_DISK_ALARMS: Final = frozenset({"disk_full", "cluster_full"})
 async def list_members(call: EtcdCall, request: Request) -> Response:
     """List the members that this node knows. Clients use it to find other nodes, so it needs no leader."""
     if request.linearizable:
-        await call.read()
+        await call.barrier()
     scheme = "https" if call.context.peer.is_tls else "http"
     members = [
         {
@@ -57,7 +57,7 @@ async def alarm(call: EtcdCall, request: Request) -> Response:
         raise BadRequest(f"alarm: unknown action {request.action} or type {request.alarm}")
     if request.action != AlarmAction.GET:
         call.store.require("operate")
-    active, named = set((await call.read()).alarms), (request.memberID, request.alarm)
+    active, named = set((await call.barrier()).alarms), (request.memberID, request.alarm)
     alarms = []
     if request.action == AlarmAction.GET:
         if _FULL_DISK_ALARMS.intersection(call.member.node.status()["alarms"]):
@@ -83,7 +83,7 @@ async def hash_state(call: EtcdCall, request: Request) -> Response:
 
 async def hash_keys(call: EtcdCall, request: Request) -> Response:
     """Return a part of the digest, which exists only for the current revision."""
-    state = await call.read("stale")
+    state = await call.barrier("stale")
     if request.revision > state.revision:
         raise FutureRevision(state.revision)
     if 0 < request.revision < state.revision:

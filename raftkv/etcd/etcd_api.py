@@ -144,10 +144,10 @@ class EtcdApi:
     def _start_batch(self, batch: CallBatch) -> None:
         access = self._authorizer.readmit(batch.context.peer, _credentials(batch.context), DEFAULT_NAMESPACE)
         if access is not None and access.revision():
-            access.count_requests(len(batch.requests) - 1)
+            access.count_requests(len(batch.calls) - 1)
             self._batches.serve(batch, access)
         else:
-            for request, done in zip(batch.requests, batch.callbacks, strict=True):
+            for request, done in batch.calls:
                 self._start_call(batch.method, request, batch.context, done)
 
     def _start_call(
@@ -190,7 +190,7 @@ class EtcdApi:
         if not call.store.revision() and right != "public":
             await self._take_first_revision(call)
         elif call.context.requires_leader and self._member.node.leadership().leader is None:
-            await call.read()
+            await call.barrier()
 
     async def _take_first_revision(self, call: EtcdCall) -> None:
         """Let an empty store begin at revision 1, as etcd's does.
@@ -199,9 +199,9 @@ class EtcdApi:
         would wait for itself. Acquiring a lock of raftkv takes a revision without changing a key, at any feature level.
         The fixed session lets simultaneous first calls take only one.
         """
-        if (await call.read()).revision:
+        if (await call.barrier()).revision:
             return
         lock = commands.lock(_FIRST_REVISION, ttl_ms=math.ceil(self._member.limits.min_lease_ttl_seconds * 1000))
         both = (commands.in_session(_FIRST_REVISION, 0, lock), commands.unlock(_FIRST_REVISION))
         await callback(partial(self._authorizer.write_as_node, both))
-        await call.read()  # a follower gets the result before it has applied the entry
+        await call.barrier()  # a follower gets the result before it has applied the entry

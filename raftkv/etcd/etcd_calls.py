@@ -216,7 +216,12 @@ class EtcdCall:
         return self.member.header(revision or self.store.revision())
 
     async def read(self, consistency: Consistency = "linearizable") -> Store:
-        """Wait for a read barrier, and return the state. It is valid until the handler waits again."""
+        """Begin a request that reads, and return the state. It is valid until the handler waits again."""
+        await callback(partial(self.store.read, consistency))
+        return self.store.state()
+
+    async def barrier(self, consistency: Consistency = "linearizable") -> Store:
+        """Do the same without counting a read against the caller's rate: for a later step, or a step of a write."""
         await callback(partial(self.store.barrier, consistency))
         return self.store.state()
 
@@ -235,7 +240,7 @@ class EtcdCall:
         await callback(lambda resume: self.member.turns.later(partial(resume, None)))
         if self._is_cancelled:
             raise _cancelled()
-        await self.read("stale")  # fails if the node has stopped serving meanwhile
+        await self.barrier("stale")  # fails if the node has stopped serving meanwhile
 
     async def interruptible(self, start: Callable[[Resume], object]) -> Any:
         """Wait like :func:`callback`, for an event that may never come.

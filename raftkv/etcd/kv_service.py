@@ -24,7 +24,6 @@ _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a 
 
 async def read_range(call: EtcdCall, request: Request) -> Response:
     operation = kv_translation.range_operation(request, call.member.checker)
-    call.store.limit_read()
     state = await call.read("stale" if request.serializable else "linearizable")
     header = call.header()
     if operation[0] == commands.GET:
@@ -53,10 +52,8 @@ async def delete_range(call: EtcdCall, request: Request) -> Response:
 async def transact(call: EtcdCall, request: Request) -> Response:
     translated = kv_translation.TranslatedTransaction(request, call.member.checker)
     if translated.writes:
-        call.store.state().check_scans(translated.command, call.member.limits)
         result = await _write_transaction(call, translated.command)
     else:
-        call.store.limit_read()
         await call.read("stale" if translated.is_serializable else "linearizable")
         result = await RevisionReader(call).transaction(translated.command)
     return kv_translation.transaction_response(request, result, call.header(result[1]))
@@ -70,7 +67,7 @@ async def _write_transaction(call: EtcdCall, command: Command) -> Result:
 
 async def compact(call: EtcdCall, request: Request) -> Response:
     """Compact the history. Unlike raftkv's API, etcd refuses a repeat with the same revision."""
-    state = await call.read()
+    state = await call.barrier()
     if request.revision <= state.compact_revision:
         raise Compacted(state.compact_revision)
     await call.write(commands.compact(request.revision))
@@ -122,7 +119,6 @@ async def keep_alive(call: EtcdCall, request: Request) -> Response:
 
 async def time_to_live(call: EtcdCall, request: Request) -> Response:
     """Describe a lease. A lost lease is no error: its TTL is -1."""
-    call.store.limit_read()
     state = await call.read()
     try:
         lease = living_lease(state, request.ID)
@@ -139,7 +135,6 @@ async def time_to_live(call: EtcdCall, request: Request) -> Response:
 
 
 async def list_leases(call: EtcdCall, request: Request) -> Response:
-    call.store.limit_read()
     page = listed_leases(await call.read(), 0, LISTED)
     leases = page.leases
     while page.last is not None:

@@ -35,7 +35,7 @@ async def write_at_level_zero(call: EtcdCall, command: Command) -> Result | None
     for _ in range(_ATTEMPTS):
         whole = rewritten
         if rewriter.ranges:
-            state = await call.read()
+            state = await call.barrier()
             if not all(_fits(state, each, rewritten) for each in rewriter.ranges):
                 return None
             whole = commands.transaction([_unchanged(state, each) for each in rewriter.ranges], [rewritten])

@@ -7,12 +7,13 @@ same keys without these services, so both kinds of clients exclude each other.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from twisted.logger import Logger
 
 from raftkv.errors import BadRequest, Compacted, RaftKVError
-from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, Resume
+from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, Resume, callback
 from raftkv.etcd.etcd_errors import UNKNOWN, EtcdError
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_service import grant_lease, possible_lease
@@ -56,7 +57,6 @@ async def resign(call: EtcdCall, request: Request) -> Response:
 
 
 async def leader(call: EtcdCall, request: Request) -> Response:
-    call.store.limit_read()
     await call.read()
     header = call.header()
     found = await _contender(call, request.name)
@@ -70,10 +70,9 @@ async def observe(stream: EtcdStream) -> None:
     call, request = stream.call, await stream.next_request()
     if request is None:
         raise BadRequest("the name of the election is not provided")
-    call.store.limit_read()
     revision, reported = (await call.read()).revision, None
     while True:
-        state = await call.read("stale")
+        state = await call.barrier("stale")
         revision = max(revision, state.compact_revision)
         found = await _contender(call, request.name, revision=revision)
         if found is not None and found != reported:
@@ -88,7 +87,7 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
     """Join the contenders, wait until all earlier ones are gone, and return a ``LeaderKey``."""
     name = request.name
     # Fails before anything is written if the caller may not see the other contenders.
-    (await call.read()).count(*_keys_of(name))
+    (await call.barrier()).count(*_keys_of(name))
     lease = possible_lease(request.lease) if request.lease else (await grant_lease(call, _DEFAULT_TTL_SECONDS))[0]
     key = b"%b/%x" % (name, lease)
     is_repeat = commands.compare(commands.TARGET_VALUE, commands.EQUAL, key, value)
@@ -97,7 +96,7 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
     created = result[3][-1][1][TARGET_CREATE_REVISION]
     try:
         while True:
-            state = await call.read()
+            state = await call.barrier()
             revision, own = state.revision, state.get(key)
             if own is None or own[TARGET_CREATE_REVISION] != created:
                 raise EtcdError(UNKNOWN, "mutex: session is expired")
@@ -113,13 +112,15 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
 async def _withdraw(call: EtcdCall, name: bytes, key: bytes, created: int) -> None:
     """Delete the key of a contender that has stopped waiting, unless it has won.
 
-    The client may have repeated its request on another node, and hold the lock by the same key.
+    The client may have repeated its request on another node, and hold the lock by the same key. The node deletes it,
+    since the rights, rate and limits of the client must not keep the key in the queue.
     """
     start, end = _keys_of(name)
     has_won = commands.compare(TARGET_CREATE_REVISION, commands.GREATER, start, created - 1, end=end)
     is_same = commands.compare(TARGET_CREATE_REVISION, commands.EQUAL, key, created)
+    withdrawal = commands.transaction([has_won], [], [commands.transaction([is_same], [commands.delete(key)])])
     try:
-        await call.write(commands.transaction([has_won], [], [commands.transaction([is_same], [commands.delete(key)])]))
+        await callback(partial(call.member.authorizer.write_as_node, (withdrawal,)))
     except RaftKVError as error:
         _log.debug("the key of a cancelled lock request remains until its lease ends: {reason}", reason=error)
 
@@ -157,7 +158,8 @@ class _NextChange:
 
     def __init__(self, call: EtcdCall, keys: tuple[bytes, bytes], *, after: int) -> None:
         self._call = call
-        self._watch = call.store.watch(WatchRequest(start=keys[0], end=keys[1], from_revision=after + 1), self)
+        request = WatchRequest(start=keys[0], end=keys[1], from_revision=after + 1)
+        self._watch = call.store.watch(request, self, is_request=False)
 
     async def wait(self) -> int:
         """Return the revision of the change, or the oldest revision if the change may have been compacted."""

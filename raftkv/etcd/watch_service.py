@@ -157,12 +157,7 @@ class _Watcher:
         self.watch = self._call.store.watch(watched, self)
 
     def begin(self) -> None:
-        try:
-            self._call.store.limit_read()
-        except RaftKVError as error:
-            self.ended(error)
-        else:
-            self.watch.begin()
+        self.watch.begin()
 
     def begun(self, revision: int) -> None:
         self.is_created = True

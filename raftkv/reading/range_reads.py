@@ -163,15 +163,17 @@ class RangeQuery:
 
 
 class ReadableStore(Protocol):
-    """The methods of :class:`~raftkv.interfaces.IKeyValue` that a range needs."""
+    """The methods of :class:`~raftkv.access.caller_access.Access` that a range needs."""
 
-    def barrier(
+    def read(
         self,
         consistency: Consistency,
         done: Callable[[RaftKVError | None], None],
         *,
         max_stale_seconds: float | None = None,
     ) -> None: ...
+
+    def barrier(self, consistency: Consistency, done: Callable[[RaftKVError | None], None]) -> None: ...
 
     def revision(self) -> int: ...
 
@@ -227,7 +229,7 @@ class RangeReads:
             # A later state is as consistent.
             self._turns.soon(lambda: ready(error))
 
-        self._key_value.barrier(consistency, readable, max_stale_seconds=max_stale_seconds)
+        self._key_value.read(consistency, readable, max_stale_seconds=max_stale_seconds)
 
     def begin(self, question: RangeQuery, position: RangePosition | None) -> RangeSteps:
         """Choose the revision, and return the steps; call it in ``ready``.

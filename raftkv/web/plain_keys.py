@@ -106,8 +106,7 @@ class PlainKeys:
         try:
             if is_read:
                 consistency = _QUERIES[query]
-                access.limit_read()
-                access.barrier(consistency, partial(self._readable, request, access, consistency))
+                access.read(consistency, partial(self._readable, request, access, consistency))
             else:
                 access.write((plain_put(key, body),), partial(self._written, request))
         except Exception as error:

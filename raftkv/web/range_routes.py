@@ -92,7 +92,6 @@ class RangeRoutes:
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
-        exchange.access.limit_read()
         ranges.when_readable(position, consistency, max_stale, readable)
 
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:

@@ -66,8 +66,7 @@ class StoreAccess:
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
-        exchange.access.limit_read()
-        exchange.access.barrier(consistency, readable, max_stale_seconds=max_stale)
+        exchange.access.read(consistency, readable, max_stale_seconds=max_stale)
 
     # -- writes -----------------------------------------------------------------------------------------------------
 

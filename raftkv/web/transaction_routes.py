@@ -15,7 +15,6 @@ from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
-from raftkv.kvstore.commands import scans_of
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
@@ -98,9 +97,6 @@ class TransactionRoutes:
     def transact(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
         command = self._transaction(json_object(exchange.body, _BRANCHES), "", 1)
-        if scans_of(command):
-            self._store.check(command)
-            exchange.access.state().check_scans(command, self._limits)
         self._store.write(exchange, command, partial(self._answer, command))
 
     def get_keys(self, exchange: Exchange, parameters: Parameters) -> None:

@@ -128,7 +128,6 @@ class WatchRoutes:
             merges_revisions=poll_seconds is None,
         )
         access = exchange.access
-        access.limit_read()
         if poll_seconds is not None:
             poll = LongPoll(exchange, with_previous=with_previous, waits=poll_seconds > 0)
             poll.watch = access.watch(request, poll)

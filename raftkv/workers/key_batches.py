@@ -17,7 +17,7 @@ from raftkv import __version__
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
 from raftkv.config import NodeConfig
-from raftkv.errors import InvariantViolation, NoLeader, RaftKVError, RequestTimeout
+from raftkv.errors import InvariantViolation, RaftKVError
 from raftkv.interfaces import Consistency, Result
 from raftkv.kvstore.commands import OK, error_of_result
 from raftkv.web.http.error_responses import fail
@@ -99,38 +99,26 @@ class _KeyBatch:
         self._staleness: Headers = ()
 
     def write(self, commands: _ByTunnel) -> None:
-        self._access.write([*commands.values()], partial(self._written, commands))
+        self._access.write_each([*commands], [*commands.values()], partial(self._written, commands))
 
-    def _written(self, commands: _ByTunnel, outcome: Sequence[Result] | RaftKVError) -> None:
+    def _written(self, commands: _ByTunnel, tunnels: Sequence[Tunnel], outcome: Sequence[Result] | RaftKVError) -> None:
         if isinstance(outcome, RaftKVError):
-            # A limit or a full disk refuses a whole proposal, though some of its commands would pass alone.
-            may_differ = outcome.outcome == "not_applied" and not isinstance(outcome, (NoLeader, RequestTimeout))
-            for tunnel, command in commands.items():
-                if may_differ and len(commands) > 1:
-                    self.write({tunnel: command})
-                else:
-                    self._fail(tunnel, outcome)
+            for tunnel in tunnels:
+                self._fail(tunnel, outcome)
             return
-        results = dict(zip(commands, outcome, strict=True))
+        results = dict(zip(tunnels, outcome, strict=True))
         for tunnel in [tunnel for tunnel, result in results.items() if result[0] != OK]:
             error = error_of_result(commands[tunnel], results.pop(tunnel))
             self._fail(tunnel, error or InvariantViolation("a result is neither a success nor a refusal"))
         self._answer(results, 200)
 
     def read(self, keys: _ByTunnel, consistency: Consistency) -> None:
-        for tunnel in [*keys]:
-            try:
-                self._access.limit_read()
-            except RaftKVError as error:
-                del keys[tunnel]
-                self._fail(tunnel, error)
-        if keys:
-            readable = partial(self._readable, keys)
-            self._access.barrier(consistency, readable, max_stale_seconds=self._kind.max_stale_seconds)
+        readable = partial(self._readable, keys)
+        self._access.read_each([*keys], consistency, readable, max_stale_seconds=self._kind.max_stale_seconds)
 
-    def _readable(self, keys: _ByTunnel, error: RaftKVError | None) -> None:
+    def _readable(self, keys: _ByTunnel, tunnels: Sequence[Tunnel], error: RaftKVError | None) -> None:
         if error is not None:
-            for tunnel in keys:
+            for tunnel in tunnels:
                 self._fail(tunnel, error)
             return
         if self._kind.consistency == "stale":
@@ -138,7 +126,8 @@ class _KeyBatch:
         get = self._access.state().get
         found: _ByTunnel = {}
         missing: _ByTunnel = {}
-        for tunnel, (key, revision) in keys.items():
+        for tunnel in tunnels:
+            key, revision = keys[tunnel]
             try:
                 record = get(key, revision)
             except Exception as problem:

@@ -6,6 +6,8 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
+from twisted.internet.defer import DeferredList
+
 from raftkv import errors
 from raftkv.client import DeleteRange, Get, NativeClient, Put, Range, Transaction, exists, missing
 from tests.client.flavour_drivers import DeferredDriver
@@ -69,6 +71,19 @@ class UseTests(NativeTestCase):
         self.assertEqual(len(first.keys) + len(rest[0].keys), first.count)
         self.assertEqual(run(lambda: aside.delete_prefix("k/")).deleted, first.count)
         self.assertEqual(run(lambda: http.count(prefix="k/")), 0)
+
+    def test_limit_beside_other_writes(self) -> None:
+        """At the limit of leases, a grant fails alone, although the client sends other writes in the same turn."""
+        node = self.make_node(limits={"maxLeases": 1})
+        node.start()
+        self.wait_ready(node)
+        client = NativeClient([f"127.0.0.1:{node.rpc_port}"], reactor=self.driver.reactor, timeout=3.0)
+        self.addCleanup(lambda: self.driver.run(client.close))
+        lease = self.driver.run(lambda: client.grant_lease(60))
+        calls = (lambda: client.grant_lease(60), lambda: client.set("a", "1"), lambda: client.keep_alive(lease.id))
+        outcomes = self.driver.run(lambda: DeferredList([call() for call in calls], consumeErrors=True))
+        self.assertEqual([succeeded for succeeded, _ in outcomes], [False, True, True])
+        self.assertIsInstance(outcomes[0][1].value, errors.Overloaded)
 
     def write(self, run: Callable[[Any], Any], native: NativeClient, http: Any) -> None:
         """Write with both of them."""

@@ -243,14 +243,14 @@ MUTANTS = (
         name="full-disk-refuses-all-writes",
         rule="Writes that need no space are accepted, even beside others that are refused.",
         reference="B50",
-        edits=(Edit(RPC, "if isinstance(outcome, DiskFull) and len(ids) > 1 and not self.closing:\n", "if False:\n"),),
+        edits=(Edit("raftkv/access/caller_access.py", " or len(requests) == 1 or ", " or True or "),),
         hints=("tests.protocols.test_rpc",),
     ),
     Mutant(
         name="shared-request-refused-for-all",
         rule="A write is never refused for another's fault, though a client sends them together.",
         reference="our design",
-        edits=(Edit(PIPELINE, "        elif len(requests) > 1 and not worth_retrying(answer)", "        elif False"),),
+        edits=(Edit(PIPELINE, "        elif len(requests) > 1 and may_concern_one(answer)", "        elif False"),),
         hints=("tests.client.test_batch",),
     ),
     Mutant(

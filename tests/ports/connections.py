@@ -5,13 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import msgpack
-from twisted.logger import Logger
 
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
-from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.protocols.rpc_port.command_rules import CommandRules
-from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
-from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import ERROR, RESULT
 from tests.support.served_cluster import REMOTE
 from tests.web.api_test_case import Transport
@@ -42,16 +37,7 @@ class RpcClient:
     """A client's connection to the RPC port, after its hello."""
 
     def __init__(self, node):
-        limits = node.config.limits
-        self._server = RpcServerProtocol(
-            authorizer=node.authorizer,
-            calls=node.calls,
-            reads=node.reads,
-            settings=RpcSettings(limits=limits, rules=CommandRules(limits)),
-            identity=node.replica.identity,
-            clock=node.clock,
-            warnings=RateLimitedLog(Logger(), clock=node.clock),
-        )
+        self._server = node.ports.rpc.build_connection()
         self._transport = connect(self._server)
         self.send(encode_hello(Hello(identity=client_identity(), purpose=Purpose.CLIENT)))
 

@@ -16,7 +16,7 @@ from zope.interface.verify import verifyObject
 
 from raftkv import errors
 from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits
+from raftkv.config import Limits, NodeConfig
 from raftkv.descriptors import ConnectionQuota
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, IForwarder, IKeyValue
@@ -138,11 +138,15 @@ class RpcTestCase(SynchronousTestCase):
         self.network = Network(self.clock)
         self.key_value = self.make_key_value()
         self.calls: dict[str, Any] = {}
+        limits = Limits(max_transaction_scan_keys=self.settings.rules.limits.max_transaction_scan_keys)
+        config = NodeConfig(node_id="a", data_dir="-", limits=limits)
         self.service = RpcService(
             identity=identity("a"),
             endpoint=self.network.server("a:rpc"),
             clock=self.clock,
-            authorizer=Authorizer(self.key_value, FakeNode(), clock=self.clock, wall_seconds=self.clock.seconds),
+            authorizer=Authorizer(
+                self.key_value, FakeNode(), clock=self.clock, wall_seconds=self.clock.seconds, config=config
+            ),
             calls=self.calls,
             settings=self.settings,
         )

@@ -21,7 +21,7 @@ from raftkv.client.native.decoding import is_refusal, refused
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.reporting import Reporter
 from raftkv.client.results import ClientClosed, Consistency, NotReached
-from raftkv.client.retry import GiveUp, RetryPolicy, RetryState, Route, worth_retrying
+from raftkv.client.retry import GiveUp, RetryPolicy, RetryState, Route
 from raftkv.client.session import ClientSession
 from raftkv.errors import (
     BadRequest,
@@ -30,6 +30,7 @@ from raftkv.errors import (
     RaftKVError,
     RequestTimeout,
     Unauthenticated,
+    may_concern_one,
 )
 from raftkv.kvstore.command_table import SIMPLE_WRITE_CODES
 from raftkv.kvstore.commands import OK, PUT, Command, in_session
@@ -434,8 +435,8 @@ class Pipeline:
     ) -> None:
         if type(answer) is tuple:
             self._end_together(requests, connection, address, answer)
-        elif len(requests) > 1 and not worth_retrying(answer) and answer.outcome == "not_applied":
-            # The error concerns one of the writes: send each alone, so that the others do not fail with it.
+        elif len(requests) > 1 and may_concern_one(answer):
+            # Send each alone, so that the others do not fail with it.
             for request in requests:
                 if not request.is_over and request.connection is connection:
                     request.connection = None  # not in flight while it waits for a connection

@@ -320,7 +320,7 @@ class StoreCalls:
         def readable(error: RaftKVError | None) -> None:
             self._turns.soon(lambda: _fire(result, error, lambda: serve(access.state())))
 
-        access.barrier(consistency, readable, max_stale_seconds=max_stale)
+        access.read(consistency, readable, max_stale_seconds=max_stale)
         return result
 
 

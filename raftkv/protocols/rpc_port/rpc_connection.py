@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any, ClassVar, Final
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
@@ -22,9 +23,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.access.authorizer import Authorizer
+from raftkv.access.caller_access import write_each
 from raftkv.errors import (
     BadRequest,
-    DiskFull,
     Forbidden,
     InvariantViolation,
     NotFound,
@@ -37,7 +38,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
-from raftkv.kvstore.commands import scans_of
+from raftkv.kvstore.commands import KEEPALIVE, innermost
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -79,6 +80,9 @@ _CALL_TYPES: Final = (int, int, str, dict)
 _PING_TYPES: Final = (int, int)
 _UNADMITTED_OBJECT_BYTES: Final = 256 * KIB  # of a partial request from a client that may not use keys
 _MAX_SMALL_RESULT: Final = 3  # elements; only longer results, such as those of transactions, can hold values
+
+_RENEWING: Final = 2  # beside FORWARDED, for a group of keepalives: only these are answered during a long command
+_count_of: Final = itemgetter(1)
 
 _Get = tuple[int, tuple[bytes, ...], bool]  # request id, keys, whether the response has the age of the state
 _QueuedRead = tuple[int, str, Mapping[str, Any], int]  # request id, name, arguments, size of the arguments
@@ -135,7 +139,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._write_ids: list[tuple[int, int]] = []  # request id, number of commands
         self._write_commands: list[Command] = []
         self._write_bytes = 0
-        self._write_forwarded = False
+        self._write_flags = 0
         self._gets: dict[tuple[int | None, ...], list[_Get]] = {}  # by consistency, and maximum age if given
 
         # Requests whose responses are not created before the client has read earlier ones.
@@ -183,9 +187,11 @@ class RpcServerProtocol(HandshakeProtocol):
                     and len(items) == 1
                 ):
                     try:
-                        if kind == WRITE and option == 0 and not self._write_forwarded:
-                            size_bytes = plain_bytes(items[0]) or self._check_write(items)
-                            self._add_write(request_id, items, size_bytes)
+                        if kind == WRITE and option == 0:
+                            if size_bytes := plain_bytes(items[0]):
+                                self._add_write(request_id, items, size_bytes, 0)
+                            else:
+                                self._take_write(request_id, items, 0)
                             continue
                         if kind == GET and (gets := self._gets.get((option,))):
                             self._check_key(items[0])
@@ -244,36 +250,28 @@ class RpcServerProtocol(HandshakeProtocol):
             raise BadRequest("flags: only nodes may forward writes")
         if not 0 < len(commands) <= MAX_ITEMS:
             raise BadRequest(f"commands: expected 1 to {MAX_ITEMS}, got {len(commands)}")
-        size_bytes = self._check_write(commands)
+        size_bytes = self._check_commands(commands, from_node=self._from_node)
         if runs:
             # Not combined with others: the sender has done that, and keeps a change of the accounts by itself.
             callers, count = checked_callers(runs, len(commands)), len(commands)
             self._start_writes()
             self._outstanding += count
-            written = partial(self._written, [(request_id, count)], count)
+            written = partial(self._written, [(request_id, count)])
             self._login.write_as_member(commands, written, forwarded=True, callers=callers)
             return
-        if forwarded != self._write_forwarded:
-            self._start_writes()
-            self._write_forwarded = forwarded
-        self._add_write(request_id, commands, size_bytes)
+        if innermost(commands[0])[0] == KEEPALIVE and all(innermost(each)[0] == KEEPALIVE for each in commands[1:]):
+            flags |= _RENEWING
+        self._add_write(request_id, commands, size_bytes, flags)
 
-    def _check_write(self, commands: tuple[Any, ...]) -> int:
-        """Check commands, and return their size. A forwarding node has compared their ranges with its own state."""
-        size_bytes = self._check_commands(commands, from_node=self._from_node)
-        if not self._from_node:
-            for command in commands:
-                if scans_of(command):
-                    self._login.access.state().check_scans(command, self._settings.rules.limits)
-        return size_bytes
-
-    def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int) -> None:
-        """Combine a write with those before it, up to the limits of a group."""
-        if self._write_ids and (
-            self._write_bytes + size_bytes > self._max_group_bytes
+    def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int, flags: int) -> None:
+        """Combine a write with those before it if they have the same flags, up to the limits of a group."""
+        if (
+            flags != self._write_flags
+            or self._write_bytes + size_bytes > self._max_group_bytes
             or len(self._write_commands) + len(commands) > MAX_ITEMS
         ):
             self._start_writes()
+            self._write_flags = flags
         self._write_bytes += size_bytes
         self._write_ids.append((request_id, len(commands)))
         self._write_commands += commands
@@ -284,32 +282,15 @@ class RpcServerProtocol(HandshakeProtocol):
             return
         self._write_ids, self._write_commands, self._write_bytes = [], [], 0
         self._outstanding += len(commands)
-        self._write(ids, commands, forwarded=self._write_forwarded)
-
-    def _write(self, ids: list[tuple[int, int]], commands: list[Command], *, forwarded: bool) -> None:
-        def written(outcome: Sequence[Result] | RaftKVError) -> None:
-            if isinstance(outcome, DiskFull) and len(ids) > 1 and not self.closing:
-                self._write_separately(ids, commands, forwarded=forwarded)
-            else:
-                self._written(ids, len(commands), outcome)
-
         if self._from_node:
-            self._login.write_as_member(commands, written, forwarded=forwarded)
+            write = partial(self._login.write_as_member, forwarded=bool(self._write_flags & FORWARDED))
+            write_each(write, ids, commands, self._written, _count_of)
         else:
             self._login.access.count_requests(len(ids))
-            self._login.access.write(commands, written)
+            self._login.access.write_each(ids, commands, self._written, _count_of)
 
-    def _write_separately(self, ids: list[tuple[int, int]], commands: list[Command], *, forwarded: bool) -> None:
-        """Repeat a refused group as separate writes, so that those which need no space succeed, such as deletes.
-
-        Later requests may now be applied first. That is allowed: the client sent them without waiting for a response.
-        """
-        start = 0
-        for request_id, count in ids:
-            self._write([(request_id, count)], commands[start : start + count], forwarded=forwarded)
-            start += count
-
-    def _written(self, ids: list[tuple[int, int]], total: int, outcome: Sequence[Result] | RaftKVError) -> None:
+    def _written(self, ids: Sequence[tuple[int, int]], outcome: Sequence[Result] | RaftKVError) -> None:
+        total = sum(map(_count_of, ids))
         if isinstance(outcome, RaftKVError):
             error = encode_error(outcome)
             for request_id, _ in ids:
@@ -371,30 +352,20 @@ class RpcServerProtocol(HandshakeProtocol):
         """Request one barrier for all GETs of the same mode."""
         if self._gets:
             found, self._gets = self._gets, {}
-            is_limited = self._login.access.rights.has_rate
             for mode, gets in found.items():
                 self._login.access.count_requests(len(gets))
-                self._wait_for_barrier(mode, [*filter(self._is_within_rate, gets)] if is_limited else gets)
+                self._wait_for_barrier(mode, gets)
 
-    def _is_within_rate(self, get: _Get) -> bool:
-        try:
-            self._login.access.limit_read()
-        except Overloaded as error:
-            self._refuse_gets([get], error)
-            return False
-        return True
-
-    def _wait_for_barrier(self, mode: tuple[int | None, ...], gets: list[_Get]) -> None:
-        totals = self._totals
-        size_bytes = sum([len(key) for _, keys, _ in gets for key in keys])
+    def _wait_for_barrier(self, mode: tuple[int | None, ...], waiting: list[_Get]) -> None:
+        totals, size_bytes = self._totals, _key_bytes(waiting)
         try:
             totals.add_waiting(size_bytes)
         except Overloaded as error:
-            self._refuse_gets(gets, error)
+            self._refuse_gets(waiting, error)
             return
 
-        def passed(error: RaftKVError | None) -> None:
-            totals.waiting_bytes -= size_bytes
+        def passed(gets: Sequence[_Get], error: RaftKVError | None) -> None:
+            totals.waiting_bytes -= size_bytes if gets is waiting else _key_bytes(gets)
             if error is not None:
                 self._refuse_gets(gets, error)
             elif not self.closing:
@@ -402,13 +373,14 @@ class RpcServerProtocol(HandshakeProtocol):
                 self._send_records()
 
         number, max_stale_ms = (*mode, None)[:2]
-        self._login.access.barrier(
+        self._login.access.read_each(
+            waiting,
             CONSISTENCIES[number or 0],
             passed,
             max_stale_seconds=None if max_stale_ms is None else max_stale_ms / 1000,
         )
 
-    def _refuse_gets(self, gets: list[_Get], error: RaftKVError) -> None:
+    def _refuse_gets(self, gets: Sequence[_Get], error: RaftKVError) -> None:
         encoded = encode_error(error)
         for request_id, keys, _ in gets:
             self._respond((ERROR, request_id, *encoded))
@@ -422,7 +394,7 @@ class RpcServerProtocol(HandshakeProtocol):
         ready = self._ready_gets
         self._send_frames(self._record_frames())
         if ready or self._ready_get_bytes:
-            self._ready_get_bytes = sum([len(key) for _, keys, _ in ready for key in keys])
+            self._ready_get_bytes = _key_bytes(ready)
             self._count_unread()
 
     def _record_frames(self) -> Iterator[tuple[bytes, int]]:
@@ -486,7 +458,6 @@ class RpcServerProtocol(HandshakeProtocol):
             self._start_call(request_id, name, lambda: self._login.log_in(arguments, is_idle=is_idle))
         elif name in self._reads:
             self._login.access.count_requests()
-            self._login.access.limit_read()
             size_bytes = check_weight(arguments, nested=False)  # before it is queued
             self._outstanding += 1
             self._queued_reads.append((request_id, name, arguments, size_bytes))
@@ -715,6 +686,10 @@ class RpcServerProtocol(HandshakeProtocol):
         super()._stop()
         self._stop_unread_timer()  # the timer of close() replaces it
         self._totals.partial.update(self, 0)
+
+
+def _key_bytes(gets: Sequence[_Get]) -> int:
+    return sum([len(key) for _, keys, _ in gets for key in keys])
 
 
 def _check_mode(consistency: int | None, *max_stale_ms: int | None) -> None:

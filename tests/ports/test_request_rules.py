@@ -1,0 +1,249 @@
+"""One table of refusals for all seven paths of a request: each refusal is the same, and spares the write beside it."""
+
+from __future__ import annotations
+
+import traceback
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from raftkv import errors
+from raftkv.access.caller_access import Access
+from raftkv.kvstore import commands
+from raftkv.protocols.rpc_port.rpc_messages import CALL
+from tests.ports.connections import GrpcClient, RpcClient
+from tests.ports.request_paths import (
+    OK,
+    PATHS,
+    Request,
+    delete,
+    get,
+    grant,
+    lock,
+    put,
+    put_in_session,
+    put_with_ttl,
+    transaction,
+)
+from tests.support.served_cluster import ServedClusterTestCase
+
+HARMLESS = put("app/a")
+MISSING_RIGHT = errors.MissingRight("", {})
+
+
+@dataclass(frozen=True)
+class Case:
+    """A refused request beside a harmless one. The keys ``app/a``, ``app/b`` and ``app/c`` exist.
+
+    :ivar limits: of all nodes; ``leader_limits`` only of the leader.
+    :ivar before: a request that uses up the limit.
+    :ivar account: a path of the control socket, and what is put there.
+    :ivar admits_one: whether the limit admits either request, and refuses the one that reaches it second.
+    """
+
+    refused: Request
+    error: errors.RaftKVError
+    harmless: Request = HARMLESS
+    limits: dict = field(default_factory=dict)
+    leader_limits: dict = field(default_factory=dict)
+    before: Request | None = None
+    account: tuple | None = None
+    admits_one: bool = False
+    is_disk_full: bool = False
+
+
+USER_RATE = "/v1/auth/users/ann", {"requests_per_second": 1}
+NAMESPACE_RATE = "/v1/namespaces/default", {"requests_per_second": 1}
+OVERLOADED, TOO_LARGE, INVALID = errors.Overloaded(), errors.TooLarge(), errors.BadRequest()
+CASES = {
+    # limits
+    "leases": Case(grant(), OVERLOADED, limits={"max_leases": 1}, before=grant()),
+    "leases_of_keys": Case(put_with_ttl("app/b"), OVERLOADED, limits={"max_leases": 1}, before=grant()),
+    "leases_of_leader": Case(put_with_ttl("app/b"), OVERLOADED, leader_limits={"max_leases": 1}, before=grant()),
+    "sessions": Case(
+        put_in_session("app/b", "new"), OVERLOADED, limits={"max_sessions": 1}, before=put_in_session("app/b", "old")
+    ),
+    "lock_waiters": Case(lock("app/new"), OVERLOADED, limits={"max_lock_waiters": 1}, before=lock("app/old")),
+    "pending_bytes": Case(put("app/b", bytes(5000)), OVERLOADED, limits={"max_pending_bytes": 4096}),
+    "pending_writes": Case(put("app/b"), OVERLOADED, limits={"max_pending_writes": 1}, admits_one=True),
+    "scanned_keys": Case(transaction(["app/b"], compared="app/"), INVALID, limits={"max_transaction_scan_keys": 2}),
+    # quotas and rates
+    "quota_of_keys": Case(put("app/new"), errors.QuotaExceeded(), account=("/v1/namespaces/default", {"max_keys": 3})),
+    "quota_of_bytes": Case(
+        put("app/b", bytes(200)), errors.QuotaExceeded(), account=("/v1/namespaces/default", {"max_bytes": 100})
+    ),
+    "rate_of_user": Case(put("app/b"), OVERLOADED, account=USER_RATE, admits_one=True),
+    "rate_of_namespace": Case(put("app/b"), OVERLOADED, account=NAMESPACE_RATE, admits_one=True),
+    "rate_of_reads": Case(get("app/b"), OVERLOADED, get("app/a"), account=USER_RATE, admits_one=True),
+    # rights
+    "right_to_write": Case(put("other"), MISSING_RIGHT),
+    "right_to_read": Case(get("other"), MISSING_RIGHT, get("app/a")),
+    "missing_lease": Case(put("app/b", lease=7), errors.LeaseNotFound(7)),
+    # sizes
+    "key_size": Case(put("app/" + "k" * 100), TOO_LARGE, limits={"max_key_bytes": 100}),
+    "value_size": Case(put("app/b", bytes(101)), TOO_LARGE, limits={"max_value_bytes": 100}),
+    "transaction_size": Case(transaction(["app/b"], "v" * 200), TOO_LARGE, limits={"max_transaction_bytes": 100}),
+    "operations": Case(transaction(["app/b", "app/c", "app/d"]), INVALID, limits={"max_transaction_operations": 2}),
+    "full_disk": Case(put("app/b"), errors.DiskFull(), delete("app/none"), is_disk_full=True),
+}
+
+
+class PathsTestCase(ServedClusterTestCase):
+    """A closed cluster, with a user for the keys below ``app/``."""
+
+    def _compose(self, config, environment):
+        return super()._compose(replace(config, disk_reserve_bytes=32_768), environment)
+
+    def setUp(self):
+        super().setUp()
+        self.header = self.user("ann")
+        for key in "abc":
+            self.expect(200, f"PUT /v1/kv/app/{key}", self.header, body=b"v")
+
+    def limit(self, node, **limits):
+        for name, value in limits.items():
+            for each in (node.config.limits, node.api.limits):
+                object.__setattr__(each, name, value)  # as a reload does
+
+    def paths(self):
+        """Yield each path of the leader and of a follower, which have admitted the user."""
+        for node in (self.leader, self.node):
+            self.ask("GET /v1/kv/app/a", self.header, node=node)
+            for path in PATHS:
+                yield path(self, node, self.header)
+
+    def record_writes(self):
+        """Return a list that gets the number of commands and the calling modules of each write of a client."""
+        writes, write = [], Access.write
+
+        def recorded(access, sent, done):
+            writes.append((len(sent), {Path(frame.filename).stem for frame in traceback.extract_stack()}))
+            write(access, sent, done)
+
+        self.patch(Access, "write", recorded)
+        return writes
+
+
+class RefusalTests(PathsTestCase):
+    """A test for each row of the table."""
+
+    def check(self, case):
+        if case.before:
+            self.assertEqual(next(self.paths()).outcomes(case.before), [OK])
+        if case.account:
+            self.control(f"PUT {case.account[0]}", case.account[1])
+        if case.is_disk_full:
+            self.fill_disks()
+        for node in self.nodes.values():
+            self.limit(node, **case.limits, **(case.leader_limits if node is self.leader else {}))
+        for path in self.paths():
+            expected = [OK, path.expected(case.refused, case.error)]
+            where = type(path).__name__, "leader" if path.node is self.leader else "follower"
+            if case.admits_one:
+                self.assertCountEqual(path.outcomes(case.harmless, case.refused), expected, where)
+            else:
+                self.assertEqual(path.outcomes(case.harmless, case.refused), expected, where)
+                self.assertEqual(path.outcomes(case.refused, case.harmless), expected[::-1], where)
+
+    def fill_disks(self):
+        for node in self.cluster.nodes.values():
+            node.disk.capacity_bytes = node.disk.used_bytes()
+        statuses = (self.ask("PUT /v1/kv/app/c", self.header, body=bytes(900)).status for _ in range(200))
+        self.assertIn(507, statuses)
+        self.leader = self.nodes[self.cluster.leader()]
+        self.node = next(node for node in self.nodes.values() if node is not self.leader)
+
+
+for _name, _case in CASES.items():
+
+    def _test(self, case=_case):
+        """The request is refused on every path, and the one beside it succeeds."""
+        self.check(case)
+
+    setattr(RefusalTests, f"test_{_name}", _test)
+
+
+class BatchTests(PathsTestCase):
+    """Which requests share a write."""
+
+    def test_paths(self):
+        """The puts take the path that they are meant to, and share a write on the three that combine them."""
+        writes = self.record_writes()
+        for path in self.paths():
+            writes.clear()
+            self.assertEqual(path.outcomes(HARMLESS, put("app/b")), [OK, OK])
+            combines = path.module in ("key_batches", "rpc_connection", "call_batches")
+            self.assertEqual([count for count, _ in writes], [2] if combines else [1, 1], path.module)
+            self.assertIn(path.module, writes[0][1])
+
+    def test_general_overload(self):
+        """Writes that are refused together by an overloaded leader are not repeated, by a port or by a follower."""
+        attempts = []
+
+        def overloaded(sent, done, **options):
+            attempts.extend(sent)
+            done(errors.Overloaded("70000 writes are pending"))
+
+        self.patch(self.leader.replica, "write", overloaded)
+        for path in self.paths():
+            attempts.clear()
+            self.assertEqual(path.outcomes(HARMLESS, HARMLESS), [path.expected(HARMLESS, OVERLOADED)] * 2)
+            self.assertEqual(len(attempts), 2, path.module)
+
+    def test_refusals_that_split(self):
+        """Only a write that was certainly not applied is repeated; a limit of an older leader is known by its text."""
+        unknown = errors.DiskFull()
+        unknown.outcome = "unknown"
+        for error in (unknown, errors.NoLeader(), errors.RequestTimeout("", "not_applied"), errors.Unauthenticated()):
+            self.assertFalse(errors.may_concern_one(error))
+        older = errors.Overloaded("cannot create another lease; the limit is 1 (limits.maxLeases)")
+        self.assertTrue(errors.may_concern_one(older) and errors.may_concern_one(errors.LevelNotSupported(1, ())))
+
+    def test_keepalives(self):
+        """The RPC port does not combine keepalives with other writes, for which they would wait in a long command."""
+        lease = self.expect(200, "POST /v1/leases", self.header, body={"ttl": 60})["lease"]
+        renewal = Request((), (HARMLESS.rpc[0], (commands.keepalive(lease),), 0))
+        writes = self.record_writes()
+        path = next(each for each in self.paths() if each.module == "rpc_connection")
+        self.assertEqual(path.outcomes(HARMLESS, renewal, renewal, HARMLESS), [OK] * 4)
+        self.assertEqual([count for count, _ in writes], [1, 2, 1])
+
+
+class ReadRateTests(PathsTestCase):
+    """Every kind of read counts once against a rate of one request in a second."""
+
+    size = 1
+
+    def setUp(self):
+        super().setUp()
+        self.control(f"PUT {USER_RATE[0]}", USER_RATE[1])
+        self.token = self.header.split()[-1]
+
+    def test_http(self):
+        """Ranges, leases, locks and watches."""
+        for target in ("/v1/kv?prefix=app/", "/v1/leases", "/v1/locks?prefix=app/", "/v1/watch?key=app/a&poll=0"):
+            self.advance(1.1)
+            self.assertEqual([self.ask(f"GET {target}", self.header).status for _ in range(2)], [200, 429], target)
+
+    def test_rpc(self):
+        """The calls that read."""
+        for name, arguments in (("record", {"key": b"app/a"}), ("range", {"prefix": b"app/"}), ("leases", {})):
+            client = RpcClient(self.node)
+            client.send((CALL, 0, "login", {"token": self.token}))
+            self.advance(1.1)
+            client.send((CALL, 1, name, arguments), (CALL, 2, name, arguments))
+            self.wait(lambda client=client: len(client.responses()) == 3)
+            self.assertEqual([client.responses()[number][0] == "overloaded" for number in (1, 2)], [False, True], name)
+
+    def test_etcd(self):
+        """Transactions that only read, leases and elections."""
+        for path, fields in (
+            ("/etcdserverpb.KV/Txn", {"success": [{"request_range": {"key": b"app/a", "range_end": b"app/z"}}]}),
+            ("/etcdserverpb.Lease/LeaseTimeToLive", {"ID": 7}),
+            ("/etcdserverpb.Lease/LeaseLeases", {}),
+            ("/v3electionpb.Election/Leader", {"name": b"app/e"}),
+        ):
+            self.advance(1.1)
+            client = GrpcClient(self.node)
+            calls = [client.call(path, {"token": self.token}, **fields) for _ in range(2)]
+            self.wait(lambda client=client, calls=calls: client.exchange() or all(each.status for each in calls))
+            self.assertEqual([each.status[0] == 8 for each in calls], [False, True], path)
