@@ -129,6 +129,8 @@ class Load:
             self._selector.register(client, selectors.EVENT_READ)
             self._sockets.append(client)
             client.sendall(message)
+            client.recv(self._answer_size(client), socket.MSG_WAITALL)  # the first response may have another size
+            client.sendall(message)
         self._size = self._answer_size(self._sockets[0])
         self._unread = dict.fromkeys(self._sockets, 0)
         for client in self._sockets:

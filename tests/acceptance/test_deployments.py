@@ -14,8 +14,8 @@ import yaml
 
 from tests.acceptance.container_processes import HOST, ContainerTestCase
 from tests.functional.canaries import PASSWORD
+from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, FunctionalTestCase
-from tests.functional.test_manual import commands_of
 
 COMPOSE = ROOT / "deploy" / "container"
 MANIFEST = ROOT / "deploy" / "kubernetes" / "raftkv.yaml"

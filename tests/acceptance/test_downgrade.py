@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.functional.canaries import PASSWORD
+from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import free_port
-from tests.functional.test_closing import LoadTestCase
 from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, MixedClusterTestCase, released_program
 
 

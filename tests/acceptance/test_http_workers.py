@@ -19,7 +19,7 @@ from twisted.trial.unittest import SkipTest
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import environment
-from tests.functional.test_worker_processes import WorkerTestCase, is_alive
+from tests.functional.worker_test_case import WorkerTestCase, is_alive
 from tests.workers import test_worker_faults
 from tests.workers.repeated_cases import repeat
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client.sync import KVClient
+from tests.functional.client_test_case import ClientTestCase, step
 from tests.functional.processes import Node
-from tests.functional.test_clients import ClientTestCase, step
 
 
 class OneNodeTestCase(ClientTestCase):

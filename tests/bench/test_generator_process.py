@@ -12,7 +12,7 @@ from raftkv.bench.generator_process import Begun, GeneratorFailed, GeneratorProc
 from raftkv.bench.load import Load
 from raftkv.bench.measurements import Measurements
 from raftkv.bench.socket_load import run_closed_loop
-from tests.bench.test_socket_load import Server, good
+from tests.bench.scripted_server import Server, good
 
 
 class Scripted:

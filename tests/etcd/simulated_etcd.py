@@ -144,3 +144,7 @@ class EtcdTestCase(TrioTestCase):
     def keys(self) -> list[bytes]:
         """Return all keys."""
         return [each.key for each in self.call("Range", **ALL_KEYS).kvs]
+
+
+#: Makes a valid request of each method, in the JSON of the gateway. The key is ``k``.
+ANY_REQUEST = {"key": "aw==", "name": "aw==", "ID": 7, "leader": {"key": "aw=="}, "create_request": {"key": "aw=="}}

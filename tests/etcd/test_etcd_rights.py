@@ -14,12 +14,10 @@ from raftkv.kvstore.callers import CONTROL_USER, Caller
 from raftkv.kvstore.rights import Grant
 from raftkv.transport.connection_facts import ConnectionFacts
 from tests.etcd.etcd_model import BY_NAME
-from tests.etcd.simulated_etcd import ALL_KEYS, EtcdTestCase
+from tests.etcd.simulated_etcd import ALL_KEYS, ANY_REQUEST, EtcdTestCase
 
 DENIED = "etcdserver: permission denied"
 APP = Grant("default", b"app/", b"app0", ("read", "write"))
-#: Makes a valid request of each method, in the JSON of the gateway. The key is ``k``.
-ANY_REQUEST = {"key": "aw==", "name": "aw==", "ID": 7, "leader": {"key": "aw=="}, "create_request": {"key": "aw=="}}
 
 
 class RightsTests(EtcdTestCase):

@@ -3,20 +3,11 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Sequence
 
 import yaml
 
+from tests.functional.cluster_test_case import move
 from tests.functional.processes import FunctionalTestCase, Node, free_port
-
-
-def move(nodes: Sequence[Node], host: str = "127.0.0.1") -> None:
-    """Change every port of these nodes in all configuration files, and the host at which they reach each other."""
-    peers = {node.name: f"{host}:{free_port()}" for node in nodes}
-    for node in nodes:
-        node.http_port = free_port()
-        raft = {**node.settings["raft"], "bindAddr": peers[node.name], "peers": peers}
-        node.configure(rpcAddr=f"{host}:{free_port()}", httpAddr=f"127.0.0.1:{node.http_port}", raft=raft)
 
 
 class AddressTests(FunctionalTestCase):

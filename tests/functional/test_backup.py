@@ -2,63 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
-from twisted.internet.defer import Deferred
-from twisted.internet.threads import deferToThread
-
+from tests.functional.backup_test_case import MARGIN, BackupTestCase
 from tests.functional.load import Load
-from tests.functional.processes import RAFTKV, Node, environment, free_port, sleep
-from tests.functional.test_cluster import ClusterTestCase
-
-MARGIN = 1_000_000_000
-
-
-class BackupTestCase(ClusterTestCase):
-    """Helpers for the tests of backups."""
-
-    def run_command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run the command to its end, on the reactor's thread or another."""
-        return subprocess.run(
-            [*RAFTKV, "snapshot", *arguments],
-            cwd=self.folder,
-            env=environment(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-
-    def facts(self, done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
-        """Return the JSON output of a command."""
-        self.assertEqual(done.returncode, 0, done.stderr)
-        value: dict[str, Any] = json.loads(done.stdout)
-        return value
-
-    def save(self, node: Node, file: str) -> Deferred[subprocess.CompletedProcess[str]]:
-        """Download a backup while the reactor runs."""
-        saved: Deferred[subprocess.CompletedProcess[str]] = deferToThread(
-            self.run_command, "save", file, "--address", node.url, "--json"
-        )
-        return saved
-
-    def make_other_cluster(self, *options: str) -> tuple[list[Node], list[dict[str, Any]]]:
-        """Restore a backup into three data directories, and start a cluster on them."""
-        peers = {f"m{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
-        nodes = [self.make_node(name, peers=peers) for name in peers]
-        told = [
-            self.facts(self.run_command("restore", *options, "--config", node.path.name, "--json")) for node in nodes
-        ]
-        for node in nodes:
-            node.start()
-        self.wait_ready(*nodes)
-        return nodes, told
+from tests.functional.processes import sleep
 
 
 class BackupTests(BackupTestCase):

@@ -6,9 +6,9 @@ from typing import Any
 
 from raftkv.client import Put
 from tests.client.flavour_drivers import Driver
+from tests.functional.backup_test_case import BackupTestCase
+from tests.functional.client_test_case import ClientTestCase
 from tests.functional.processes import Node
-from tests.functional.test_backup import BackupTestCase
-from tests.functional.test_clients import ClientTestCase
 
 
 class CacheTests(ClientTestCase, BackupTestCase):

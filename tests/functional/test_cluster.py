@@ -4,47 +4,10 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Sequence
 
-from twisted.internet.defer import Deferred
-
-from raftkv.client import KVClient
+from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.load import Load, PlainWriter
-from tests.functional.processes import FunctionalTestCase, Node, sleep
-
-
-class ClusterTestCase(FunctionalTestCase):
-    """Helpers for the tests below."""
-
-    async def verify(self, node: Node, load: Load) -> None:
-        """Check that a node answers every acknowledged write with its value."""
-        self.assertGreater(len(load.acknowledged), 0, self.logs())
-        client = KVClient(node.url, follow_leader=False, timeout=20.0)
-        try:
-            pending: list[tuple[str, str, Deferred[str | None]]] = []
-            for key, value in load.acknowledged.items():
-                pending.append((key, value, client.get(key)))
-            lost = [key for key, value, answer in pending if await answer != value]
-        finally:
-            await client.close()
-        self.assertEqual(lost, [], f"{len(lost)} acknowledged writes are lost on {node.name}")
-
-    def assert_same_state(self, nodes: Sequence[Node]) -> None:
-        """Wait until all nodes have applied the same entries, and check that their states are equal."""
-
-        def are_equal() -> list[str] | None:
-            statuses = [node.status() for node in nodes]
-            if not all(statuses) or len({status["applied_index"] for status in statuses}) != 1:
-                return None
-            return [status["digest"] for status in statuses]
-
-        digests = self.wait_until(are_equal, "all nodes to have applied the same")
-        self.assertEqual(len(set(digests)), 1, f"the states differ: {digests}")
-
-
-def metrics_of(node: Node) -> str:
-    """Return the Prometheus metrics of a node."""
-    return node.request("GET", "/metrics").body.decode()
+from tests.functional.processes import sleep
 
 
 class UseTests(ClusterTestCase):

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import zstandard
 
+from tests.functional.load_test_case import LoadTestCase, check_transcript
+from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, Node
-from tests.functional.test_closing import LoadTestCase, check_transcript
-from tests.functional.test_manual import commands_of
 
 CANARIES = {f"canary/{random.Random(n).randbytes(8).hex()}": random.Random(-n).randbytes(16).hex() for n in (1, 2, 3)}
 SMALL = {"logSegmentBytes": 1 << 20, "diskReserve": 0}

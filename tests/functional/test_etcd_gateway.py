@@ -7,7 +7,7 @@ import sys
 from random import Random
 
 from tests.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
-from tests.etcd.test_etcd_rights import ANY_REQUEST
+from tests.etcd.simulated_etcd import ANY_REQUEST
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node, environment
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest
 
+from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, FunctionalTestCase, environment
-from tests.functional.test_manual import commands_of
 
 #: Enables the loopback interface of a new network, and keeps the network until its standard input is closed.
 HOLD_NETWORK = """

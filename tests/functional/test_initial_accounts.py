@@ -7,8 +7,8 @@ from base64 import b64encode
 
 from raftkv.access.passwords import hash_password
 from tests.functional.canaries import PASSWORD
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT
-from tests.functional.test_cluster import ClusterTestCase
 from tests.released.programs import FIRST_RELEASE, released_program
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import subprocess
 
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import RAFTKV, environment
-from tests.functional.test_cluster import ClusterTestCase
 from tests.released.programs import FIRST_RELEASE, released_program
 
 

@@ -12,9 +12,9 @@ from functools import partial
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.web.metric_descriptions import METRICS
+from tests.functional.manual_commands import commands_of
 from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
 from tests.functional.prometheus import FILES, PrometheusTestCase
-from tests.functional.test_manual import commands_of
 
 PROMTOOL = shutil.which("promtool")
 

@@ -9,8 +9,8 @@ import re
 import subprocess
 import sys
 
+from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, FunctionalTestCase, Node, environment, free_port
-from tests.functional.test_manual import commands_of
 
 
 def words(line: str) -> list[str]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import subprocess
 
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.load import Load
 from tests.functional.processes import RAFTKV, environment, sleep
-from tests.functional.test_cluster import ClusterTestCase
 
 
 class RecoverTests(ClusterTestCase):

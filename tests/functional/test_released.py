@@ -16,8 +16,8 @@ import tarfile
 from typing import Any
 from urllib.parse import quote
 
+from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.processes import RAFTKV, ROOT, Node, environment
-from tests.functional.test_cluster import ClusterTestCase, metrics_of
 from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, released_program
 
 RELEASED = ROOT / "tests" / "released"

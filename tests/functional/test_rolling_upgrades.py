@@ -8,10 +8,10 @@ import time
 
 from twisted.internet.threads import deferToThread
 
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.load import Load
+from tests.functional.manual_commands import commands_of
 from tests.functional.processes import RAFTKV, ROOT, environment, free_port, sleep
-from tests.functional.test_cluster import ClusterTestCase
-from tests.functional.test_manual import commands_of
 from tests.released.programs import FIRST_RELEASE, released_program
 
 PAGE = ROOT / "docs" / "rolling-upgrades.md"

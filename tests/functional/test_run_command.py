@@ -8,8 +8,8 @@ import subprocess
 
 from twisted.trial.unittest import SkipTest
 
+from tests.functional.broken_sync import BROKEN_SYNC
 from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, free_port
-from tests.functional.test_start_and_stop import BROKEN_SYNC
 
 
 class RunTests(FunctionalTestCase):

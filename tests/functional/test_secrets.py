@@ -12,7 +12,7 @@ from raftkv.protocols.rpc_port.rpc_messages import CALL
 from tests.functional.canaries import PASSWORD, secrets_in
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node
-from tests.functional.test_tls import ask, frame, hello
+from tests.functional.raw_connections import ask, frame, hello
 
 FIELDS = ('"password":"%s"', '"password":["%s"]', '"password":%s', '"pass":"%s"', '"password_hash":"%s"')
 

@@ -12,18 +12,8 @@ from pathlib import Path
 import yaml
 from twisted.trial.unittest import SkipTest
 
+from tests.functional.broken_sync import BROKEN_SYNC
 from tests.functional.processes import ROOT, TWISTD, FunctionalTestCase, Node, free_port, is_ready
-
-# Found by the child's interpreter before anything else: syncs fail once a file named "break" lies there.
-BROKEN_SYNC = """
-import errno, os
-real = os.fdatasync
-def fdatasync(descriptor):
-    if os.path.exists("break"):
-        raise OSError(errno.EIO, "Input/output error")
-    real(descriptor)
-os.fdatasync = fdatasync
-"""
 
 APPLICATION = """
 from twisted.application import service

@@ -7,7 +7,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from tests.daemon.test_systemd_notifier import Receiver
+from tests.daemon.notify_socket import Receiver
 from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase
 
 ANALYZE = shutil.which("systemd-analyze")

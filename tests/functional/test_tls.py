@@ -10,28 +10,11 @@ import ssl
 from pathlib import Path
 from typing import Any
 
-import msgpack
-
 from raftkv.protocols.rpc_port.rpc_messages import CALL, ERROR, RESULT
+from tests.functional.cluster_test_case import move
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node
-from tests.functional.test_addresses import move
-
-
-def frame(*message: object) -> bytes:
-    """Return a message of the RPC port or the Raft port."""
-    return bytes(msgpack.packb(message)) + b"\n"
-
-
-def hello(purpose: str, cluster_id: str = "", node_id: str = "") -> bytes:
-    """Return the first message."""
-    return frame(0, "raftkv", 1, 1, purpose, cluster_id, node_id, "0" * 32, "", "", "", 2)
-
-
-def ask(connection: socket.socket, data: bytes) -> Any:
-    """Send a message, and return the short answer."""
-    connection.sendall(data)
-    return msgpack.unpackb(connection.recv(16384)[:-1])
+from tests.functional.raw_connections import ask, frame, hello
 
 
 def until_closed(connection: socket.socket, data: bytes = b"") -> bytes:

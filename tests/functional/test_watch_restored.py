@@ -6,8 +6,8 @@ import http.client
 import json
 from typing import Any
 
+from tests.functional.backup_test_case import MARGIN, BackupTestCase
 from tests.functional.processes import Node
-from tests.functional.test_backup import MARGIN, BackupTestCase
 
 
 def first_events(node: Node, target: str, **headers: str) -> list[dict[str, str]]:

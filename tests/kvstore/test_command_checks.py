@@ -30,7 +30,7 @@ from raftkv.kvstore.commands import (
     transaction,
     unlock,
 )
-from tests.kvstore.test_stateful import FENCED, PLAIN
+from tests.kvstore.command_strategies import FENCED, PLAIN
 
 SETTINGS = settings(derandomize=True, database=None, deadline=None, max_examples=300)
 LIMITS = CommandLimits(

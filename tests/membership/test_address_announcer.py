@@ -7,24 +7,12 @@ import dataclasses
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Conflict, ProposalDropped
-from raftkv.interfaces import Identity
 from raftkv.membership import AddressAnnouncer, MemberDirectory
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.ready import Role, SoftState
+from tests.membership.identities import identity
 
 INTERVAL_TICKS = 10
-
-
-def identity(name: str) -> Identity:
-    """Make what a node says of itself."""
-    return Identity(
-        cluster_id="c",
-        node_id=name,
-        incarnation=f"i{name}",
-        raft_addr=f"{name}:1",
-        rpc_addr=f"{name}:2",
-        http_addr=f"{name}:3",
-    )
 
 
 class LeaderOnPaper:

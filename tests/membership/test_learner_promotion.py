@@ -11,7 +11,7 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.disk_condition import Room
 from raftkv.raft.progress import ProgressState, ProgressView
 from raftkv.raft.ready import Role, SoftState
-from tests.membership.test_address_announcer import identity
+from tests.membership.identities import identity
 
 ELECTION_TICKS = 10
 

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.membership import MemberDirectory, RemovalWatch
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.ready import Role
-from tests.membership.test_address_announcer import identity
+from tests.membership.identities import identity
 
 ELECTION_TICKS = 10
 

@@ -4,51 +4,17 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Callable
 
 from raftkv.config import NodeConfig
 from raftkv.errors import ConfigurationError
 from raftkv.kvstore.commands import put
-from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
+from raftkv.offline.cluster_recovery import read_survivor
 from raftkv.persistence.data_directory import load_meta
-from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.messages import HardState
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
-from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.disk import MemoryDisk, PowerLoss
+from tests.offline.survivor_test_case import PEERS, SETTINGS, SurvivorTestCase, recover
 from tests.server.test_replica import ReplicaTestCase
-from tests.server.trio import TrioTestCase
-
-SETTINGS = LogSettings(segment_bytes=4096)
-PEERS = {f"n{number}": f"n{number}:8082" for number in (1, 2, 3)}
-
-
-def ids() -> Callable[[], str]:
-    """Return what makes ids, the same in each run."""
-    numbers = itertools.count(1)
-    return lambda: f"{next(numbers):032x}"
-
-
-def recover(disk: MemoryDisk) -> None:
-    """Do the same as the command."""
-    survivor = read_survivor(disk, node_id="n1", settings=SETTINGS)
-    create_cluster_of_one(disk, survivor, raft_addr="", make_id=ids(), settings=SETTINGS)
-
-
-class SurvivorTestCase(TrioTestCase):
-    """The data directory of one of three nodes, with a snapshot and a log after it."""
-
-    settings = ClusterSettings(snapshot_interval_seconds=0.2, snapshot_threshold_bytes=1500, trailing_entries=3)
-
-    def setUp(self) -> None:
-        super().setUp()
-        for number in range(45):
-            self.write("n1", put(b"k%d" % number, b"value %d" % number))
-            self.run_for(0.03)
-        self.run_for(1)
-        for name in self.cluster.names:
-            self.cluster.crash(name, power_loss=True)
-        self.disk = self.cluster.nodes["n1"].disk.copy()
 
 
 class RecoveryTests(SurvivorTestCase):

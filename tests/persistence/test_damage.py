@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -16,11 +15,10 @@ from raftkv.persistence.log_record import HEADER_BYTES as RECORD_HEADER_BYTES
 from raftkv.persistence.log_record import MAGIC, SECTOR_BYTES
 from raftkv.persistence.log_segment import HEADER_BYTES, log_identity, segment_name
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
-from raftkv.raft.messages import Entry, EntryKind
+from raftkv.raft.messages import Entry
 from raftkv.testing.disk import MemoryDisk
+from tests.persistence.sample_logs import IDENTITY, SETTINGS, entries, open_log
 
-SETTINGS = LogSettings(segment_bytes=8192, max_batch_bytes=8192, zero_ahead_bytes=0)
-IDENTITY = log_identity("cluster", "incarnation")
 FIRST = f"{LOG_FOLDER}/{segment_name(1)}"
 
 #: payloads of three batches, with zeros by nature in the middle, at the end, and as the whole of a payload
@@ -29,20 +27,6 @@ BATCHES = (
     (b"a" * 100 + bytes(1300) + b"z" * 30, b"", b"tail\0"),
     (b"last" * 200, bytes(700), b"end"),
 )
-
-
-def entries(first: int, payloads: Sequence[bytes], term: int = 1) -> tuple[Entry, ...]:
-    """Make entries of these payloads."""
-    return tuple(
-        Entry(index=index, term=term, kind=EntryKind.COMMANDS, payload=payload)
-        for index, payload in enumerate(payloads, first)
-    )
-
-
-def open_log(disk: MemoryDisk, settings: LogSettings = SETTINGS) -> tuple[SegmentedLog, list[Entry]]:
-    """Recover the log on a disk."""
-    log = SegmentedLog(disk, IDENTITY, settings)
-    return log, list(log.recover(lambda _done, _all: None).entries)
 
 
 class DamageTests(SynchronousTestCase):

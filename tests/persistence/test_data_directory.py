@@ -20,7 +20,6 @@ from raftkv.persistence.data_directory import (
     decode_meta,
     encode_meta,
     load_joined,
-    open_directory,
     refuse_removed,
     store_joined,
     store_meta,
@@ -28,25 +27,14 @@ from raftkv.persistence.data_directory import (
 )
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateFile
 from raftkv.persistence.log_segment import log_identity
-from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog
+from raftkv.persistence.segmented_log import LOG_FOLDER, SegmentedLog
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, HardState
 from raftkv.testing.disk import MemoryDisk, PowerLoss
-from tests.persistence.test_damage import entries
+from tests.persistence.sample_logs import DIRECTORY_SETTINGS as SETTINGS
+from tests.persistence.sample_logs import entries, prepare
 
-SETTINGS = LogSettings(segment_bytes=2048)
 CONFIGURATION = Configuration(members={"a": Member(id="a", raft_addr="a:1")}, voters=frozenset("a"))
-
-
-def prepare(disk: MemoryDisk, node_id: str = "a", cluster_id: str | None = None, incarnation: str = "f00") -> Meta:
-    """Open the directory on a disk."""
-    return open_directory(
-        disk,
-        node_id=node_id,
-        cluster_id=cluster_id,
-        make_identity=lambda: (cluster_id or "c1", incarnation),
-        settings=SETTINGS,
-    )
 
 
 class DirectoryTests(SynchronousTestCase):

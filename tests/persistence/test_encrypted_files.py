@@ -23,26 +23,16 @@ from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import verify_file
 from raftkv.testing.disk import MemoryDisk, PowerLoss
-from tests.persistence.test_log_repair import SETTINGS, snapshot
+from tests.persistence.sample_keys import CANARY, WRONG, has_canary, keys
+from tests.persistence.sample_logs import REPAIR_SETTINGS as SETTINGS
+from tests.persistence.sample_logs import snapshot
 
-CANARY = b"canary-4f1c"
 IDENTITY = log_identity("c", "i")
 FIRST = f"log/{segment_name(1)}"
-WRONG = MasterKeys(active="k1", by_id={"k1": bytes(32)}, path="keys")
-
-
-def keys(*ids: str) -> MasterKeys:
-    """Return keys that follow from their ids, the active one first; without ids, there is no key file."""
-    lines = [each if each == "none" else key_line(each, each.encode().ljust(32)) for each in ids]
-    return parse_keys(lines, "keys") if ids else MasterKeys()
 
 
 def entries(first: int, stop: int) -> list[Entry]:
     return [Entry(index=n, term=1, kind=EntryKind.COMMANDS, payload=CANARY + bytes(13 * n)) for n in range(first, stop)]
-
-
-def has_canary(disk: MemoryDisk) -> bool:
-    return any(CANARY in data for data in disk.on_medium().values())
 
 
 class Directory:

@@ -18,9 +18,7 @@ from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
-from tests.persistence.test_damage import IDENTITY, entries
-from tests.persistence.test_storage import SETTINGS as STORAGE_SETTINGS
-from tests.persistence.test_storage import prepare
+from tests.persistence.sample_logs import IDENTITY, STORAGE_SETTINGS, entries, prepare
 from tests.raft.cluster import configuration
 
 SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=0)

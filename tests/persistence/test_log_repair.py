@@ -18,18 +18,13 @@ from raftkv.persistence.log_segment import (
     log_identity,
 )
 from raftkv.persistence.log_survey import survey_log
-from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
-from raftkv.raft.configuration import Configuration
+from raftkv.persistence.segmented_log import LOG_FOLDER, SegmentedLog, create_log
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.testing.disk import MemoryDisk
+from tests.persistence.sample_logs import REPAIR_SETTINGS as SETTINGS
+from tests.persistence.sample_logs import snapshot
 
-SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=0)
 IDENTITY = log_identity("cluster", "incarnation")
-
-
-def snapshot(index: int, term: int) -> SnapshotMeta:
-    """Return the meta of a snapshot."""
-    return SnapshotMeta(index=index, term=term, configuration=Configuration(), configuration_index=0)
 
 
 def entry(index: int, term: int, size: int = 90) -> Entry:

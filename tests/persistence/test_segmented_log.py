@@ -23,7 +23,7 @@ from raftkv.persistence.log_record import (
 from raftkv.persistence.log_segment import used_bytes
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
 from raftkv.testing.disk import MemoryDisk, MemoryFile
-from tests.persistence.test_damage import IDENTITY, entries, open_log
+from tests.persistence.sample_logs import IDENTITY, entries, open_log
 
 SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=256)
 

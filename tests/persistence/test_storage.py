@@ -20,10 +20,8 @@ from raftkv.raft.messages import HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk, MemoryFile
 from raftkv.testing.worker import ClockWorker
-from tests.persistence.test_damage import entries
-from tests.persistence.test_data_directory import prepare
-
-SETTINGS = LogSettings(segment_bytes=2048, zero_ahead_bytes=256)
+from tests.persistence.sample_logs import STORAGE_SETTINGS as SETTINGS
+from tests.persistence.sample_logs import entries, prepare
 
 
 def snapshot_at(index: int, term: int) -> SnapshotMeta:

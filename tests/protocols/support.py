@@ -12,7 +12,9 @@ from twisted.logger import Logger
 from twisted.test.iosim import FakeTransport, IOPump, connect
 from zope.interface import implementer
 
+from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity
+from raftkv.protocols.framing import MessageLineReceiver
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 
@@ -147,3 +149,22 @@ class Network:
                     transport.loseConnection()
         self.flush()
         self.pumps = [(target, pump) for target, pump in self.pumps if target != address]
+
+
+class Recorder(MessageLineReceiver):
+    """Records the messages; the text "bad" is a violation."""
+
+    releases_buffers = True
+
+    def __init__(self, **needed: Any) -> None:
+        super().__init__(**needed)
+        self.messages: list[Any] = []
+        self.reads = 0
+
+    def message_received(self, message: Any) -> None:
+        if message == "bad":
+            raise ProtocolViolation("a bad word")
+        self.messages.append(message)
+
+    def read_finished(self) -> None:
+        self.reads += 1

@@ -12,32 +12,13 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.errors import ProtocolViolation
-from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, MessageLineReceiver, pack
+from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, pack
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from tests.protocols.support import Recorder
 
 from .support import Lines, warnings
 
 LIMITS = FrameLimits(max_message_bytes=100_000, max_array_length=64, max_map_length=16)
-
-
-class Recorder(MessageLineReceiver):
-    """Records the messages; the text "bad" is a violation."""
-
-    releases_buffers = True
-
-    def __init__(self, **needed: Any) -> None:
-        super().__init__(**needed)
-        self.messages: list[Any] = []
-        self.reads = 0
-
-    def message_received(self, message: Any) -> None:
-        if message == "bad":
-            raise ProtocolViolation("a bad word")
-        self.messages.append(message)
-
-    def read_finished(self) -> None:
-        self.reads += 1
 
 
 class CountingTransport(StringTransport):

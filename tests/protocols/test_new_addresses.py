@@ -9,9 +9,9 @@ from raftkv.interfaces import Identity, Standing
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.raft_port.state_probe import probe_state
 from raftkv.raft.messages import AppendEntriesResponse
+from tests.protocols.peer_test_case import PeerTestCase, members
 
 from .support import identity, warnings
-from .test_peer import PeerTestCase, members
 
 
 def moved(name: str, address: str, cluster_id: str = "c1") -> Identity:

@@ -14,8 +14,8 @@ from raftkv.protocols.framing import KIB, UNCOUNTED_BYTES, pack
 from raftkv.protocols.handshake import Purpose
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, ERROR, GET, RESULT, WRITE
+from tests.protocols.peer_test_case import RawDialer
 
-from .test_peer import RawDialer
 from .test_rpc import RpcTestCase
 
 

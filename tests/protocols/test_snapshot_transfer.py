@@ -26,9 +26,9 @@ from raftkv.protocols.raft_port.snapshot_transfer import (
     TransferSettings,
 )
 from raftkv.raft.messages import InstallSnapshot, SnapshotMeta
+from tests.protocols.peer_test_case import RawDialer, Receiver, hello, members
 
 from .support import Network, identity
-from .test_peer import RawDialer, Receiver, hello, members
 
 CONFIGURATION = members("a", "b")
 META = SnapshotMeta(index=9, term=2, configuration=CONFIGURATION, configuration_index=4)

@@ -24,7 +24,7 @@ from raftkv.raft.messages import (
 from raftkv.raft.progress import ProgressState
 from raftkv.raft.ready import Role
 from tests.raft.cluster import Cluster, configuration, entry, log_of, make_node
-from tests.raft.test_paper import append_entries, candidate, leader, persisted, request_vote, stored, taken, votes
+from tests.raft.single_core import append_entries, candidate, leader, persisted, request_vote, stored, taken, votes
 
 
 def configuration_entry(index: int, term: int, members: Configuration) -> Entry:

@@ -7,7 +7,7 @@ from raftkv.raft.messages import RequestVote, RequestVoteResponse
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role
 from tests.raft.cluster import Cluster, configuration
-from tests.raft.test_leases import LeaseTestCase, of_kind
+from tests.raft.lease_test_case import LeaseTestCase, of_kind
 
 
 class ClosedLeaderTestCase(LeaseTestCase):

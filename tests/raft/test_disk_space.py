@@ -13,7 +13,7 @@ from raftkv.raft.log import entry_size
 from raftkv.raft.messages import AppendEntries, AppendEntriesResponse, Entry, EntryKind, Heartbeat, HeartbeatResponse
 from raftkv.raft.ready import Role
 from tests.raft.cluster import Cluster, entry, log_of, make_node
-from tests.raft.test_paper import append_entries, persisted, taken
+from tests.raft.single_core import append_entries, persisted, taken
 
 ELECTION_TICKS = 10
 GIB, MIB = 1 << 30, 1 << 20

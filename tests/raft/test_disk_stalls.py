@@ -8,7 +8,7 @@ from raftkv.raft.disk_condition import StallDetector
 from raftkv.raft.messages import Heartbeat, RequestVoteResponse, TimeoutNow
 from raftkv.raft.ready import Role
 from tests.raft.cluster import Cluster, configuration, make_node
-from tests.raft.test_paper import append_entries, leader, persisted, request_vote, stored, taken
+from tests.raft.single_core import append_entries, leader, persisted, request_vote, stored, taken
 
 ELECTION_TICKS = 10
 

@@ -23,7 +23,7 @@ from raftkv.raft.messages import (
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role
 from tests.raft.cluster import configuration, make_node
-from tests.raft.test_bugs import leader
+from tests.raft.single_core import leader
 
 
 def named(incarnation: str) -> Configuration:

@@ -12,8 +12,8 @@ import tempfile
 from functools import cache
 from typing import Any
 
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT, Node, free_port
-from tests.functional.test_cluster import ClusterTestCase
 
 FIRST_RELEASE = "61d546c"
 NEWEST_RELEASE = "ad3ab6f"

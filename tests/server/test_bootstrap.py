@@ -16,7 +16,7 @@ from raftkv.persistence.data_directory import RemovedNode, load_meta, open_direc
 from raftkv.protocols.handshake import client_identity
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.unavailable_node import UnavailableNode
-from tests.offline.test_cluster_recovery import PEERS, SETTINGS, SurvivorTestCase, recover
+from tests.offline.survivor_test_case import PEERS, SETTINGS, SurvivorTestCase, recover
 from tests.server.test_replica import ReplicaTestCase
 
 OTHER_PEERS = {**PEERS, "n4": "n4:8082"}

@@ -27,7 +27,7 @@ from raftkv.kvstore.commands import (
     unlock,
 )
 from raftkv.server.requests.write_batches import needs_room
-from tests.server.test_proposals import ProposalsTestCase
+from tests.server.proposals_test_case import ProposalsTestCase
 
 FRUGAL = (
     delete(b"k"),

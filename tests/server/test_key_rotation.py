@@ -10,8 +10,8 @@ from twisted.logger import capturedLogs
 from raftkv.errors import ConfigurationError
 from raftkv.kvstore.commands import put
 from raftkv.persistence.data_directory import load_existing_meta
-from tests.persistence.test_encrypted_files import CANARY, WRONG, has_canary, keys
-from tests.server.test_feature_level import LevelTestCase
+from tests.persistence.sample_keys import CANARY, WRONG, has_canary, keys
+from tests.server.level_test_case import LevelTestCase
 from tests.server.trio import NAMES
 
 

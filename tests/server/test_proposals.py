@@ -6,10 +6,7 @@ import dataclasses
 from typing import Any
 
 import msgpack
-from twisted.internet.task import Clock
-from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.config import Limits
 from raftkv.errors import (
     BadRequest,
     LimitReached,
@@ -22,7 +19,6 @@ from raftkv.errors import (
     ShuttingDown,
     TooLarge,
 )
-from raftkv.kvstore import Store
 from raftkv.kvstore.commands import (
     Command,
     delete,
@@ -43,59 +39,8 @@ from raftkv.protocols.framing import KIB, MIB, FrameLimits, pack
 from raftkv.protocols.raft_port.raft_codec import encode
 from raftkv.raft.messages import AppendEntries, Entry, EntryKind
 from raftkv.raft.ready import Role, SoftState
-from raftkv.server.requests.proposals import ClusterClock, Proposals
 from raftkv.server.requests.write_batches import COMMAND_BYTES
-from tests.server.fakes import FakeForwarder, FakeNode
-
-
-class ProposalsTestCase(SynchronousTestCase):
-    """Proposals over a fake node, with answers gathered by name."""
-
-    limits = Limits(
-        request_timeout_seconds=5,
-        leader_wait_seconds=2,
-        max_batch_bytes=100,
-        max_batch_commands=4,
-        max_pending_writes=10,
-        max_pending_bytes=4000,
-        max_sessions=1,
-        max_leases=2,
-        max_lock_waiters=2,
-    )
-
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.node = FakeNode()
-        self.forwarder = FakeForwarder()
-        self.store = Store()
-        self.wakes = 0
-        self.answers: dict[str, Any] = {}
-        self.leader_address = "host:1"
-        self.proposals = Proposals(
-            node=self.node,  # type: ignore[arg-type]
-            store=lambda: self.store,
-            forwarder=self.forwarder,
-            leader_rpc_addr=lambda: self.leader_address,
-            cluster_clock=ClusterClock(
-                monotonic=self.clock.seconds, wall=lambda: 1000.0, applied_ms=lambda: self.store.cluster_time_ms
-            ),
-            seconds=self.clock.seconds,
-            wake=self._wake,
-            limits=self.limits,
-        )
-
-    def _wake(self) -> None:
-        self.wakes += 1
-
-    def submit(self, name: str, *commands: Any, forwarded: bool = False) -> None:
-        def done(outcome: Any) -> None:
-            self.assertNotIn(name, self.answers, "answered twice")
-            self.answers[name] = outcome
-
-        self.proposals.submit(commands or (put(name.encode(), b"v"),), done, forwarded=forwarded)
-
-    def commit(self, entry: Entry) -> None:
-        self.proposals.applied(entry, self.store.apply(entry.index, entry.payload))
+from tests.server.proposals_test_case import ProposalsTestCase
 
 
 class LeaderTests(ProposalsTestCase):

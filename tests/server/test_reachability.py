@@ -14,7 +14,7 @@ from raftkv.membership import MemberAddresses, NewerConfiguration
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.readiness import Reachability
-from tests.server.test_readiness import LoggingTestCase
+from tests.server.logging_test_case import LoggingTestCase
 
 ELECTION_TICKS = 10
 

@@ -10,7 +10,6 @@ from typing import Any
 
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
-from twisted.logger import LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader, RaftKVError
@@ -22,16 +21,8 @@ from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests.server.logging_test_case import LoggingTestCase
 from tests.server.trio import NAMES, TrioTestCase
-
-
-class LoggingTestCase(SynchronousTestCase):
-    """Keeps what is logged."""
-
-    def setUp(self) -> None:
-        self.lines: list[LogEvent] = []
-        globalLogPublisher.addObserver(self.lines.append)
-        self.addCleanup(globalLogPublisher.removeObserver, self.lines.append)
 
 
 class ProgressTests(LoggingTestCase):

@@ -15,7 +15,7 @@ from raftkv.offline.archive_replay import ReplayTarget, rebuild_state
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
-from tests.engine.test_engine_nodes import EngineTestCase
+from tests.engine.engine_test_case import EngineTestCase
 from tests.server.test_replica import ReplicaTestCase
 
 

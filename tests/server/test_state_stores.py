@@ -13,7 +13,7 @@ from raftkv.errors import SnapshotFailed
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots.state_store import StateStore
 from raftkv.snapshot.snapshot_file import SnapshotInfo
-from tests.engine.test_engine_nodes import EngineTestCase
+from tests.engine.engine_test_case import EngineTestCase
 
 
 class FileStoreTests(EngineTestCase):

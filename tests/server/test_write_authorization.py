@@ -39,7 +39,7 @@ from tests.kvstore.accounts_test_case import (
     CONTROL,
     on_prefix,
 )
-from tests.server.test_proposals import ProposalsTestCase
+from tests.server.proposals_test_case import ProposalsTestCase
 from tests.server.trio import NAMES, TrioTestCase
 
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from raftkv.config import NodeConfig
@@ -33,11 +32,8 @@ from raftkv.server.replica import Replica
 from raftkv.server.requests.proposals import Proposals
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.simulation import simulation
-from raftkv.simulation.churn import ChurnSettings
-from raftkv.simulation.faults import FaultSettings
-from raftkv.simulation.simulation import run_seed
-from raftkv.simulation.watchers import WatcherSettings
 from raftkv.testing.cluster import Composition
+from tests.simulation.broken_rule_test_case import BrokenRuleTestCase
 
 
 @implementer(IStorage)
@@ -108,35 +104,6 @@ def with_storage(lying: Callable[[IStorage], IStorage]) -> Composition:
         return assemble(config, dataclasses.replace(world, watch=lambda storage: world.watch(lying(storage))))
 
     return compose
-
-
-class BrokenRuleTestCase(SynchronousTestCase):
-    """Nodes that break a rule."""
-
-    def setUp(self) -> None:
-        # Watchers have separate tests.
-        self.patch(simulation, "draw_watchers", lambda rng: WatcherSettings(watchers=0))
-        self.patch(simulation, "draw_steps", lambda rng: {})  # so have long entries
-
-    def assert_caught(self, *rules: str, start: int = 0, within: int = 20, compose: Composition = assemble) -> None:
-        """Check that one of some seeds fails, with one of these rules.
-
-        :param start: the first seed; to save time, one near the failure if the rule is rarely broken visibly.
-        """
-        for seed in range(start, start + within):
-            failure = run_seed(seed, compose).failure
-            # A cluster that never gets anywhere is caught too, but proves nothing about the check in question.
-            if failure and (not failure.startswith("Violation: liveness") or "liveness" in rules):
-                self.assertTrue(any(rule in failure for rule in rules), f"seed {seed} was caught by {failure}")
-                self.flushLoggedErrors()
-                return
-        self.fail(f"not caught by any of {within} seeds")
-
-    def only(self, *kinds: str) -> None:
-        """Inject only these faults, frequently, into a cluster with constant members."""
-        faults = FaultSettings(pause_seconds=0.5, mean_seconds=0.5, weights=dict.fromkeys(kinds, 1.0))
-        self.patch(simulation, "draw_faults", lambda rng: faults)
-        self.patch(simulation, "draw_churn", lambda rng: (0, ChurnSettings(pause_seconds=1.0, weights={})))
 
 
 class BrokenRuleTests(BrokenRuleTestCase):

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.raft.ready import Role
 from raftkv.simulation.coverage import Coverage
 from raftkv.simulation.simulation import run_seed
-from tests.simulation.test_safety_checker import FakeNode
+from tests.simulation.fake_core import FakeNode
 
 
 class CoverageTests(SynchronousTestCase):

@@ -16,7 +16,7 @@ from raftkv.simulation.checkers import Violation
 from raftkv.simulation.disk_faults import damage_entry, fail_operations, fill_up, flip_bits
 from raftkv.simulation.disk_losses import may_lose_disk
 from raftkv.testing.disk import SECTOR_BYTES, MemoryDisk
-from tests.simulation.test_cluster import ClusterTestCase
+from tests.simulation.cluster_test_case import ClusterTestCase
 
 
 class AllowedFailuresTests(SynchronousTestCase):

@@ -22,7 +22,7 @@ from raftkv.kvstore.commands import (
 from raftkv.simulation.lease_checks import LeaseChecker
 from raftkv.simulation.log_replay import Applied
 from raftkv.simulation.store_queries import LeaseOf, LockOf, Query, TicketOf
-from tests.simulation.test_log_replay import ReplayTestCase
+from tests.simulation.replay_test_case import ReplayTestCase
 
 
 class LeaseCheckTestCase(ReplayTestCase):

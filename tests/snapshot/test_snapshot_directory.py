@@ -13,27 +13,15 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.kvstore.snapshot_chunks import SnapshotError
 from raftkv.kvstore.store_restorer import Restorer
-from raftkv.raft.configuration import Configuration, Member
-from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
+from raftkv.raft.messages import Entry, EntryKind
 from raftkv.snapshot.log_archive import decode_entries, encode_entries
-from raftkv.snapshot.snapshot_directory import SnapshotDirectory
-from raftkv.snapshot.snapshot_file import COMPRESSION_LEVEL, SnapshotInfo
+from raftkv.snapshot.snapshot_file import COMPRESSION_LEVEL
 from raftkv.snapshot.snapshot_format import FIXED_BYTES, HeadFormat, encode_frame
 from raftkv.testing.disk import MemoryDisk, PowerLoss
+from tests.snapshot.snapshot_test_case import CHUNKS, SnapshotTestCase, meta_at
 
-CONFIGURATION = Configuration(
-    members={"a": Member(id="a", incarnation="f0", raft_addr="h:1"), "b": Member(id="b")},
-    voters=frozenset({"a"}),
-    outgoing_voters=frozenset({"a", "b"}),
-)
-CHUNKS = [b"first" * 100, b"", bytes(range(256)) * 4]
 #: An array that claims 100,000 elements, the first of which does, too, and so on: msgpack would allocate each.
 NESTED = (b"\xdd" + struct.pack(">I", 100_000)) * 1000 + bytes(100_000)
-
-
-def meta_at(index: int, term: int = 2) -> SnapshotMeta:
-    """Make the meta of a snapshot."""
-    return SnapshotMeta(index=index, term=term, configuration=CONFIGURATION, configuration_index=3)
 
 
 def compress(data: bytes) -> bytes:
@@ -45,31 +33,6 @@ def terabyte() -> bytes:
     """Return a frame of zstandard that says that it unpacks to a terabyte."""
     header = b"\x28\xb5\x2f\xfd" + b"\xe0" + (2**40).to_bytes(8, "little")
     return header + b"\x01\x00\x00"  # one block, the last, without data
-
-
-class SnapshotTestCase(SynchronousTestCase):
-    """A folder of snapshots on a disk in memory."""
-
-    def setUp(self) -> None:
-        self.disk = MemoryDisk("/data/a")
-        self.disk.make_folder("snapshots")
-        self.unreadable: list[CorruptData] = []
-        self.directory = self.directory_on(self.disk)
-
-    def directory_on(self, disk: MemoryDisk, cluster_id: str = "c1") -> SnapshotDirectory:
-        """Return the folder of another disk."""
-        return SnapshotDirectory(disk, cluster_id=cluster_id, unreadable=self.unreadable.append)
-
-    def take(self, index: int, chunks: list[bytes] = CHUNKS) -> SnapshotInfo:
-        """Write a snapshot."""
-        writer = self.directory.create(meta_at(index), revision=index * 10)
-        for chunk in chunks:
-            writer.write(chunk)
-        return writer.commit()
-
-    def spoil(self, info: SnapshotInfo, offset: int = 200) -> None:
-        """Flip a bit of a snapshot."""
-        self.disk.flip_bit(f"snapshots/{info.name}", offset)
 
 
 class WritingTests(SnapshotTestCase):

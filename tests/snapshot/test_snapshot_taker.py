@@ -15,7 +15,7 @@ from raftkv.persistence.worker import BlockingCalls
 from raftkv.snapshot.snapshot_restorer import SnapshotRestorer, restore_now
 from raftkv.snapshot.snapshot_taker import SliceSettings, SnapshotTaker
 from raftkv.testing.worker import ClockWorker
-from tests.snapshot.test_snapshot_directory import SnapshotTestCase, meta_at
+from tests.snapshot.snapshot_test_case import SnapshotTestCase, meta_at
 
 SETTINGS = SliceSettings(slice_seconds=0.004, pause_seconds=0.001, max_waiting_chunks=8)
 

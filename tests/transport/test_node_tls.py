@@ -17,8 +17,7 @@ from raftkv.errors import ConfigurationError
 from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.certificate_files import read_certificates, read_key
 from raftkv.transport.tls_connection import TlsRefusal
-from tests.transport.test_tls_endpoints import KINDS
-from tests.transport.wires import Client, Port, TlsTestCase
+from tests.transport.wires import KINDS, Client, Port, TlsTestCase
 
 
 class LoadTests(TlsTestCase):

@@ -15,10 +15,9 @@ from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import HandshakeProtocol, Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.transport.tls_connection import TlsRefusal
-from raftkv.transport.tls_endpoints import HANDSHAKES_PER_TURN, NoTls, PortKind
-from tests.transport.wires import Client, Port, Recorder, TlsTestCase
+from raftkv.transport.tls_endpoints import HANDSHAKES_PER_TURN, NoTls
+from tests.transport.wires import KINDS, Client, Port, Recorder, TlsTestCase
 
-KINDS: tuple[PortKind, ...] = ("raft", "rpc", "http")
 NODE_PURPOSES = [purpose for purpose in Purpose if purpose is not Purpose.CLIENT]
 
 

@@ -211,3 +211,6 @@ class TlsTestCase(SynchronousTestCase):
                     self.wires.remove(wire)
                     for end in wire:
                         end.protocol.connectionLost(connectionDone)
+
+
+KINDS: tuple[PortKind, ...] = ("raft", "rpc", "http")

@@ -262,3 +262,25 @@ class WatchApiTestCase(ApiTestCase):
         """No watch may outlive its connection."""
         super().check_that_nothing_is_left()
         self.each(lambda server: self.assertEqual(len(server.key_value.watches), 0))
+
+
+def head_and_rest(data: bytes) -> tuple[bytes, bytes]:
+    """Split a response after its headers."""
+    head, separator, rest = data.partition(b"\r\n\r\n")
+    assert separator, data
+    return head, rest
+
+
+def unchunked(data: bytes) -> tuple[bytes, bool]:
+    """Return what chunks hold, and whether the last one has come."""
+    body = b""
+    while data:
+        size, _, data = data.partition(b"\r\n")
+        length = int(size, 16)
+        body += data[:length]
+        assert data[length : length + 2] == b"\r\n", data
+        data = data[length + 2 :]
+        if not length:
+            assert not data, data
+            return body, True
+    return body, False

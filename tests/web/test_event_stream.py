@@ -6,9 +6,8 @@ from raftkv.config import Limits
 from raftkv.errors import Fenced, NoLeader, RaftKVError, RequestTimeout
 from raftkv.kvstore.commands import compact, put
 from raftkv.web.event_stream import PATIENCE_SECONDS
-from tests.web.api_test_case import ApiServer, parse_responses, request
-from tests.web.test_response_body import unchunked
-from tests.web.test_watch_routes import StreamTestCase, progress
+from tests.web.api_test_case import ApiServer, parse_responses, request, unchunked
+from tests.web.stream_test_case import StreamTestCase, progress
 
 EVENT_SOURCE = ("Accept: text/event-stream", "Cache-Control: no-cache")
 

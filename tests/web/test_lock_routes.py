@@ -8,7 +8,7 @@ from typing import Any
 from raftkv import errors
 from raftkv.kvstore import commands
 from tests.web.api_test_case import ApiServer, Response, parse_responses, request
-from tests.web.test_lease_routes import TenureTestCase
+from tests.web.tenure_test_case import TenureTestCase
 
 
 class LockTestCase(TenureTestCase):

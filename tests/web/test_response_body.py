@@ -15,7 +15,15 @@ from raftkv.web.http.exchange import Exchange, HttpResponse
 from raftkv.web.http.http_server import SWEEP_SECONDS
 from raftkv.web.http.response_body import BodySource, ChunkedSource, ResponseBody, StreamedResponse
 from raftkv.web.routes import RouteMethod
-from tests.web.api_test_case import ApiServer, ApiTestCase, Transport, parse_responses, request
+from tests.web.api_test_case import (
+    ApiServer,
+    ApiTestCase,
+    Transport,
+    head_and_rest,
+    parse_responses,
+    request,
+    unchunked,
+)
 
 KIB = 1024
 TEXT = ((b"Content-Type", b"text/plain"),)
@@ -51,28 +59,6 @@ class Source(BodySource):
     def open_body(self) -> ResponseBody:
         assert self.body is not None
         return self.body
-
-
-def head_and_rest(data: bytes) -> tuple[bytes, bytes]:
-    """Split a response after its headers."""
-    head, separator, rest = data.partition(b"\r\n\r\n")
-    assert separator, data
-    return head, rest
-
-
-def unchunked(data: bytes) -> tuple[bytes, bool]:
-    """Return what chunks hold, and whether the last one has come."""
-    body = b""
-    while data:
-        size, _, data = data.partition(b"\r\n")
-        length = int(size, 16)
-        body += data[:length]
-        assert data[length : length + 2] == b"\r\n", data
-        data = data[length + 2 :]
-        if not length:
-            assert not data, data
-            return body, True
-    return body, False
 
 
 class StreamingTestCase(ApiTestCase):

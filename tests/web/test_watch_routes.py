@@ -10,39 +10,18 @@ from raftkv.errors import Fenced, NoLeader
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, put, transaction
 from raftkv.web import long_poll
 from raftkv.web.http.http_server import SWEEP_SECONDS
-from tests.web.api_test_case import ApiServer, ApiTestCase, WatchApiTestCase, parse_responses, request
-from tests.web.test_response_body import head_and_rest, unchunked
+from tests.web.api_test_case import (
+    ApiServer,
+    ApiTestCase,
+    WatchApiTestCase,
+    head_and_rest,
+    parse_responses,
+    request,
+    unchunked,
+)
+from tests.web.stream_test_case import StreamTestCase, progress
 
 KIB = 1024
-
-
-def progress(revision: int) -> str:
-    """Return a progress event."""
-    return f'event: progress\nid: {revision}\ndata: {{"revision":{revision}}}\n\n'
-
-
-class StreamTestCase(WatchApiTestCase):
-    """A stream on the open connection of each server."""
-
-    def open(self, target: str = "/v1/watch", *headers: str) -> str:
-        """Begin a stream and return its first events."""
-        head, rest = head_and_rest(self.send(request("GET", target, *headers)))
-        self.assertTrue(head.startswith(b"HTTP/1.1 200 OK\r\n"), head)
-        self.assertIn(b"\r\nContent-Type: text/event-stream; charset=utf-8\r\n", head)
-        self.assertIn(b"\r\nCache-Control: no-store\r\n", head)
-        return unchunked(rest)[0].decode()
-
-    def told(self) -> str:
-        """Return the events since the last call."""
-        body, is_over = unchunked(self.received())
-        self.assertFalse(is_over)
-        return body.decode()
-
-    def told_last(self) -> str:
-        """Return the events of a stream that has ended, with a complete response."""
-        body, is_over = unchunked(self.received())
-        self.assertTrue(is_over)
-        return body.decode()
 
 
 class EventTests(StreamTestCase):

@@ -1,0 +1,38 @@
+"""Finds the commands in the pages of the manual, with the output that they show."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+
+@dataclass
+class Command:
+    """A command of a page, and its output.
+
+    :ivar first: index of its first line.
+    :ivar last: index of the line after its output.
+    """
+
+    first: int
+    text: str
+    last: int = 0
+    output: list[str] = field(default_factory=list)
+
+
+def commands_of(lines: list[str]) -> Iterator[Command]:
+    """Yield the commands in the console blocks of a page."""
+    command: Command | None = None
+    in_transcript = False
+    for number, line in enumerate(lines):
+        starts = in_transcript and line.startswith("$ ")
+        ends = in_transcript and line == "```"
+        if command is not None and (starts or ends):
+            command.last = number
+            yield command
+            command = None
+        if starts:
+            command = Command(number, line[2:])
+        elif command is not None:
+            command.output.append(line)
+        in_transcript = line == "```console" or (in_transcript and not ends)

@@ -1,0 +1,48 @@
+"""Entries, logs and data directories for tests, with small segments."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from raftkv.persistence.data_directory import Meta, open_directory
+from raftkv.persistence.log_segment import log_identity
+from raftkv.persistence.segmented_log import LogSettings, SegmentedLog
+from raftkv.raft.configuration import Configuration
+from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
+from raftkv.testing.disk import MemoryDisk
+
+SETTINGS = LogSettings(segment_bytes=8192, max_batch_bytes=8192, zero_ahead_bytes=0)
+DIRECTORY_SETTINGS = LogSettings(segment_bytes=2048)
+STORAGE_SETTINGS = LogSettings(segment_bytes=2048, zero_ahead_bytes=256)
+REPAIR_SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=0)
+IDENTITY = log_identity("cluster", "incarnation")
+
+
+def entries(first: int, payloads: Sequence[bytes], term: int = 1) -> tuple[Entry, ...]:
+    """Make entries of these payloads."""
+    return tuple(
+        Entry(index=index, term=term, kind=EntryKind.COMMANDS, payload=payload)
+        for index, payload in enumerate(payloads, first)
+    )
+
+
+def open_log(disk: MemoryDisk, settings: LogSettings = SETTINGS) -> tuple[SegmentedLog, list[Entry]]:
+    """Recover the log on a disk."""
+    log = SegmentedLog(disk, IDENTITY, settings)
+    return log, list(log.recover(lambda _done, _all: None).entries)
+
+
+def prepare(disk: MemoryDisk, node_id: str = "a", cluster_id: str | None = None, incarnation: str = "f00") -> Meta:
+    """Open the directory on a disk."""
+    return open_directory(
+        disk,
+        node_id=node_id,
+        cluster_id=cluster_id,
+        make_identity=lambda: (cluster_id or "c1", incarnation),
+        settings=DIRECTORY_SETTINGS,
+    )
+
+
+def snapshot(index: int, term: int) -> SnapshotMeta:
+    """Return the meta of a snapshot."""
+    return SnapshotMeta(index=index, term=term, configuration=Configuration(), configuration_index=0)
