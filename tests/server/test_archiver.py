@@ -388,6 +388,24 @@ class LastAttemptTests(ArchivingTestCase):
         self.assertGreater(self.replica.status()["first_index"], 20)
 
 
+class LongIntervalTests(ArchivingTestCase):
+    """Neither the interval nor the size of a file is reached."""
+
+    config = dataclasses.replace(ArchivingTestCase.config, archive_interval_seconds=3600)
+
+    def more_surroundings(self) -> dict[str, Any]:
+        surroundings = super().more_surroundings()
+        return {**surroundings, "archive": dataclasses.replace(surroundings["archive"], file_bytes=1 << 20)}
+
+    def test_compaction_does_not_wait(self) -> None:
+        """Entries that the log would remove are archived at once, so that an archive does not make the log longer."""
+        self.write_some(100)
+        self.run_for(3)
+        status = self.replica.status()
+        self.assertGreater(status["first_index"], 20)
+        self.assertLessEqual(status["first_index"], status["archived_index"] + 1)
+
+
 class WithoutArchiveTests(ReplicaTestCase):
     """A node that archives nothing."""
 

@@ -273,7 +273,7 @@ class Archiver(Service):
                 return
             is_old = now - self._complete_since >= self._settings.interval_seconds
             is_much = self.lag_bytes >= self._file_bytes
-            if not (is_old or is_much or self._waiting or self._last_attempt):
+            if not (is_old or is_much or self._waiting or self._last_attempt or self._holds_back):
                 return
         self._began = now
         run = self._run = ensureDeferred(self._archive())
