@@ -183,8 +183,10 @@ class TakingTests(ReplicaTestCase):
 
     def test_expected_size(self) -> None:
         """B50: the maximum size of a snapshot is estimated from the newest one, also after a start, and the log after
-        it. It is unknown before the first snapshot."""
-        self.assertIs(self.replica.snapshotter.expected_bytes, None)
+        it. Before the first snapshot, the log has the whole state."""
+        self.write(put(b"first", b"v" * 1000))
+        self.run_for(0.1)
+        self.assertIn(self.replica.snapshotter.expected_bytes, range(1000, 2000))
         taking = self.replica.snapshotter.take()
         self.run_for(1)
         size = self.successResultOf(taking).size_bytes

@@ -282,7 +282,7 @@ class Snapshotter(Service):
         """Approximate maximum size of a snapshot of the current state: that of the newest one and of the log since;
         ``None`` if unknown.
         """
-        size_bytes = self.states.size_bytes
+        size_bytes = self.states.size_bytes if self._node.snapshot_index else 0  # the log then has the whole state
         return None if size_bytes is None else size_bytes + self._storage.log_bytes()
 
     @property
