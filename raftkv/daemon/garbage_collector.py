@@ -1,4 +1,4 @@
-"""Keeps the pauses of Python's cyclic garbage collector short.
+"""Keeps the pauses of Python's cyclic garbage collector short, and returns freed memory to the system.
 
 Almost all objects of a node are freed by reference counting. The cyclic collector visits all tracked containers, so
 with a million keys a full collection would stop the process for a tenth of a second. Two measures prevent that:
@@ -17,6 +17,7 @@ freed. The measurements are in ``docs/decisions/garbage-collection-and-pauses.md
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import time
 from collections.abc import Callable, Mapping
@@ -34,6 +35,7 @@ _CHECK_SECONDS: Final = 0.25  # a check takes 3 ms after 100,000 overwritten rec
 _NEW_CONTAINERS: Final = 50_000  # new minus freed containers between full collections; a long one takes 10 to 20 ms
 _MAX_CHECKS: Final = 240  # maximum number of checks between full collections: a minute
 _LONG_SECONDS: Final = 0.01
+_TRIM_SECONDS: Final = 15.0  # a trim takes about 0.1 s for each GB that was freed since the last one
 
 
 def tune_collector() -> None:
@@ -51,6 +53,16 @@ def freeze_long_lived() -> None:
     gc.freeze()
 
 
+def trim_heap() -> None:
+    """Return the free pages of the heap to the system.
+
+    By itself, glibc only returns the end of the heap. A node would keep the memory of deleted values until it stops.
+    """
+    library = ctypes.CDLL(None)
+    if hasattr(library, "malloc_trim"):
+        library.malloc_trim(0)
+
+
 class GarbageCollector(Service):
     """Starts collections several times a second, and freezes the objects that survive a long one.
 
@@ -59,6 +71,7 @@ class GarbageCollector(Service):
     :param count: returns, as the first number, the new minus the freed containers since the last collection.
     :param freeze: excludes all existing objects from future collections.
     :param seconds: the processor time of this thread, which does not include that of other processes.
+    :param trim: returns freed memory to the system.
     :ivar is_urgent: returns whether a few containers may be growing quickly, as in a large range delete. Then each
         check is a full collection, so that they are frozen while they are small.
     """
@@ -73,6 +86,7 @@ class GarbageCollector(Service):
         count: Callable[[], tuple[int, int, int]] = gc.get_count,
         freeze: Callable[[], object] = gc.freeze,
         seconds: Callable[[], float] = time.thread_time,
+        trim: Callable[[], object] = trim_heap,
     ) -> None:
         self.is_urgent: Callable[[], bool] = lambda: False
         self._collect = collect
@@ -82,16 +96,19 @@ class GarbageCollector(Service):
         self._new_containers = 0  # approximate number since the last full collection
         self._checks = 0
         self._loop = LoopingCall(self._check)
-        self._loop.clock = clock
+        self._trimming = LoopingCall(trim)
+        self._loop.clock = self._trimming.clock = clock
 
     def startService(self) -> None:
         super().startService()
         gc.callbacks.append(self.passed)
         self._loop.start(_CHECK_SECONDS, now=False)
+        self._trimming.start(_TRIM_SECONDS, now=False)
 
     def stopService(self) -> None:
         super().stopService()
         self._loop.stop()
+        self._trimming.stop()
         gc.callbacks.remove(self.passed)
 
     def passed(self, phase: str, info: Mapping[str, int]) -> None:

@@ -20,6 +20,7 @@ class CollectorTests(SynchronousTestCase):
         self.now = 0.0
         self.new = 0
         self.full_pass_seconds = 0.0
+        self.trims: list[float] = []
         self.done: list[int | str] = []
         self.collector = GarbageCollector(
             self.clock,
@@ -27,6 +28,7 @@ class CollectorTests(SynchronousTestCase):
             count=lambda: (self.new, 0, 0),
             freeze=lambda: self.done.append("freeze"),
             seconds=lambda: self.now,
+            trim=lambda: self.trims.append(self.clock.seconds()),
         )
         self.collector.startService()
         self.addCleanup(lambda: self.assertEqual(self.clock.getDelayedCalls(), []))
@@ -55,6 +57,11 @@ class CollectorTests(SynchronousTestCase):
         self.collector.is_urgent = lambda: True
         self.clock.pump([0.25] * 2)
         self.assertEqual(self.done, [2, 2])
+
+    def test_trim(self) -> None:
+        """Freed memory is returned to the system four times a minute."""
+        self.look(4 * 60)
+        self.assertEqual(self.trims, [15, 30, 45, 60])
 
     def test_by_time(self) -> None:
         """The youngest are visited several times a second, however few new ones Python counts."""
