@@ -11,7 +11,7 @@ MIB = 1 << 20
 ENGINES = ("memory", "rocksdb", "lmdb")
 _STORAGES = ("encryption", "rocksdb", "lmdb", "mixed engines", "memory")
 
-DISK_BYTES = 320 * MIB
+DISK_BYTES = 512 * MIB
 MEMORY_BYTES = 640 * MIB  #: the data segment of each process, which includes the stacks of its threads
 ELECTION_SECONDS = 3
 LOCK_SECONDS = 20
