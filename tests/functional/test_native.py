@@ -6,7 +6,7 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import DeferredList
+from twisted.internet.defer import gatherResults
 
 from raftkv import errors
 from raftkv.client import DeleteRange, Get, NativeClient, Put, Range, Transaction, exists, missing
@@ -77,13 +77,16 @@ class UseTests(NativeTestCase):
         node = self.make_node(limits={"maxLeases": 1})
         node.start()
         self.wait_ready(node)
-        client = NativeClient([f"127.0.0.1:{node.rpc_port}"], reactor=self.driver.reactor, timeout=3.0)
-        self.addCleanup(lambda: self.driver.run(client.close))
+        client = self.make_native(node)
         lease = self.driver.run(lambda: client.grant_lease(60))
-        calls = (lambda: client.grant_lease(60), lambda: client.set("a", "1"), lambda: client.keep_alive(lease.id))
-        outcomes = self.driver.run(lambda: DeferredList([call() for call in calls], consumeErrors=True))
-        self.assertEqual([succeeded for succeeded, _ in outcomes], [False, True, True])
-        self.assertIsInstance(outcomes[0][1].value, errors.Overloaded)
+
+        def in_one_turn() -> Any:
+            refused = client.grant_lease(60).addErrback(lambda failure: None)  # is retried until it is cancelled
+            others = gatherResults([client.set("a", "1"), client.keep_alive(lease.id)], consumeErrors=True)
+            return others.addBoth(lambda outcome: refused.cancel() or outcome)
+
+        self.driver.run(in_one_turn)
+        self.assertEqual((node.get("a"), node.request("GET", "/v1/leases").json["count"]), ("1", 1))
 
     def write(self, run: Callable[[Any], Any], native: NativeClient, http: Any) -> None:
         """Write with both of them."""
