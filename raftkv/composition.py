@@ -35,7 +35,7 @@ from raftkv.daemon.node_process import (
 from raftkv.daemon.service_user import FileOwner, make_data_directory, refuse_foreign_files, starting_user
 from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
-from raftkv.engine.engine_directory import load_engine
+from raftkv.engine.engine_directory import check_host, load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.interfaces import Identity, INode, IPeerTransport
 from raftkv.persistence.data_directory import (
@@ -52,6 +52,7 @@ from raftkv.persistence.disk import LOCK_FILE, LocalDisk
 from raftkv.persistence.disk_reserve import RESERVE_FILE
 from raftkv.persistence.hard_state import HARD_STATE_FILE
 from raftkv.persistence.key_file import MasterKeys, load_keys
+from raftkv.persistence.key_file_watch import KeyFileWatch
 from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.persistence.worker import SyncLatency, ThreadWorker
@@ -153,8 +154,8 @@ def compose_node(
             "install another library: pip install crc32c"
         )
     config = live.current
-    if config.engine != "memory":
-        load_engine(config.engine, config.data_dir)  # a new node needs its package only after it has found its cluster
+    # A new node would use its engine only after it has found its cluster, and accepted writes.
+    engine = None if config.engine == "memory" else load_engine(config.engine, config.data_dir)
     make_data_directory(config.data_dir)
     refuse_foreign_files(config.data_dir, _DATA_FILES)
     disk = make_disk(config.data_dir)
@@ -162,6 +163,8 @@ def compose_node(
     try:
         disk.prepare()
         refuse_removed(disk)
+        if engine is not None:
+            check_host(engine)
         with starting_user():  # root can listen on port 80
             for setting, address in listeners(config).items():
                 endpoints.append(BoundEndpoint(reactor=reactor, setting=setting, address=address))
@@ -199,6 +202,7 @@ class _NodeServices:
         live.subscribe_checked(tls.prepare)
         self._keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
         live.subscribe_checked(lambda config: self._keyring.prepare(_master_keys(config)))
+        self._key_file = KeyFileWatch(self._keyring, reactor)
         raft_socket, rpc_socket, self._http_socket = endpoints
         self._raft_port = TlsListener(tls, raft_socket, "raft")
         self._rpc_port = TlsListener(tls, rpc_socket, "rpc")
@@ -221,7 +225,7 @@ class _NodeServices:
     def add_to(self, services: OrderedServices) -> None:
         """Add the services of the process, and those of the node's first state."""
         config, network, discovery = self._config, self._network, self._discovery
-        add_parts(services, [self._tls, network.make_self_check(config)])
+        add_parts(services, [self._tls, self._key_file, network.make_self_check(config)])
         add_parts(services, discovery.make_registrations() if discovery else ())
         add_parts(services, [self._workers] if config.http_workers else ())
         bootstrap = Bootstrap(
@@ -324,7 +328,7 @@ class _NodeServices:
     def _security_status(self) -> dict[str, Any]:
         status = self._tls.status()
         of_accounts = self._authorizer.alarms() if self._authorizer else ()
-        return {**status, "alarms": [*status.get("alarms", ()), *of_accounts]}
+        return {**status, "alarms": [*status.get("alarms", ()), *of_accounts, *self._key_file.alarms()]}
 
     def _run_blocking(self, work: Callable[[], Any]) -> Deferred[Any]:
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), work)

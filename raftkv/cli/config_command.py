@@ -9,8 +9,8 @@ import click
 
 from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
+from raftkv.cli.file_checks import all_warnings
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
-from raftkv.config.file_warnings import file_warnings
 from raftkv.config.value_text import value_text
 from raftkv.errors import ConfigurationError
 
@@ -26,13 +26,13 @@ def config() -> None:
 @_file
 @json_option
 def check(file: str, as_json: bool) -> None:
-    """List all errors in the configuration FILE, with their lines, and warnings.
+    """List all errors in the configuration FILE, with their lines, and warnings, also about the files that it names.
 
     The exit status is 1 if there are errors. Nothing is started, and no address is contacted.
     """
     checked = check_file(file)
     mistakes = sorted(checked.mistakes, key=lambda mistake: getattr(mistake, "line", None) or 0)
-    warnings = [] if checked.config is None else list(file_warnings(checked.config))
+    warnings = [] if checked.config is None else list(all_warnings(checked.config))
     if as_json:
         report = {
             "file": file,

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.cluster_checks import Finding, disk_space, ok, problem, warning
+from raftkv.cli.file_checks import all_warnings
 from raftkv.config import Address, NodeConfig
-from raftkv.config.file_warnings import file_warnings
 from raftkv.descriptors import descriptors_for
 
 _SYNCS: Final = 20
@@ -26,7 +26,7 @@ _CONNECT_SECONDS: Final = 2.0
 def check_machine(config: NodeConfig) -> Iterator[Finding]:
     """Yield the results of all checks. This writes a few temporary kilobytes, and connects to the other members."""
     found = False
-    for key, text in file_warnings(config):
+    for key, text in all_warnings(config):
         found = True
         message, _, expected = text.partition("; expected ")
         yield warning(

@@ -6,12 +6,16 @@ without that engine refuse the directory. A change that a crash interrupts is re
 
 from __future__ import annotations
 
+import sys
+import time
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from raftkv.engine.commit_files import export_snapshot, read_commit, temporary_file
 from raftkv.engine.engine_interface import StorageEngine
-from raftkv.errors import ConfigurationError, CorruptData
+from raftkv.engine.job_process import write_probes
+from raftkv.errors import ConfigurationError, CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
@@ -28,6 +32,9 @@ from raftkv.persistence.file_access import storage_errors
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
+
+_PROBES: Final = ("probe-1", "probe-2")
+_PROBE_SECONDS: Final = 60.0
 
 
 def load_engine(name: str, root: str, **limits: int) -> StorageEngine:
@@ -48,6 +55,33 @@ def load_engine(name: str, root: str, **limits: int) -> StorageEngine:
             f"raft.engine: {name} needs the package {package}: pip install 'raftkv[{name}]'"
         ) from error
     return RocksEngine(root, **limits)
+
+
+def check_host(engine: StorageEngine) -> None:
+    """Try what each commit needs: a child process, locks, mapped files and hard links. The directory must be locked.
+
+    :raises raftkv.errors.ConfigurationError: one of them fails, other than for lack of disk space.
+    """
+    end = time.monotonic() + _PROBE_SECONDS
+
+    def remove_probes() -> None:
+        for name in _PROBES:
+            engine.remove(name)
+
+    try:
+        with storage_errors("create", f"{engine.disk.root}/{ENGINE_FOLDER}"):
+            engine.disk.make_folder(ENGINE_FOLDER)
+        remove_probes()  # of a start that was killed
+        engine.run(partial(write_probes, list(_PROBES)), lambda: time.monotonic() > end)
+    except NoRoom:
+        pass  # a node with a full disk has to start, so that keys can be deleted
+    except (SnapshotFailed, StorageError) as error:
+        raise ConfigurationError(
+            f"raft.engine: a trial commit has failed: {error}; expected that {sys.executable or 'Python'} can run as a "
+            "child process, and a local file system with hard links"
+        ) from error
+    finally:
+        remove_probes()
 
 
 class SavedStates:

@@ -33,7 +33,23 @@ from raftkv.snapshot.snapshot_format import SnapshotHead
 T = TypeVar("T")
 
 _CANCEL_CHECK_SECONDS: Final = 0.05
-_JOBS: Final[tuple[Callable[..., Any], ...]] = (write_commit, ingest_snapshot, export_snapshot, check_table)
+
+
+def write_probes(names: list[str], engine: StorageEngine) -> None:
+    """Write and read small tables, each one derived from the one before. A job, to try what an engine needs."""
+    for previous, name in zip(["", *names], names, strict=False):
+        engine.write(name, previous, [(name.encode(), b"probe")])
+        engine.open(name).get(name.encode())
+
+
+# Only append: after an upgrade in place, the running node starts children of the new program.
+_JOBS: Final[tuple[Callable[..., Any], ...]] = (
+    write_commit,
+    ingest_snapshot,
+    export_snapshot,
+    check_table,
+    write_probes,
+)
 _VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
 
 
@@ -51,6 +67,9 @@ def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable
             [sys.executable, "-P", "-m", module, root, *map(str, settings)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
+            # Before twistd has changed the user for good, only the effective one is the node's.
+            user=os.geteuid() if os.geteuid() != os.getuid() else None,
+            group=os.getegid() if os.getegid() != os.getgid() else None,
             env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
         )
     except OSError as error:

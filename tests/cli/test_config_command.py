@@ -52,6 +52,26 @@ class ConfigCommandTests(SynchronousTestCase):
         self.path.write_text(text, encoding="utf-8")
         return CliRunner().invoke(main, ["config", command, *options, str(self.path)])
 
+    def test_named_files(self) -> None:
+        """Each file that a start would refuse is a warning with the line of its setting."""
+        folder = Path(self.mktemp())
+        folder.mkdir()
+        (folder / "keys").write_text("k1 short")
+        named = {
+            "tls.dir": folder,
+            "encryption.keyFile": folder / "keys",
+            "auth.initial": folder / "accounts.yaml",
+            "audit.file": folder / "missing" / "audit.log",
+        }
+        result = self.call("check", CLUSTER + "".join(f"{key}: {path}\n" for key, path in named.items()), "--json")
+        self.assertEqual(result.exit_code, 0, result.output)
+        warnings = json.loads(result.output)["warnings"]
+        self.assertEqual(
+            [(each["key"], each["line"]) for each in warnings], list(zip(named, range(14, 18), strict=True))
+        )
+        for each in warnings:
+            self.assertIn(str(folder), each["message"])
+
     def test_all_errors(self) -> None:
         """Every error is listed in the order of the lines, also those of single members and of related settings."""
         result = self.call("check", MISTAKES)
