@@ -91,6 +91,13 @@ ALARMS: Final = (
         page="disaster-recovery.md#states-that-differ",
     ),
     Alarm(
+        name="other_history",
+        meaning="a member has another history, or a node of another cluster has its address; they refuse each other",
+        advice="stop all nodes, run raftkv recover on the one with the data to keep, empty the other data directories, "
+        "and let these nodes join it; if only an address is wrong, correct that",
+        page="disaster-recovery.md#two-histories",
+    ),
+    Alarm(
         name="archive_failed",
         meaning="the archive cannot be written",
         advice="check that the directory raft.archiveDir is mounted, writable and not full",
@@ -124,6 +131,13 @@ ALARMS: Final = (
         name="encryption_key",
         meaning="the node cannot catch up, since it lacks the key of the leader's snapshot",
         advice="copy the leader's key file to the node, and reload it",
+        page="encryption.md#missing-keys",
+    ),
+    Alarm(
+        name="key_file",
+        meaning="encryption.keyFile is unreadable or lacks a key in use; the next start would fail",
+        advice="restore the file; if the key is lost, keep the node running and save the data with raftkv export, "
+        "since backups need the key, too",
         page="encryption.md#missing-keys",
     ),
     Alarm(

@@ -25,6 +25,9 @@ def brief(value: object) -> str:
     return repr(value)
 
 
+OTHER_HISTORY: Final = "have different histories"  #: in the reason why two members refuse each other
+
+
 class RaftKVError(Exception):
     """Base class of the errors that are reported to callers.
 

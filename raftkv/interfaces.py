@@ -39,6 +39,7 @@ class Identity:
     :ivar incarnation: hex; a random id of the data directory.
     :ivar raft_addr: where other nodes reach its Raft port; likewise ``rpc_addr`` and ``http_addr``.
     :ivar feature_level: the highest feature level that its program supports.
+    :ivar founders: the incarnations with which it has founded the cluster, also its own; empty if it joined later.
     """
 
     cluster_id: str
@@ -48,6 +49,7 @@ class Identity:
     rpc_addr: str
     http_addr: str
     feature_level: int = 0
+    founders: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -383,6 +385,9 @@ class IPeerTransport(Interface):
 
         Messages for a member may also be sent to the incarnation in this configuration.
         """
+
+    def protect_log(has_log: Callable[[], bool]) -> None:
+        """Set a function that returns whether we have had any entry. Then members of another history are refused."""
 
     def require_level(level: Callable[[], int]) -> None:
         """Set a function that returns the feature level in use. Nodes that do not support it are refused."""

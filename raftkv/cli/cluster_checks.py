@@ -7,10 +7,17 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from raftkv.alarms import ALARMS
+from raftkv.errors import OTHER_HISTORY
 from raftkv.persistence.key_file import needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
 
+LOST_MAJORITY_ADVICE: Final = "if the disks of a majority are lost, run raftkv recover on a node that has its data"
+
+_HISTORY_ADVICE: Final = (
+    "the cluster was founded again after disks were lost. Stop all nodes, run raftkv recover on one with the history "
+    "to keep, empty the other data directories, and let these nodes join it with raft.join"
+)
 _GIB: Final = 1024**3
 _MAX_CLOCK_DIFFERENCE_SECONDS: Final = 2.0  # the statuses may arrive up to a second apart
 _SLOW_LOG_WRITE_SECONDS: Final = 0.1
@@ -62,8 +69,11 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
         yield problem("members", f"no answer from {_and(silent)}", advice)
     else:
         yield ok("members", f"{'the only node answers' if len(answers) == 1 else f'all {len(answers)} nodes answer'}")
+    if histories := _histories(answers):
+        yield problem("histories", histories, _HISTORY_ADVICE)
     if cluster.get("leader") is None:
-        yield problem("leader", "there is none, so writes fail", "start nodes until a majority runs")
+        advice = f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"
+        yield problem("leader", "there is none, so writes fail", "choose one history" if histories else advice)
     else:
         yield ok("leader", f"{cluster['leader']} leads in term {cluster['term']}")
     yield _versions(answers)
@@ -71,6 +81,24 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _alarms(answers)
     yield from _encryption(answers)
     yield from _machines({name: status["machine"] for name, status in answers.items() if status.get("machine")})
+
+
+def _histories(answers: Statuses) -> str:
+    """Return which members refuse each other because of their histories; empty if none do."""
+    for status in answers.values():
+        others = [text.partition(" ")[0] for text in status.get("unreachable", ()) if OTHER_HISTORY in text]
+        if others:
+            sides = ([name for name in answers if name not in others], others)
+            first, second = (_and([_with_revision(name, answers) for name in side]) for side in sides)
+            return f"one is on {first}, and another on {second}"
+    return ""
+
+
+def _with_revision(name: str, answers: Statuses) -> str:
+    """A node without a leader has not applied its log, so the revision alone would hide its data."""
+    if name not in answers:
+        return name
+    return f"{name} ({answers[name].get('last_index')} log entries, revision {answers[name].get('revision')} applied)"
 
 
 def _versions(answers: Statuses) -> Finding:
@@ -87,10 +115,10 @@ def _ports(answers: Statuses, silent: Sequence[str]) -> Iterator[Finding]:
         f"{name}: {text}"
         for name, status in answers.items()
         for text in status.get("unreachable", ())
-        if text.partition(" ")[0] not in silent  # reported already
+        if text.partition(" ")[0] not in silent and OTHER_HISTORY not in text  # reported already
     ]
     yield from (problem("ports", text, advice) for text in found)
-    if not found and len(answers) > 1:
+    if not found and len(answers) > 1 and not _histories(answers):
         yield ok("ports", "the nodes that answer can connect to each other")
 
 
@@ -98,6 +126,8 @@ def _alarms(answers: Statuses) -> Iterator[Finding]:
     known = {alarm.name: alarm for alarm in ALARMS}
     raised = [(name, alarm) for name, status in answers.items() for alarm in status.get("alarms", ())]
     for name, alarm in raised:
+        if alarm == "other_history" and _histories(answers):
+            continue  # reported already
         if alarm in known:
             yield problem("alarms", f"{name}: {alarm}: {known[alarm].meaning}", known[alarm].advice)
         else:
@@ -116,6 +146,8 @@ def _encryption(answers: Statuses) -> Iterator[Finding]:
     if engines:
         found = f"a node with a storage engine cannot catch up from an encrypted snapshot: {_and(engines)}"
         yield problem("encryption", found, "change raft.engine to memory there, or turn encryption off on all nodes")
+    elif any("key_file" in status.get("alarms", ()) for status in answers.values()):
+        return  # reported as an alarm
     elif others:
         found = ", ".join(f"{name} uses {_and(keys)}" for name, keys in used.items())
         yield warning("encryption", found, "reload all nodes with the same key file, and take a snapshot on each")

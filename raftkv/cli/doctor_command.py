@@ -11,7 +11,7 @@ import click
 
 from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.cluster_checks import Finding, check_cluster, problem
+from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, Finding, check_cluster, problem
 from raftkv.cli.failures import Failure
 
 _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
@@ -73,7 +73,8 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         return
     if not statuses:
         reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")
-        yield problem("cluster", f"the node has not found its cluster: {reason}", "start the other nodes")
+        advice = f"start the other nodes; {LOST_MAJORITY_ADVICE}"
+        yield problem("cluster", f"the node has not found its cluster: {reason}", advice)
         return
     yield from check_cluster(cluster, statuses)
 

@@ -154,6 +154,7 @@ class NodeConfig:
     history_max_bytes: int = 64 * MIB
     history_max_age_seconds: float = 0.0
     peers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
+    founding_needs_all_peers: bool = False
     join: tuple[str, ...] = ()
     discovery_source: str = ""
     discovery_expect: int = 0

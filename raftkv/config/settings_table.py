@@ -334,6 +334,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         "its addresses are tried for members that cannot be reached.",
     ),
     Setting(
+        key="raft.foundingNeedsAllPeers",
+        field="founding_needs_all_peers",
+        kind=Boolean(),
+        doc="Whether a new cluster starts only when all of `raft.peers` have answered, instead of a majority. Then "
+        "lost disks cannot become an empty cluster. Use the same value on all nodes.",
+    ),
+    Setting(
         key="raft.join",
         field="join",
         kind=Addresses(),

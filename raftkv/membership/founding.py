@@ -3,7 +3,7 @@
 An empty data directory does not prove that a node is new: it may have voted and acknowledged entries, and lost its disk
 (B24). So the node asks the others in ``raft.peers``. If any of them has data (a term, a vote or a log), the cluster
 exists, and this node joins it as a learner. Otherwise it founds the cluster together with a majority of nodes without
-data, and records the incarnations of all that it has met.
+data, or with all of them, and records the incarnations of all that it has met.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ def decide(
     *,
     silent: Mapping[str, str],
     patient: bool,
+    needs_all: bool = False,
 ) -> Found | Rejoin | Wait:
     """Decide how a node without data starts.
 
@@ -71,6 +72,7 @@ def decide(
     :param answers: the responses of this round, by node.
     :param silent: why the other nodes have not responded.
     :param patient: whether to wait for the other nodes even if a majority has no data.
+    :param needs_all: whether a majority is never enough.
     """
     holders = sorted(name for name, standing in answers.items() if standing.holds)
     clusters = {answers[name].identity.cluster_id for name in holders}
@@ -92,7 +94,7 @@ def decide(
     answers = {name: standing for name, standing in answers.items() if name not in unsure}
     silent = {**silent, **unsure}
     missing = sorted(peers.keys() - answers.keys() - {own.node_id})
-    needed = len(peers) // 2 + 1
+    needed = len(peers) if needs_all else len(peers) // 2 + 1
     if missing and (patient or len(answers) + 1 < needed):
         reasons = ", ".join(f"{name} at {peers[name]} ({silent.get(name, 'not asked yet')})" for name in missing)
         return Wait(
@@ -235,6 +237,7 @@ class Founding(ClusterSearch):
 
     :param ask: asks one peer, given its name and address.
     :param patience_seconds: how long to wait for all peers, although a majority would do.
+    :param needs_all: whether to wait for them without a limit.
     """
 
     def __init__(
@@ -245,6 +248,7 @@ class Founding(ClusterSearch):
         ask: Callable[[str, str], Deferred[Standing]],
         clock: IReactorTime,
         patience_seconds: float,
+        needs_all: bool = False,
         founded: Callable[[Joined], None],
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -254,6 +258,7 @@ class Founding(ClusterSearch):
         self._ask = ask
         self._clock = clock
         self._patience_seconds = patience_seconds
+        self._needs_all = needs_all
 
     async def _decide(self) -> None:
         node_id = self._own.node_id
@@ -269,7 +274,9 @@ class Founding(ClusterSearch):
                 self._peers.keys() - {node_id}, lambda name: self._ask(name, self._peers[name]), self._clock
             )
             patient = self._clock.seconds() - began < self._patience_seconds
-            decision = decide(self._own, self._peers, answers, silent=silent, patient=patient)
+            decision = decide(
+                self._own, self._peers, answers, silent=silent, patient=patient, needs_all=self._needs_all
+            )
             if self._carry_out(decision, self._own.cluster_id):
                 return
             await deferLater(self._clock, pause_seconds)

@@ -6,14 +6,14 @@ it has had no leader for long, it requests the committed configuration from the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.errors import RaftKVError
+from raftkv.errors import OTHER_HISTORY, RaftKVError
 from raftkv.interfaces import Identity, IForwarder
 from raftkv.membership.member_directory import MemberDirectory
 from raftkv.raft.configuration import Configuration
@@ -30,6 +30,7 @@ class RemovalWatch:
     :param store: writes to disk that a committed configuration removed this node; fires when it is durable.
     :param removed: called once after that.
     :param fatal: called if it cannot be written.
+    :param problems: returns why members are not connected, by their names.
     :ivar is_removed: whether this node knows that it was removed.
     """
 
@@ -47,6 +48,7 @@ class RemovalWatch:
         removed: Callable[[], None],
         fatal: Callable[[BaseException], None],
         election_ticks: int,
+        problems: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self.is_removed = False
         self._identity = identity
@@ -58,6 +60,7 @@ class RemovalWatch:
         self._removed = removed
         self._fatal = fatal
         self._election_ticks = election_ticks
+        self._problems = problems
         self._seen: tuple[Configuration | None, Configuration | None] = (None, None)
         self._silent_ticks = 0
         self._asked = 0
@@ -112,6 +115,8 @@ class RemovalWatch:
             return
         if index <= max(self._first_index, self._node.committed_configuration()[1]):
             return  # not newer than what this node knows
+        if any(OTHER_HISTORY in text for text in self._problems().values()):
+            return  # it may be a configuration of the other history, and this node may have the only copy of its own
         if not self._names_us(configuration):
             self._is_out(index)
 

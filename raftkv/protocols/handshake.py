@@ -27,9 +27,11 @@ MIN_VERSION: Final = 1  #: oldest supported protocol version of the messages aft
 MAX_VERSION: Final = 1  #: newest supported one
 
 # The two messages of the handshake, which are the same in all versions.
-# (HELLO, magic, min, max, purpose, cluster_id, node_id, incarnation, raft, rpc, http[, feature level])
-HELLO: Final = 0  # Without the last element, the feature level is 0.
+# (HELLO, magic, min, max, purpose, cluster_id, node_id, incarnation, raft, rpc, http[, feature level[, founders]])
+HELLO: Final = 0  # Without a feature level, it is 0.
 REFUSAL: Final = 1  # (REFUSAL, reason)
+
+OTHER_CLUSTER: Final = "it belongs to cluster"  #: in the reason for a refusal
 
 _HELLO_LENGTH: Final = 11
 _MAX_TEXT: Final = 512  # characters of each name and address
@@ -90,6 +92,7 @@ def encode_hello(hello: Hello) -> tuple[Any, ...]:
         who.rpc_addr,
         who.http_addr,
         who.feature_level,
+        *([who.founders] if who.founders and hello.purpose in (Purpose.RAFT, Purpose.SNAPSHOT) else []),
     )
 
 
@@ -114,6 +117,9 @@ def decode_hello(message: Any) -> Hello:
     feature_level = message[_HELLO_LENGTH] if len(message) > _HELLO_LENGTH else 0
     if type(feature_level) is not int or not 0 <= feature_level < 2**31:
         raise ProtocolViolation("a hello with an invalid feature level")
+    founders = message[_HELLO_LENGTH + 1] if len(message) > _HELLO_LENGTH + 1 else ()
+    if type(founders) is not tuple or any(type(text) is not str or len(text) > _MAX_TEXT for text in founders):
+        founders = ()  # like any element that this version does not know
     identity = Identity(
         cluster_id=cluster_id,
         node_id=node_id,
@@ -122,6 +128,7 @@ def decode_hello(message: Any) -> Hello:
         rpc_addr=rpc_addr,
         http_addr=http_addr,
         feature_level=feature_level,
+        founders=founders,
     )
     return Hello(identity=identity, purpose=_PURPOSES[purpose], min_version=lowest, max_version=highest)
 
@@ -140,7 +147,7 @@ def agree(*, ours: Hello, theirs: Hello, any_cluster: bool = False) -> int:
     wanted, found = ours.identity.cluster_id, theirs.identity.cluster_id
     is_client = Purpose.CLIENT in (ours.purpose, theirs.purpose)
     if wanted != found and not any_cluster and not (is_client and not (wanted and found)):
-        raise Refused(f"it belongs to cluster {found[:64]!r}, expected {wanted[:64]!r}")
+        raise Refused(f"{OTHER_CLUSTER} {found[:64]!r}, expected {wanted[:64]!r}")
     version = min(ours.max_version, theirs.max_version)
     if version < max(ours.min_version, theirs.min_version):
         raise Refused(

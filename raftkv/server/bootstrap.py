@@ -209,6 +209,7 @@ class Bootstrap:
                 ask=environment.ask,
                 clock=clock,
                 patience_seconds=3 * config.election_timeout_seconds,
+                needs_all=config.founding_needs_all_peers,
                 founded=found,
                 rejoin=rejoin,
                 failed=self._fatal,

@@ -215,7 +215,7 @@ def _recover_data(config: NodeConfig, environment: Environment) -> _Data:
     meta = load_or_create_identity(config, joined, disk, make_id=environment.make_id, settings=environment.log_settings)
     if meta.founding is not None:
         meta = finish_recovery(disk, meta, environment.log_settings)
-    identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level)
+    identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level, joined)
     if config.engine != "memory" and meta.format_version == ENCRYPTED_FORMAT_VERSION:
         raise ConfigurationError(f"{disk.root} is encrypted; turn encryption off before you change raft.engine")
     keyring = environment.keyring
@@ -415,6 +415,7 @@ def _create_driver(
         index=data.joined.configuration_index if data.joined is not None else 0,
     )
     transport.trust(newer_configuration.members)
+    transport.protect_log(lambda: raft.last_index > 0)
     forwarder = environment.forwarder(data.identity)
     driver: Driver = Driver(
         node=raft,
@@ -546,6 +547,7 @@ def _create_members(context: NodeContext, data: _Data, requests: _Requests) -> _
         forwarder=context.forwarder,
         first_index=data.joined.configuration_index if data.joined is not None else 0,
         store=store_removal,
+        problems=context.transport.problems,
         removed=lambda: context.replica().retire(),
         fatal=driver.fail,
         election_ticks=election_ticks,

@@ -65,9 +65,14 @@ def founding_agreement(config: NodeConfig, identity: Identity, disk: IDisk) -> F
 
 
 def identity_of(
-    config: NodeConfig, cluster_id: str, incarnation: str, feature_level: int = ANNOUNCED_LEVEL
+    config: NodeConfig,
+    cluster_id: str,
+    incarnation: str,
+    feature_level: int = ANNOUNCED_LEVEL,
+    joined: Joined | None = None,
 ) -> Identity:
     """Return the identity that a node sends to others."""
+    founders = joined.configuration.members.values() if joined and joined.is_founder and joined.configuration else ()
     return Identity(
         cluster_id=cluster_id,
         node_id=config.node_id,
@@ -76,6 +81,7 @@ def identity_of(
         rpc_addr=config.rpc_advertised_addr,
         http_addr=config.http_advertised_addr,
         feature_level=feature_level,
+        founders=tuple(member.incarnation for member in founders if member.incarnation),
     )
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli.cluster_checks import check_cluster
+from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster
 
 CLUSTER = {"leader": "a", "term": 7}
 
@@ -57,6 +57,26 @@ class ClusterChecksTests(SynchronousTestCase):
         result, message, _ = self.found(a=a, b=status(engine={"name": "lmdb"}))["encryption"]
         self.assertEqual((result, message.rpartition(": ")[2]), ("problem", "b"))
 
+    def test_two_histories(self) -> None:
+        """Members with different histories are named with the way out, and not as a closed port."""
+
+        def refusing(*names: str, **more: Any) -> dict[str, Any]:
+            texts = [f"{name} cannot be reached at h:1 (x and y have different histories)" for name in names]
+            return status(unreachable=texts, alarms=["other_history"], **more)
+
+        new = refusing("c", last_index=3, revision=2)
+        found = self.found(a=new, b=new, c=refusing("a", "b", last_index=1700, revision=1625))
+        self.assertEqual([name for name, (result, _, _) in found.items() if result != "ok"], ["histories"])
+        self.assertRegex(found["histories"][1], r"a .* and b \(3 log .* another on c \(1700 log entries, revision 1625")
+        self.assertIn("raftkv recover", found["histories"][2])
+        self.assertEqual({"ports", "alarms"} & set(found), set())
+
+    def test_lost_key_file(self) -> None:
+        """The encryption of a node whose key file is lost does not count as in order."""
+        found = self.found(a=status(encryption={"active": "k1", "in_use": ["k1"]}, alarms=["key_file"]))
+        self.assertIn("raftkv export", found["alarms"][2])
+        self.assertNotIn("encryption", found)
+
     def test_problems(self) -> None:
         """Each problem names the node and has an advice."""
         for check, changed, message, advice in (
@@ -94,7 +114,7 @@ class ClusterChecksTests(SynchronousTestCase):
         """Without a leader, the advice is to start nodes."""
         self.assertEqual(
             self.found({"leader": None, "term": 0})["leader"],
-            ("problem", "there is none, so writes fail", "start nodes until a majority runs"),
+            ("problem", "there is none, so writes fail", f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"),
         )
 
     def test_older_nodes(self) -> None:

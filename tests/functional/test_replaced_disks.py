@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 
+from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
 from tests.functional.test_membership import MembershipTestCase
 
@@ -157,3 +158,35 @@ class FirstStartTests(WipedTestCase):
         self.wait_until(lambda: bool(self.not_ready(node)), "it to wait")
         self.assertEqual(node.stop(), 0)
         self.assertNotIn("Traceback", node.log())
+
+
+class LostMajorityTests(WipedTestCase, CommandTestCase):
+    """Two of three disks are lost."""
+
+    def test_doctor_names_the_way_out(self) -> None:
+        """The empty nodes found another cluster. Both sides raise an alarm, and the advice restores the old data."""
+        *lost, kept = nodes = self.make_cluster()
+        self.assertEqual(kept.set("k", "old").status, 200)
+        self.assert_same_state(nodes)
+        kept.kill()
+        for node in lost:
+            self.wipe(node)
+        for node in lost:
+            node.start()
+        self.wait_ready(*lost)
+        kept.start()
+        for node in nodes:
+            self.wait_until(lambda node=node: "other_history" in (node.status() or {}).get("alarms", ()), "the alarm")
+        for node in (lost[0], kept):
+            report = self.call(f"doctor -a {node.url}", status=1)
+            self.assertRegex(
+                report, r"histories: one is on (n1.* and n2.*on n3|n3.*on n1.* and n2).*\n.*raftkv recover"
+            )
+            self.assertNotIn("open this port", report)
+        for node in lost:
+            self.wipe(node)
+        self.assertEqual(kept.stop(), 0)
+        self.call(f"recover {kept.data_dir} --force-new-cluster --node-id n3 --yes")
+        kept.start()
+        self.wait_ready(kept)
+        self.assertEqual(kept.get("k"), "old")

@@ -18,6 +18,13 @@ CLUSTER_TESTS = ("tests.membership.test_cluster",)
 
 MUTANTS = (
     Mutant(
+        name="mixes-histories",
+        rule="A node with a log refuses members that have founded the cluster again.",
+        reference="B24",
+        edits=(Edit("raftkv/protocols/raft_port/known_peers.py", " and self.has_log()", " and False"),),
+        hints=("tests.seeds.test_lost_majority",),
+    ),
+    Mutant(
         name="wiped-voter-replaced-in-one-step",
         rule="While the name of a wiped voter counts for the old majority, it means the disk that is lost.",
         reference="section 6, B24",

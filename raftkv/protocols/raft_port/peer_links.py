@@ -141,6 +141,7 @@ class OutgoingPeerProtocol(HandshakeProtocol):
         if hello.identity.node_id != self._link.peer:
             self._met_another = True
             raise Refused(f"it is {hello.identity.node_id!r}, not {self._link.peer!r}")
+        self._link.check_history(hello.identity)
         if not self._link.may_receive(hello.identity):
             raise Refused(f"{self._link.peer} has another data directory than the member of this name")
         self._link.check_level(hello.identity)
@@ -175,6 +176,7 @@ class PeerLink:
         self.address = address
         self.endpoint = endpoint
         self.may_receive = links.known_peers.may_receive
+        self.check_history = links.known_peers.check_history
         self.check_level = links.known_peers.check_level
         self._links = links
         self._connection: OutgoingPeerProtocol | None = None

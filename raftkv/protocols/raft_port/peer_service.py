@@ -14,11 +14,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.errors import ProtocolViolation
+from raftkv.errors import OTHER_HISTORY, ProtocolViolation
 from raftkv.interfaces import Identity, IPeerReceiver, IPeerTransport
 from raftkv.protocols.connecting import ListeningPort
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver, pack_lines
-from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
+from raftkv.protocols.handshake import OTHER_CLUSTER, HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.raft_port.known_peers import KnownPeers, PeerLiveness
 from raftkv.protocols.raft_port.outgoing_snapshots import OutgoingSnapshots
 from raftkv.protocols.raft_port.peer_links import PeerLink, PeerLinks, PeerSettings
@@ -80,7 +80,8 @@ class PeerService(Service):
         self._settings = settings
         self._sink = sink
         self._current_term = current_term
-        self._known_peers = KnownPeers(node_id=identity.node_id, learned=learned)
+        self._known_peers = KnownPeers(node_id=identity.node_id, founders=identity.founders, learned=learned)
+        self.check_history = self._known_peers.check_history
         self.check_level = self._known_peers.check_level
         self._warnings = RateLimitedLog(self._log, clock=clock)
         self._receiver: IPeerReceiver | None = None
@@ -194,6 +195,10 @@ class PeerService(Service):
         """Set the source of a configuration that is committed, but not yet in the log of this node."""
         self._known_peers.later = later
 
+    def protect_log(self, has_log: Callable[[], bool]) -> None:
+        """Refuse members of another history once this node has entries."""
+        self._known_peers.has_log = has_log
+
     def require_level(self, level: Callable[[], int]) -> None:
         """Set the source of the feature level in use, which all other nodes must support."""
         self._known_peers.required_level = level
@@ -212,6 +217,11 @@ class PeerService(Service):
                     f"{peer} does not connect to this node at {self._identity.raft_addr} (raft.advertisedAddr)"
                 )
         return found
+
+    def alarms(self) -> list[str]:
+        """Return the active alarms. Both sides see the reason for a refusal, since each dials the other."""
+        is_split = any(OTHER_HISTORY in text or OTHER_CLUSTER in text for text in self.problems().values())
+        return ["other_history"] if is_split else []
 
     def connected_peers(self) -> frozenset[str]:
         """Return the members to which messages can be sent."""
@@ -379,6 +389,7 @@ class IncomingPeerProtocol(HandshakeProtocol):
         if hello.purpose is Purpose.SNAPSHOT and self._service.is_installing():
             raise Refused("another snapshot is being installed")
         if hello.purpose is not Purpose.PROBE:
+            self._service.check_history(hello.identity)
             self._service.check_level(hello.identity)
 
     def accepts_other_cluster(self, hello: Hello) -> bool:
