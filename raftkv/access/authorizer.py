@@ -26,7 +26,7 @@ from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, LoginAttempt, Passw
 from raftkv.config import NodeConfig
 from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, IKeyValue, INode, Result
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.transport.connection_facts import ConnectionFacts
 
 #: What a route or call requires. ``public``: nothing. ``login``: any user, or ``anonymous`` if it has a role.
@@ -228,13 +228,19 @@ class Authorizer(Service):
     def _needs_barrier(self, request: _Admission) -> bool:
         """Return whether a request that this node's accounts allow has to wait for those of the leader."""
         if request.right == "keys":  # has its own barrier, but its credentials must not be ignored by mistake
-            if self.has_users or (request.credentials == NO_CREDENTIALS and not request.peer.user_names):
+            if not self._ignores_credentials(request):
                 return False
             age_seconds = self._local.key_value.staleness()
             return age_seconds is None or age_seconds > _NO_USERS_SECONDS
         if request.right in ("login", "monitor"):
             return self.has_users or self._local.are_loading
         return not (request.is_local and self._local.are_absent)
+
+    def _ignores_credentials(self, request: _Admission) -> bool:
+        """Return whether a client counts as ``anonymous`` although it has credentials or a certificate."""
+        if not self.has_users:
+            return request.credentials != NO_CREDENTIALS or bool(request.peer.user_names)
+        return bool(request.peer.user_names) and self._rights_of(request).caller.user == ANONYMOUS_USER
 
     def _wait(self, request: _Admission) -> None:
         def confirmed(error: RaftKVError | None) -> None:

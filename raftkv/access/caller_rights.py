@@ -15,6 +15,7 @@ from raftkv.errors import (
     RaftKVError,
     TlsRequired,
     Unauthenticated,
+    brief,
 )
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.accounts import Accounts
@@ -105,6 +106,9 @@ class CallerRights:
         """Return why the client lacks a :data:`~raftkv.access.authorizer.RouteRight`; ``None`` if it has it."""
         permissions = self.permissions()
         if permissions is None:
+            if self._proof.how == "certificate" and self.user is None:
+                names = brief(", ".join(self._peer.user_names))
+                return Unauthenticated(f"expected a certificate that names exactly one user, got one for {names}")
             return (tls_refusal(self._local, self._peer) if self._lacks_tls else None) or Unauthenticated()
         if right in ("login", "keys"):
             return None if permissions.roles or self.caller.user != ANONYMOUS_USER else Unauthenticated()

@@ -86,7 +86,10 @@ def principal_of(accounts: Accounts, peer: ConnectionFacts, proof: Proof) -> Pri
             for name in peer.user_names
         )
         numbers = {user.number for user in named if user is not None}
-        return Principal(numbers.pop()) if len(numbers) == 1 else None  # the order of the names must not decide
+        if len(numbers) == 1:  # the order of the names must not decide
+            return Principal(numbers.pop())
+        # The client has worked before there were users, and would work without its certificate.
+        return Principal(ANONYMOUS_USER) if accounts.is_open else None
     if proof.how == "password":
         user = accounts.user(proof.user)
         if user is None or not proof.password_hash or user.password_hash != proof.password_hash:
