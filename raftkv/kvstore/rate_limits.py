@@ -32,3 +32,9 @@ class RateLimits:
             taken[kind, limited.name] = (left - 1, now_seconds)
         self._buckets.update(taken)
         return None
+
+    def give_back(self, user: User | None, namespace: Namespace | None) -> None:
+        """Undo a successful :meth:`take`."""
+        for kind, limited in (("user", user), ("namespace", namespace)):
+            if limited is not None and (bucket := self._buckets.get((kind, limited.name))):
+                self._buckets[kind, limited.name] = (bucket[0] + 1, bucket[1])

@@ -43,6 +43,12 @@ MUTANTS = (
         RULES,
     ),
     _mutant(
+        "split-batch-counted-twice",
+        "A write that is repeated alone counts once against a rate.",
+        Edit(PROPOSALS, "self._authorization.uncount(write)", "pass"),
+        RULES,
+    ),
+    _mutant(
         "worker-batch-refused-for-all",
         "Each write of a worker's batch has its own outcome.",
         Edit(

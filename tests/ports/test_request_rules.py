@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from base64 import b64encode
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -73,6 +74,13 @@ CASES = {
     ),
     "rate_of_user": Case(put("app/b"), OVERLOADED, account=USER_RATE, admits_one=True),
     "rate_of_namespace": Case(put("app/b"), OVERLOADED, account=NAMESPACE_RATE, admits_one=True),
+    "leases_within_rate": Case(
+        put_with_ttl("app/b"),
+        OVERLOADED,
+        leader_limits={"max_leases": 1},
+        before=grant(),
+        account=(USER_RATE[0], {"requests_per_second": 2}),
+    ),
     "rate_of_reads": Case(get("app/b"), OVERLOADED, get("app/a"), account=USER_RATE, admits_one=True),
     # rights
     "right_to_write": Case(put("other"), MISSING_RIGHT),
@@ -206,6 +214,21 @@ class BatchTests(PathsTestCase):
         path = next(each for each in self.paths() if each.module == "rpc_connection")
         self.assertEqual(path.outcomes(HARMLESS, renewal, renewal, HARMLESS), [OK] * 4)
         self.assertEqual([count for count, _ in writes], [1, 2, 1])
+
+
+class CleanupTests(PathsTestCase):
+    """The rules for clients do not hold up what the node does after them."""
+
+    size = 1
+
+    def test_refused_contender(self):
+        """A contender of etcd's lock that has lost its rights leaves the queue, and does not become the holder."""
+        self.expect(200, "PUT /v1/kv/app/lock/holder", self.header, body=b"")
+        waiting = self.begin("POST /v3/lock/lock", self.header, body={"name": b64encode(b"app/lock").decode()})
+        self.wait(lambda: self.control("GET /v1/kv?prefix=app/lock/")["count"] == 2)
+        self.revoke("ann")
+        self.assertEqual(self.finish(waiting).status, 403)
+        self.assertEqual(self.control("GET /v1/kv?prefix=app/lock/")["count"], 1)
 
 
 class ReadRateTests(PathsTestCase):

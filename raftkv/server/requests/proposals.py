@@ -372,7 +372,7 @@ class Proposals:
             if refusal is None:
                 supported.append(write)
             else:
-                self._finish([write], refusal)
+                self._refuse(write, refusal)
         return supported
 
     def _batches(self, writes: list[PendingWrite], max_commands: int) -> Iterable[list[PendingWrite]]:
@@ -443,12 +443,16 @@ class Proposals:
 
     def _admit(self, write: PendingWrite, *, lacks_room: bool) -> bool:
         if lacks_room and needs_room(write.proposed):
-            self._finish([write], DiskFull())
+            self._refuse(write, DiskFull())
             return False
         shortage = self._exceeded_limit(write)
         if shortage:
-            self._finish([write], LimitReached(f"cannot create another {shortage}"))
+            self._refuse(write, LimitReached(f"cannot create another {shortage}"))
         return not shortage
+
+    def _refuse(self, write: PendingWrite, error: RaftKVError) -> None:
+        self._authorization.uncount(write)
+        self._answer(write, error)
 
     @property
     def _is_at_limit(self) -> bool:

@@ -111,6 +111,13 @@ class WriteAuthorization:
                 is_settled = not self.changes_rights(write)
         return decisions
 
+    def uncount(self, write: PendingWrite) -> None:
+        """Let a refused batch not count against any rate: its sender repeats each command alone, which counts."""
+        if len(write.commands) > 1:
+            for user, namespace in write.counted:
+                self._rates.give_back(user, namespace)
+        write.counted = ()
+
     def changes_rights(self, write: PendingWrite) -> bool:
         """Return whether other writes must wait until this one is applied."""
         if write.feature_level >= ACCOUNTS_LEVEL > self._store().feature_level:
@@ -138,6 +145,7 @@ class WriteAuthorization:
         proposed: list[Command] = []
         authors: list[tuple[Author, int]] = []
         exceptions: dict[int, Result | Namespace] = {}
+        counted: list[tuple[User | None, Namespace]] = []
         is_mixed = bool(write.feature_level) and _is_mixed(write)
         has_accounts, place = store.feature_level >= ACCOUNTS_LEVEL, 0
         for caller, count in write.callers:
@@ -155,6 +163,8 @@ class WriteAuthorization:
                         exceptions[place] = namespace
                 if has_rate and refusal is None:
                     refusal = self._count(known, command)
+                    if refusal is None and command[0] not in ACCOUNT_CODES:
+                        counted.append((known.user, namespace))
                 if refusal is None:
                     proposed.append(stored_command(namespace, caller[0], command) if has_accounts else command)
                 else:
@@ -162,7 +172,7 @@ class WriteAuthorization:
                 place += 1
             if len(proposed) > before:
                 authors.append((author, len(proposed) - before))
-        write.proposed, write.authors = proposed, authors
+        write.proposed, write.authors, write.counted = proposed, authors, counted
         write.client_results = partial(_client_results, write.commands, exceptions) if exceptions else None
 
     def _count(self, known: _KnownCaller, command: Command) -> Result | None:

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
+from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
 from raftkv.kvstore.command_table import ACCOUNT_CODES, ROWS
 from raftkv.kvstore.commands import (
@@ -25,6 +26,7 @@ from raftkv.kvstore.commands import (
     innermost,
 )
 from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.namespaces import Namespace
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 
 _Sender = TypeVar("_Sender")
@@ -53,6 +55,7 @@ class PendingWrite:
     :ivar authors: of these; empty below feature level 2.
     :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
+    :ivar counted: for each command, whose rates it has counted against.
     """
 
     commands: Sequence[Command]
@@ -67,6 +70,7 @@ class PendingWrite:
     authors: AuthorRuns = ()
     client_results: Callable[[Sequence[Result]], Sequence[Result]] | None = None
     has_passed_barrier: bool = False
+    counted: Sequence[tuple[User | None, Namespace]] = ()
 
 
 def batches(writes: Sequence[PendingWrite], *, max_bytes: int, max_commands: int) -> Iterator[list[PendingWrite]]:
