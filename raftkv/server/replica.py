@@ -589,10 +589,5 @@ class Replica(Service):
             "proposed_commands": self._parts.proposals.proposed_commands,
             "forwarded_commands": self._parts.proposals.forwarded_commands,
             "pending_commands": self._parts.proposals.pending_commands,
-            "watchers": len(self._parts.watches),
-            "watches_begun": self._parts.watches.begun,
-            "watches_compacted": self._parts.watches.compacted_watches,
-            "watches_overflowed": self._parts.watches.overflowed,
-            "watch_events": self._parts.watches.sent_events,
             **{name: value for part in self._parts.with_counters for name, value in part.counters().items()},
         }

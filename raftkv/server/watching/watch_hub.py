@@ -87,6 +87,16 @@ class Watches:
         self._timers = WatchTimers(clock=clock, look=self._look)
         self._refused: type[RaftKVError] | None = None
 
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {
+            "watchers": len(self),
+            "watches_begun": self.begun,
+            "watches_compacted": self.compacted_watches,
+            "watches_overflowed": self.overflowed,
+            "watch_events": self.sent_events,
+        }
+
     def __len__(self) -> int:
         return len(self._open)
 
