@@ -10,19 +10,21 @@ from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.callers import NODE, Caller
 from raftkv.kvstore.commands import OK, SET_USER, put
 from raftkv.protocols.handshake import Purpose
-from tests.protocols import test_rpc
+from tests.protocols.rpc_test_case import RpcTestCase
+from tests.protocols.support import identity
 
 APP = Caller(7, "0123", "192.0.2.1", "team")
 
 
-class CallerTestCase(test_rpc.RpcTestCase):
+class CallerTestCase(RpcTestCase):
     """A server that announces a feature level, and records the callers of each write."""
 
     level = 2
 
+    def identity(self, name: str) -> Any:
+        return replace(identity(name), feature_level=self.level)
+
     def setUp(self) -> None:
-        identity = test_rpc.identity
-        self.patch(test_rpc, "identity", lambda name: replace(identity(name), feature_level=self.level))
         super().setUp()
         self.arrived: list[Any] = []
         self.patch(self.key_value, "write", self._write)

@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from raftkv import errors
-from raftkv.access.authorizer import Authorizer
-from raftkv.config import Limits, NodeConfig
 from raftkv.descriptors import ConnectionQuota
 from raftkv.errors import RaftKVError
-from raftkv.interfaces import Command, IForwarder, IKeyValue
-from raftkv.kvstore import Store
+from raftkv.interfaces import IForwarder, IKeyValue
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import (
     compare,
@@ -38,7 +31,7 @@ from raftkv.protocols.framing import MIB, FrameLimits, make_unpacker, pack
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_calls import MAX_ARGUMENT_BYTES
-from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol, StaleRecords
+from raftkv.protocols.rpc_port.rpc_client import StaleRecords
 from raftkv.protocols.rpc_port.rpc_errors import RemoteError, decode_error, encode_error
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings, frame_limits
@@ -53,157 +46,10 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     WRITE,
     pack_results,
 )
-from raftkv.protocols.rpc_port.rpc_service import RpcService
-from tests.web.fakes import FakeNode, WithoutAccounts
+from tests.protocols.peer_test_case import RawDialer
+from tests.protocols.rpc_test_case import SETTINGS, TIMEOUT, RpcTestCase
 
-from .support import Lines, Network, identity, warnings
-from .test_peer import RawDialer
-
-SETTINGS = RpcSettings(
-    rules=CommandRules(CommandLimits(max_key_bytes=16, max_value_bytes=5000), max_client_id_bytes=8),
-    limits=Limits(max_connections=5),
-    max_outstanding=100,
-    max_group_bytes=10_000,
-    max_answer_bytes=20_000,
-)
-TIMEOUT = 5.0
-
-
-@implementer(IKeyValue)
-class FakeKeyValue(WithoutAccounts):
-    """Records the calls, and responds when the test says so."""
-
-    def __init__(self) -> None:
-        self.writes: list[tuple[list[Command], Any, bool]] = []
-        self.barriers: list[tuple[str, Any]] = []
-        self.bounds: list[float | None] = []
-        self.records: dict[bytes, Any] = {}
-        self.accounts = Store().accounts
-        self.age: float | None = None
-        self.endings: list[Callable[[], None]] | None = None  # while a turn is under way
-
-    def at_turn_end(self, call: Callable[[], None]) -> bool:
-        if self.endings is not None:
-            self.endings.append(call)
-        return self.endings is not None
-
-    def write(self, commands: Sequence[Command], done: Any, *, forwarded: bool = False, **callers: Any) -> None:
-        self.writes.append((list(commands), done, forwarded))
-
-    def barrier(self, consistency: str, done: Any, *, max_stale_seconds: float | None = None) -> None:
-        self.barriers.append((consistency, done))
-        self.bounds.append(max_stale_seconds)
-
-    def staleness(self) -> float | None:
-        return self.age
-
-    def get(self, key: bytes) -> Any:
-        return self.records.get(key)
-
-    def acquire(self, command: Command, done: Any, **caller: Any) -> Any:
-        raise NotImplementedError("nobody takes locks here")
-
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> Any:
-        return iter(())
-
-    def revision(self) -> int:
-        return 0
-
-    def state(self) -> Any:
-        return SimpleNamespace(get=lambda key, revision=0: self.get(key), accounts=self.accounts, feature_level=0)
-
-    def watch(self, request: Any, receiver: Any) -> Any:
-        raise NotImplementedError
-
-    def commit(self, error: RaftKVError | None = None) -> None:
-        """Respond to every write, with its key as the result or with an error."""
-        writes, self.writes = self.writes, []
-        for commands, done, _ in writes:
-            done(error or [(0, command[2] if command[0] != 3 else command[4][2]) for command in commands])
-
-    def confirm(self, error: RaftKVError | None = None) -> None:
-        """Let every barrier pass, or fail it."""
-        barriers, self.barriers = self.barriers, []
-        for _, done in barriers:
-            done(error)
-
-
-class RpcTestCase(SynchronousTestCase):
-    """A server and its clients in a memory network."""
-
-    settings = SETTINGS
-
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.network = Network(self.clock)
-        self.key_value = self.make_key_value()
-        self.calls: dict[str, Any] = {}
-        limits = Limits(max_transaction_scan_keys=self.settings.rules.limits.max_transaction_scan_keys)
-        config = NodeConfig(node_id="a", data_dir="-", limits=limits)
-        self.service = RpcService(
-            identity=identity("a"),
-            endpoint=self.network.server("a:rpc"),
-            clock=self.clock,
-            authorizer=Authorizer(
-                self.key_value, FakeNode(), clock=self.clock, wall_seconds=self.clock.seconds, config=config
-            ),
-            calls=self.calls,
-            settings=self.settings,
-        )
-        self.lines = Lines()
-        self.service._warnings._log = self.lines.logger
-        self.service.startService()
-        self.forwarder = RpcForwarder(
-            identity=identity("f"), connect=self.network.client, clock=self.clock, request_timeout_seconds=TIMEOUT
-        )
-        self.addCleanup(self.stop_all)
-
-    def make_key_value(self) -> FakeKeyValue:
-        """Return the store of the server."""
-        return FakeKeyValue()
-
-    def stop_all(self) -> None:
-        """Stop everything, and check that no connection and no timer is left."""
-        stopped = [self.forwarder.stop()]
-        if self.service.running:
-            stopped.append(self.service.stopService())
-        self.network.flush()
-        self.network.advance(10, step=1)
-        for each in stopped:
-            self.successResultOf(each)
-        self.assertEqual(self.clock.getDelayedCalls(), [])
-
-    def client(self, purpose: Purpose = Purpose.CLIENT) -> RpcClientProtocol:
-        """Return a connection after the handshake."""
-        connections: list[RpcClientProtocol] = []
-        connection = RpcClientProtocol(
-            identity=client_identity() if purpose is Purpose.CLIENT else identity("b"),
-            purpose=purpose,
-            ready=connections.append,
-            clock=self.clock,
-            warnings=warnings(self.clock)[1],
-            request_timeout_seconds=TIMEOUT,
-        )
-        self.connect(connection)
-        self.assertEqual(connections, [connection])
-        return connection
-
-    def connect(self, protocol: Any) -> None:
-        """Dial the server."""
-        self.network.client("a:rpc").connect(type("F", (), {"buildProtocol": lambda _, address: protocol})())
-        self.network.flush()
-
-    def raw(self, *messages: Any, purpose: Purpose = Purpose.CLIENT) -> RawDialer:
-        """Send a hello and then any messages."""
-        who = client_identity() if purpose is Purpose.CLIENT else identity("b")
-        dialer = RawDialer(self.clock, encode_hello(Hello(identity=who, purpose=purpose)), *messages)
-        self.connect(dialer)
-        return dialer
-
-    def server_connection(self) -> Any:
-        """Return the server's side of the only connection."""
-        (connection,) = self.service._port.connections
-        return connection
+from .support import Lines, identity
 
 
 class RequestTests(RpcTestCase):
@@ -400,7 +246,7 @@ class RequestTests(RpcTestCase):
 
     def test_get(self) -> None:
         """All GETs with the same consistency share a barrier."""
-        self.key_value.records[b"a"] = (b"v", 1, 2, 3, 0)
+        self.key_value.apply(put(b"a", b"v"))
         done: list[Any] = []
         client = self.client()
         client.get([b"a"], "linearizable", done.append)
@@ -411,7 +257,7 @@ class RequestTests(RpcTestCase):
         self.assertEqual([name for name, _ in self.key_value.barriers], ["linearizable", "stale", "lease"])
         self.key_value.confirm()
         self.network.flush()
-        record = (b"v", 1, 2, 3, 0)
+        record = (b"v", 1, 1, 1, 0)
         self.assertEqual(done, [(record,), (None, record), (None,), (None,)])
 
     def test_get_within_a_bound(self) -> None:
@@ -719,7 +565,7 @@ class LimitTests(RpcTestCase):
 
     def test_client_that_does_not_read(self) -> None:
         """B70: while a client does not read, its requests are not read, and its large responses are not created."""
-        self.key_value.records[b"a"] = (b"v" * 5000, 1, 2, 3, 0)
+        self.key_value.apply(put(b"a", b"v" * 5000))
         client = self.client()
         done: list[Any] = []
         for _ in range(90):
@@ -740,7 +586,7 @@ class LimitTests(RpcTestCase):
     def test_state_that_was_given_up_meanwhile(self) -> None:
         """A read that is deferred because the client does not read is refused if the state was discarded after its
         barrier."""
-        self.key_value.records[b"a"] = (b"v", 1, 2, 3, 0)
+        self.key_value.apply(put(b"a", b"v"))
         client = self.client()
         done: list[Any] = []
         client.get([b"a", b"b"], "linearizable", done.append)
@@ -760,7 +606,7 @@ class LimitTests(RpcTestCase):
 
     def test_large_answers(self) -> None:
         """A GET whose values exceed the limit of a response is refused."""
-        self.key_value.records[b"a"] = (b"v" * 5000, 1, 2, 3, 0)
+        self.key_value.apply(put(b"a", b"v" * 5000))
         done: list[Any] = []
         self.client().get([b"a"] * 5, "stale", done.append)
         self.network.flush()

@@ -7,7 +7,7 @@ from typing import Any
 from raftkv import errors
 from raftkv.kvstore import Store
 from raftkv.kvstore.command_checks import CommandLimits
-from raftkv.kvstore.commands import EQUAL, TARGET_VERSION, compare, get, grant, in_session, pack_batch, put, transaction
+from raftkv.kvstore.commands import EQUAL, TARGET_VERSION, compare, get, grant, in_session, put, transaction
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import MIB, FrameLimits
 from raftkv.protocols.rpc_port.command_rules import CommandRules
@@ -15,35 +15,7 @@ from raftkv.protocols.rpc_port.rpc_calls import MAX_RANGE_ANSWER_BYTES
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, MAX_STALE_MS
 from raftkv.reading.range_reads import STEP_RECORDS
-
-from .test_rpc import FakeKeyValue, RpcTestCase
-
-
-class StoreKeyValue(FakeKeyValue):
-    """A store to read; writes wait for the test as ever.
-
-    :ivar holds: whether barriers wait for :meth:`confirm`.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.store = Store()
-        self.holds = False
-
-    def apply(self, *commands: Any) -> None:
-        """Apply commands."""
-        self.store.apply(self.store.applied_index + 1, pack_batch(0, 0, commands))
-
-    def state(self) -> Store:
-        return self.store
-
-    def revision(self) -> int:
-        return self.store.revision
-
-    def barrier(self, consistency: str, done: Any, *, max_stale_seconds: float | None = None) -> None:
-        super().barrier(consistency, done, max_stale_seconds=max_stale_seconds)
-        if not self.holds:
-            self.confirm()
+from tests.protocols.rpc_test_case import RpcTestCase
 
 
 class CallTestCase(RpcTestCase):
@@ -51,12 +23,9 @@ class CallTestCase(RpcTestCase):
 
     settings = RpcSettings(max_group_bytes=10_000, max_reads=2)
 
-    def make_key_value(self) -> StoreKeyValue:
-        self.store_behind = StoreKeyValue()
-        return self.store_behind
-
     def setUp(self) -> None:
         super().setUp()
+        self.key_value.holds = False
         self.asker = self.client()
         self.done: list[Any] = []
 
@@ -74,7 +43,7 @@ class CallTestCase(RpcTestCase):
 
     def fill(self, count: int, value: bytes = b"v") -> None:
         """Set this many keys."""
-        self.store_behind.apply(*[put(b"k%05d" % number, value) for number in range(count)])
+        self.key_value.apply(*[put(b"k%05d" % number, value) for number in range(count)])
 
 
 class ReadTests(CallTestCase):
@@ -105,12 +74,12 @@ class ReadTests(CallTestCase):
     def test_consistency(self) -> None:
         """Every read waits for the barrier of its consistency, and fails with it."""
         self.fill(1)
-        self.store_behind.apply(grant(9000))
-        self.store_behind.holds = True
+        self.key_value.apply(grant(9000))
+        self.key_value.holds = True
         calls: dict[str, dict[str, Any]] = {
             "record": {"key": b"k00000", "revision": 1},
             "range": {},
-            "lease": {"lease": self.store_behind.store.last_number},
+            "lease": {"lease": self.key_value.store.last_number},
             "leases": {},
         }
         for name, arguments in calls.items():
@@ -119,9 +88,9 @@ class ReadTests(CallTestCase):
                 self.done.clear()
                 for error in (None, errors.NoLeader()):
                     self.begin(name, **arguments, consistency=number, **bound)
-                    ((asked, _),) = self.store_behind.barriers
-                    self.assertEqual((asked, self.store_behind.bounds[-1]), (consistency, 1.5 if bound else None))
-                    self.store_behind.confirm(error)
+                    ((asked, _),) = self.key_value.barriers
+                    self.assertEqual((asked, self.key_value.bounds[-1]), (consistency, 1.5 if bound else None))
+                    self.key_value.confirm(error)
                     self.network.flush()
                 good, bad = self.done
                 self.assertIsInstance(good, dict)
@@ -160,7 +129,7 @@ class ReadTests(CallTestCase):
         for name, arguments in wrong:
             with self.subTest(f"{name} {str(arguments)[:40]}"):
                 self.assertIsInstance(self.ask(name, **arguments), errors.BadRequest | errors.TooLarge)
-        self.assertEqual(self.store_behind.bounds, [])
+        self.assertEqual(self.key_value.bounds, [])
         self.fill(2)
         token = self.ask("range", limit=1)["continue"]
         for other in ({"prefix": b"k"}, {"reverse": True}, {"revision": 1}, {"count_only": True}):
@@ -171,32 +140,32 @@ class ReadTests(CallTestCase):
         read fails."""
         self.fill(3)
         token = self.ask("range", limit=1)["continue"]
-        self.store_behind.store = Store()
-        self.store_behind.barriers.clear()
-        self.store_behind.holds = True
+        self.key_value.store = Store()
+        self.key_value.barriers.clear()
+        self.key_value.holds = True
         self.begin("range", **{"continue": token, "consistency": 2})
-        self.store_behind.confirm()
-        ((consistency, _),) = self.store_behind.barriers
+        self.key_value.confirm()
+        ((consistency, _),) = self.key_value.barriers
         self.assertEqual(consistency, "lease")
-        self.store_behind.confirm()
+        self.key_value.confirm()
         self.network.flush()
         self.assertIsInstance(self.done[-1], errors.FutureRevision)
 
     def test_removed_meanwhile(self) -> None:
         """A range fails if its node may no longer be read between two steps."""
         self.fill(STEP_RECORDS + 1)
-        self.store_behind.holds = True
+        self.key_value.holds = True
         self.begin("range")
-        self.store_behind.confirm()
+        self.key_value.confirm()
         self.network.flush()
-        self.store_behind.confirm(errors.Removed())
+        self.key_value.confirm(errors.Removed())
         self.network.flush()
         (error,) = self.done
         self.assertIsInstance(error, errors.Removed)
 
     def test_bug(self) -> None:
         """A bug in a read is logged, and returned without details as not applied."""
-        self.patch(self.store_behind, "state", lambda: 1 // 0)
+        self.patch(self.key_value, "state", lambda: 1 // 0)
         error = self.ask("leases")
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
         self.assertEqual((error.remote_code, error.outcome), ("internal", "not_applied"))
@@ -207,12 +176,12 @@ class RoomTests(CallTestCase):
 
     def test_under_way(self) -> None:
         """Only some reads of one connection run at the same time, and the next starts when one has ended."""
-        self.store_behind.holds = True
+        self.key_value.holds = True
         for _ in range(5):
             self.begin("leases")
         for left in (5, 3, 1):
-            self.assertEqual(len(self.store_behind.barriers), min(left, 2))
-            self.store_behind.confirm()
+            self.assertEqual(len(self.key_value.barriers), min(left, 2))
+            self.key_value.confirm()
             self.network.flush()
         self.assertEqual(len(self.done), 5)
 
@@ -224,31 +193,31 @@ class RoomTests(CallTestCase):
         for _ in range(3):
             self.asker.call("range", {}, self.done.append)
         server.handle_message((CALL, 100, "range", {}))
-        self.assertEqual((self.store_behind.bounds, self.done), ([], []))
+        self.assertEqual((self.key_value.bounds, self.done), ([], []))
         server.resumeProducing()
         self.network.flush()
-        self.assertEqual(len(self.store_behind.bounds), 4)
+        self.assertEqual(len(self.key_value.bounds), 4)
         self.assertEqual(len(self.done), 3)
 
     def test_many_that_wait(self) -> None:
         """The server stops reading from a connection with too many queued reads, until half of them have started."""
         server = self.server_connection()
-        self.store_behind.holds = True
+        self.key_value.holds = True
         for _ in range(self.settings.max_reads + self.settings.max_waiting_reads):
             self.asker.call("leases", {}, self.done.append)
         self.network.flush()
         self.assertTrue(server.reading_paused)
         for _ in range(self.settings.max_waiting_reads // self.settings.max_reads // 2 + 1):
-            self.store_behind.confirm()
+            self.key_value.confirm()
         self.assertFalse(server.reading_paused)
-        while self.store_behind.barriers:
-            self.store_behind.confirm()
+        while self.key_value.barriers:
+            self.key_value.confirm()
         self.network.flush()
         self.assertEqual(len(self.done), self.settings.max_reads + self.settings.max_waiting_reads)
 
     def test_heavy_arguments(self) -> None:
         """Arguments that are too large are refused before the read is queued."""
-        self.store_behind.holds = True
+        self.key_value.holds = True
         for _ in range(5):
             self.begin("leases")
         for arguments, kind in (
@@ -258,8 +227,8 @@ class RoomTests(CallTestCase):
             ({"prefix": {"a": 1}}, errors.BadRequest),
         ):
             self.assertIsInstance(self.ask("range", **arguments), kind)
-        while self.store_behind.barriers:
-            self.store_behind.confirm()
+        while self.key_value.barriers:
+            self.key_value.confirm()
 
     def test_thousands_at_once(self) -> None:
         """Thousands of queued reads start one after the other, without recursion."""
@@ -267,22 +236,22 @@ class RoomTests(CallTestCase):
         server.pauseProducing()
         for number in range(3000):
             server.handle_message((CALL, number, "leases", {}))
-        self.assertEqual((server._outstanding, self.store_behind.bounds), (3000, []))
+        self.assertEqual((server._outstanding, self.key_value.bounds), (3000, []))
         server.resumeProducing()
-        self.assertEqual((server._outstanding, len(self.store_behind.bounds)), (0, 3000))
+        self.assertEqual((server._outstanding, len(self.key_value.bounds)), (0, 3000))
         server.abort()
 
     def test_client_gone(self) -> None:
         """B65: if the client disconnects, its running reads are cancelled and its queued ones do not start."""
         self.fill(STEP_RECORDS + 1)
-        self.store_behind.holds = True
+        self.key_value.holds = True
         for _ in range(4):
             self.begin("range")
-        self.assertEqual(len(self.store_behind.barriers), 2)
+        self.assertEqual(len(self.key_value.barriers), 2)
         self.network.cut("a:rpc")
-        self.store_behind.confirm()
+        self.key_value.confirm()
         self.network.flush()
-        self.assertEqual(self.store_behind.barriers, [])
+        self.assertEqual(self.key_value.barriers, [])
         self.assertEqual([type(answer) for answer in self.done], [Unreachable] * 4)
 
     def test_results_wait(self) -> None:
@@ -293,7 +262,7 @@ class RoomTests(CallTestCase):
         self.network.flush()
         server = self.server_connection()
         server.pauseProducing()
-        ((commands, answer, _),) = self.store_behind.writes
+        ((commands, answer, _),) = self.key_value.writes
         result = (0, 1, True, ((5, (b"v" * 5000, 1, 1, 1, 0)),))
         answer([result] * len(commands))
         self.network.flush()
@@ -308,7 +277,7 @@ class RoomTests(CallTestCase):
         reading = in_session(b"c", 0, transaction([], [get(b"k")]))
         self.asker.write([reading], self.done.append)
         self.network.flush()
-        ((_, answer, _),) = self.store_behind.writes
+        ((_, answer, _),) = self.key_value.writes
         answer([(0, 1, True, ((5, (b"v" * 9 * MIB, 1, 1, 1, 0)),))])
         self.network.flush()
         (error,) = self.done

@@ -15,8 +15,7 @@ from raftkv.protocols.handshake import Purpose
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, ERROR, GET, RESULT, WRITE
 from tests.protocols.peer_test_case import RawDialer
-
-from .test_rpc import RpcTestCase
+from tests.protocols.rpc_test_case import RpcTestCase
 
 
 class LimitsTestCase(RpcTestCase):

@@ -13,8 +13,7 @@ from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import REFUSAL, Hello, Purpose, client_identity, encode_hello
 from raftkv.wrongport import SeldomLog, recognise, refusal
 from tests.protocols.peer_test_case import PeerTestCase, members
-
-from .test_rpc import RpcTestCase
+from tests.protocols.rpc_test_case import RpcTestCase
 
 CLIENT_HELLO = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500)
 
