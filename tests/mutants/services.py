@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
+BOOTSTRAP = "raftkv/server/bootstrap.py"
 DRIVER = "raftkv/server/driver.py"
 FORWARDING = "raftkv/protocols/rpc_port/rpc_forwarder.py"
 HELLO = "raftkv/protocols/handshake.py"
@@ -19,6 +20,20 @@ RPC_CLIENT = "raftkv/protocols/rpc_port/rpc_client.py"
 PROPOSAL_TESTS = ("tests.server.test_proposals",)
 
 MUTANTS = (
+    Mutant(
+        name="node-starts-beside-its-repair",
+        rule="The services of a node start after those of its previous state have stopped.",
+        reference="our design",
+        edits=(Edit(BOOTSTRAP, "stopped.addCallback(lambda _: self._try(self.run_node))", "self._try(self.run_node)"),),
+        hints=("tests.server.test_ordered_services",),
+    ),
+    Mutant(
+        name="node-starts-in-a-stopped-process",
+        rule="A process that is stopping does not enter the next state of its start.",
+        reference="our design",
+        edits=(Edit(BOOTSTRAP, "if not self._services.running:", "if False:"),),
+        hints=("tests.server.test_ordered_services",),
+    ),
     Mutant(
         name="acknowledged-when-proposed",
         rule="A write is answered once its entry has been applied, not when it is proposed.",

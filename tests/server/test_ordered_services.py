@@ -149,7 +149,8 @@ class RepairStateTests(SynchronousTestCase):
         self.assertEqual((self.events[2:], self.errors), (["start node"], []))
 
     def test_stopped_between_the_states(self) -> None:
-        """A process that stops while its repair ends does not start the node."""
+        """A process that stops while its repair ends does not assemble the node."""
+        self.problem = OSError("the data directory is not locked any more")
         self.repaired()
         self.clock.advance(0)
         self.services.stopService()
