@@ -9,10 +9,10 @@ from base64 import b64encode
 from typing import Any
 
 from tests.functional import test_released
+from tests.functional.engine_nodes import EngineNodesTestCase, damage_tables
 from tests.functional.load import Load
 from tests.functional.processes import Node, free_port, sleep
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.functional.test_engines import EngineNodesTestCase, damage_tables
 from tests.released.programs import FIRST_RELEASE, released_program
 
 OFTEN: dict[str, Any] = {"snapshotInterval": 0.3, "snapshotThreshold": 4096, "logSegmentBytes": 65536}

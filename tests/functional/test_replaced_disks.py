@@ -6,8 +6,8 @@ import shutil
 import time
 
 from tests.functional.commands import CommandTestCase
+from tests.functional.membership_test_case import MembershipTestCase
 from tests.functional.processes import Node, free_port
-from tests.functional.test_membership import MembershipTestCase
 
 
 class WipedTestCase(MembershipTestCase):

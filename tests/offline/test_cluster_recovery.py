@@ -14,7 +14,7 @@ from raftkv.raft.messages import HardState
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from tests.offline.survivor_test_case import PEERS, SETTINGS, SurvivorTestCase, recover
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 
 class RecoveryTests(SurvivorTestCase):

@@ -16,7 +16,7 @@ from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, rebuild_st
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 INTERVAL_SECONDS = 2.0
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from raftkv.errors import Fenced, NoLeader, Overloaded, ShuttingDown
 from raftkv.kvstore.commands import put
 from raftkv.server.snapshots.snapshot_backups import MAX_OPEN_BACKUPS, NoBackups
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 
 class BackupsTestCase(ReplicaTestCase):

@@ -17,7 +17,7 @@ from raftkv.protocols.handshake import client_identity
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.unavailable_node import UnavailableNode
 from tests.offline.survivor_test_case import PEERS, SETTINGS, SurvivorTestCase, recover
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 OTHER_PEERS = {**PEERS, "n4": "n4:8082"}
 

@@ -16,7 +16,7 @@ from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
 from tests.engine.engine_test_case import EngineTestCase
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 
 class PaceTestCase(EngineTestCase):

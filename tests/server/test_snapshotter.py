@@ -15,7 +15,7 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots import snapshotter
 from raftkv.snapshot.snapshot_file import SnapshotInfo
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 
 class CompactionTests(ReplicaTestCase):

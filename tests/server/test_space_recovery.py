@@ -7,7 +7,7 @@ import errno
 
 from raftkv.kvstore.commands import put
 from raftkv.raft.disk_condition import LogRoom, Room
-from tests.server.test_replica import ReplicaTestCase
+from tests.server.replica_test_case import ReplicaTestCase
 
 
 class ReliefTests(ReplicaTestCase):

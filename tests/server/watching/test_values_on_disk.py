@@ -11,7 +11,7 @@ from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
 from raftkv.watches import WatchRequest
 from tests.engine.engine_stores import Commits
-from tests.server.watching.test_watch_hub import WatchTestCase
+from tests.server.watching.watch_test_case import WatchTestCase
 
 KEYS = [b"%02d" % number for number in range(40)]
 

@@ -4,38 +4,15 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from twisted.trial.unittest import SynchronousTestCase
-
 from raftkv.errors import Compacted, FutureRevision, NoLeader, Overflow, Overloaded, RaftKVError, ShuttingDown
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, lock, put, revoke, transaction
 from raftkv.server.watching import event_delivery, watch_hub
 from raftkv.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
 from tests.kvstore.helpers import snapshot
-from tests.server.watching.support import Reader, World, on_key, on_prefix
+from tests.server.watching.support import on_key, on_prefix
+from tests.server.watching.watch_test_case import WatchTestCase
 
 EVERYTHING = WatchRequest()
-
-
-class WatchTestCase(SynchronousTestCase):
-    """A node's watches. At the end, the events that each reader received are compared with the history."""
-
-    limits: ClassVar[dict[str, Any]] = {}
-
-    def setUp(self) -> None:
-        self.world = World(**self.limits)
-        self.addCleanup(self.check_the_end)
-
-    def check_the_end(self) -> None:
-        self.world.check()
-        for reader in self.world.readers:
-            reader.watch.cancel()
-        self.assertEqual(len(self.world.watches), 0)
-        self.assertEqual(self.world.clock.getDelayedCalls(), [])
-
-    def received(self, reader: Reader) -> list[tuple[int, list[bytes]]]:
-        """Return the revisions and keys that a reader has received, after all events have been sent."""
-        self.world.run_due_calls()
-        return reader.keys()
 
 
 class MergeTests(WatchTestCase):
