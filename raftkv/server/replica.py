@@ -376,6 +376,7 @@ class Replica(Service):
 
     def status(self) -> dict[str, Any]:
         raft, store, tls = self._node.status(), self.state_machine.store, self._parts.tls_status()
+        alarms = [name for part in self._parts.with_alarms for name in part.alarms()]
         return {
             "node_id": raft.node_id,
             "cluster_id": self.identity.cluster_id,
@@ -397,18 +398,12 @@ class Replica(Service):
             "version": __version__,
             "encryption": self._parts.keyring.status(),
             **tls,
-            "alarms": [*self._alarms(), *tls.get("alarms", ())],
+            "alarms": [*alarms, *tls.get("alarms", ())],
             "unreachable": self._parts.reachability.problems(),
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }
-
-    def _alarms(self) -> list[str]:
-        return [
-            *self._parts.proposals.alarms,
-            *(name for part in self._parts.with_alarms if callable(part.alarms) for name in part.alarms()),
-        ]
 
     def _role(self, raft: RaftStatus) -> str:
         if self._parts.removal.is_removed:
@@ -584,10 +579,4 @@ class Replica(Service):
         return True, "ready"
 
     def counters(self) -> Mapping[str, float]:
-        return {
-            "proposed_entries": self._parts.proposals.proposed_entries,
-            "proposed_commands": self._parts.proposals.proposed_commands,
-            "forwarded_commands": self._parts.proposals.forwarded_commands,
-            "pending_commands": self._parts.proposals.pending_commands,
-            **{name: value for part in self._parts.with_counters for name, value in part.counters().items()},
-        }
+        return {name: value for part in self._parts.with_counters for name, value in part.counters().items()}

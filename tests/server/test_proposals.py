@@ -254,7 +254,7 @@ class CountAlarmTests(ProposalsTestCase):
             index = self.store.applied_index + 1
             self.store.apply(index, pack_batch(index, 0, [command]))
         self.proposals.tick()
-        return self.proposals.alarms
+        return self.proposals.alarms()
 
     def test_sessions(self) -> None:
         """field-A4: an alarm is raised at 80 % of the sessions, and ends when well below."""

@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from raftkv.errors import Conflict, InvariantViolation, OutcomeUnknown, ShuttingDown, StorageError
 from raftkv.kvstore.commands import in_session, pack_batch, put
+from raftkv.web.metric_descriptions import METRICS
 from tests.server.replica_test_case import ReplicaTestCase
 
 
@@ -273,6 +274,13 @@ class StatusTests(ReplicaTestCase):
         self.assertEqual(self.replica.is_ready(), (True, "ready"))
         self.stop()
         self.assertFalse(self.replica.is_ready()[0])
+
+    def test_counters(self) -> None:
+        """Each counter comes from one part, and has a row in the table of metrics, without which it is not exported."""
+        names = [name for part in self.replica._parts.with_counters for name in part.counters()]
+        self.assertEqual(sorted(names), sorted(self.replica.counters()))
+        self.assertEqual(set(names) - {metric.key for metric in METRICS.values()}, set())
+        self.assertLessEqual({"proposed_entries", "read_barriers", "leases", "watchers", "states_lent"}, set(names))
 
     def test_cluster(self) -> None:
         """The leader announces its own addresses and incarnation in the configuration."""

@@ -179,9 +179,17 @@ class Proposals:
         self.proposed_commands = 0
         self.forwarded_commands = 0
 
-    @property
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {
+            "proposed_entries": self.proposed_entries,
+            "proposed_commands": self.proposed_commands,
+            "forwarded_commands": self.forwarded_commands,
+            "pending_commands": self.pending_commands,
+        }
+
     def alarms(self) -> list[str]:
-        """The alarms for sessions, leases and locks whose number is close to its limit."""
+        """Return the alarms for sessions, leases and locks whose number is close to its limit."""
         return sorted(self._alarms)
 
     @property
