@@ -65,6 +65,7 @@ CASES = {
     ),
     "lock_waiters": Case(lock("app/new"), OVERLOADED, limits={"max_lock_waiters": 1}, before=lock("app/old")),
     "pending_bytes": Case(put("app/b", bytes(5000)), OVERLOADED, limits={"max_pending_bytes": 4096}),
+    "pending_bytes_of_leader": Case(put("app/b", bytes(5000)), OVERLOADED, leader_limits={"max_pending_bytes": 4096}),
     "pending_writes": Case(put("app/b"), OVERLOADED, limits={"max_pending_writes": 1}, admits_one=True),
     "scanned_keys": Case(transaction(["app/b"], compared="app/"), INVALID, limits={"max_transaction_scan_keys": 2}),
     # quotas and rates
