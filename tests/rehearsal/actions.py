@@ -222,11 +222,10 @@ def backup_while_node_is_down(run: Rehearsal) -> None:
     with cluster.down(follower):
         leader = cluster.leader()
         _save(run, leader)
-        _archive(run)
         index = cluster.call(leader, "GET", "/v1/status")["last_index"]
         write_until(
             run,
-            lambda: _archive(run) or cluster.call(leader, "GET", "/v1/status")["first_index"] > index,
+            lambda: cluster.call(leader, "GET", "/v1/status")["first_index"] > index,
             lambda: f"{leader.name} to compact its log up to {index}, the time of the backup",
         )
     check_data(run, follower)

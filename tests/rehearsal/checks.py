@@ -83,8 +83,7 @@ def write_until(run: Rehearsal, condition: Callable[[], object], what: Callable[
     """Wait for a result of snapshots and log compaction, and hasten them with more writes than the clients make."""
 
     def holds() -> object:
-        for _ in range(20):
-            run.client.set("filler", bytes(1000))
+        run.client.set("filler", b"x" * 50_000)  # large in the log, small in a snapshot
         return condition()
 
     run.journal.wait_until(holds, what)
