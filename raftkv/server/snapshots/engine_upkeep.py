@@ -11,7 +11,7 @@ from typing import Final
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 
-from raftkv.errors import CorruptData, RaftKVError
+from raftkv.errors import Conflict, CorruptData, RaftKVError
 from raftkv.kvstore.commit_chunks import overlay_of
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
@@ -136,8 +136,11 @@ class EngineUpkeep:
             node_id=node.node_id,
             setting="raft.engineOverlayBytes",
         )
-        if node.role is Role.LEADER and node.configuration.voters - {node.node_id}:
-            node.transfer_leadership(None)
+        if node.role is Role.LEADER and node.transferring_to is None:
+            try:
+                node.transfer_leadership(None)
+            except Conflict as reason:
+                self._log.debug("{node_id} remains the leader: {reason}", node_id=node.node_id, reason=reason)
 
     # -- damage --------------------------------------------------------------------------------------------------
 
