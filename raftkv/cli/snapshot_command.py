@@ -95,7 +95,7 @@ def _output(file: str) -> Iterator[BackupFile | BackupStream]:
         if sys.stdout.isatty():
             raise click.UsageError("a backup is not written to a terminal; redirect standard output, or name a file")
         yield BackupStream(sys.stdout.buffer, "standard output")
-    elif os.path.exists(file) and not os.path.isfile(file):  # a pipe or a device, which a rename would replace
+    elif _is_stream(file):  # a rename would replace it
         with storage_errors("write", file), open(file, "wb") as stream:
             yield BackupStream(stream, file)
     else:
@@ -279,12 +279,17 @@ def _input(file: str, keyring: Keyring) -> Iterator[StoredFile]:
             if sys.stdin.isatty():
                 raise click.UsageError("a backup is not read from a terminal; redirect standard input, or name a file")
             file = stack.enter_context(spooled(sys.stdin.buffer, "standard input"))
-        elif os.path.exists(file) and not os.path.isfile(file):  # a pipe
+        elif _is_stream(file):
             with storage_errors("read", file):
                 stream = stack.enter_context(open(file, "rb"))
             file = stack.enter_context(spooled(stream, file))
         folder, name = os.path.split(os.path.abspath(file))
         yield StoredFile(disk=LocalDisk(folder, read_only=True), file=name, keyring=keyring)
+
+
+def _is_stream(file: str) -> bool:
+    """Return whether a path names a pipe, a device or a file descriptor."""
+    return file.startswith(("/dev/std", "/dev/fd/")) or (os.path.exists(file) and not os.path.isfile(file))
 
 
 def _milliseconds(text: str) -> int:

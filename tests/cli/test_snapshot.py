@@ -346,6 +346,13 @@ class SaveTests(SnapshotCommandTestCase):
             self.assertEqual((self.save().exit_code, pipe.read()), (0, self.image))
         self.assertTrue(self.file.is_fifo())
 
+    def test_file_descriptor(self) -> None:
+        """The path of a file descriptor gets the backup, also if that is a regular file."""
+        with self.file.open("wb") as file:
+            self.answer()
+            done = self.run_command("save", f"/dev/fd/{file.fileno()}", "--address", self.url)
+        self.assertEqual((done.exit_code, self.file.read_bytes()), (0, self.image))
+
     def wait_for_snapshot(self, progress: list[int]) -> Result:
         """Save from a node that responds after it has reported these sizes. Each report takes 40 s of the timeout."""
         self.patch(backup_download, "_POLL_SECONDS", 0.001)

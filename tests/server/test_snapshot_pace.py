@@ -97,6 +97,20 @@ class FullOverlayTests(PaceTestCase):
         commits.resume()
         self.until(lambda: self.replica(leader).state().revision == self.replica(other).state().revision)
 
+    def test_hanging_commit_of_the_only_node(self):
+        """Without a successor, a write waits for the commit."""
+        self.begin(engine_overlay_bytes=4000, snapshot_threshold_bytes=10**6)
+        commits, _ = self.workers()
+        commits.stall()
+        outcomes = []
+        for number in range(5):
+            self.replica().write([put(b"%d" % number, bytes(4000))], outcomes.append)
+            self.advance(0.5)
+        self.assertLess(len(outcomes), 5)
+        commits.resume()
+        self.advance(1)
+        self.assertEqual([type(outcome) for outcome in outcomes], [list] * 5)
+
 
 class HeldLogTests(PaceTestCase):
     def begin_without_a_follower(self):
