@@ -1,4 +1,4 @@
-"""HTTP/1.1 connections for asyncio and the blocking client.
+"""HTTP/1.1 connections for all flavours.
 
 It reuses connections, limits the size of responses, and tracks whether a server may have received a request. The
 flavours connect and provide a :class:`Pipe`.
@@ -95,7 +95,7 @@ class Connections:
 
         :raises ExchangeFailed: there was no complete response.
         """
-        server, target = _split(send.url)
+        server, target = split_url(send.url)
         origin = origin_of(server)
         data = _request(send, server, target)
         connection = await self._connection(origin)
@@ -117,7 +117,7 @@ class Connections:
 
         :raises ExchangeFailed: there was no response.
         """
-        server, target = _split(send.url)
+        server, target = split_url(send.url)
         data = _request(send, server, target)
         connection = await self._fresh(origin_of(server))
         try:
@@ -335,7 +335,7 @@ def origin_of(url: str) -> Origin:
     return Origin(parts.scheme, parts.hostname or "", parts.port or _DEFAULT_PORTS[parts.scheme])
 
 
-def _split(url: str) -> tuple[str, str]:
+def split_url(url: str) -> tuple[str, str]:
     """Return the address of the server, such as ``http://host:8080``, and the path with the query."""
     end = url.find("/", url.find("://") + 3)
     return (url, "/") if end < 0 else (url[:end], url[end:])

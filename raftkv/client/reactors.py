@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import atexit
 import sys
+import warnings
 from typing import Any
 
 from raftkv.client.process import on_fork
 
 _is_copy_of_running = False
+_is_expected = False
 
 
 def own_reactor(given: Any) -> Any:
@@ -26,6 +29,24 @@ def own_reactor(given: Any) -> Any:
     from twisted.internet import reactor
 
     return reactor
+
+
+def expect_running(reactor: Any) -> None:
+    """Warn at the exit if the global reactor does not run from now on: the program's calls would never be sent."""
+    global _is_expected
+    if not _is_expected and reactor is _global_reactor() and not reactor.running:
+        _is_expected = True
+        atexit.register(_warn)
+        reactor.callLater(0, atexit.unregister, _warn)
+
+
+def _warn() -> None:
+    warnings.warn(
+        "the calls of raftkv's client for Twisted were never sent, because the reactor did not run; use "
+        "raftkv.client.sync.KVClient in a script, or raftkv.client.aio.KVClient with asyncio",
+        RuntimeWarning,
+        stacklevel=1,
+    )
 
 
 def without_global(given: Any) -> Any:

@@ -66,6 +66,13 @@ class FlavourTests(SynchronousTestCase):
         )
         self.assertEqual((done.stdout, done.stderr), ("not_applied\nnot_applied\n[]\n", ""))
 
+    def test_reactor_that_never_runs(self) -> None:
+        """A program that calls a client for Twisted and never runs the reactor is warned, and told what to use."""
+        program = "from raftkv.client import KVClient; KVClient('http://127.0.0.1:1').set('k', 'v')"
+        root = Path(raftkv.__file__).parents[1]
+        done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=root)
+        self.assertRegex(done.stderr, r"RuntimeWarning: .* never sent.* raftkv.client.sync.* raftkv.client.aio")
+
     def test_lazy(self) -> None:
         """The clients for Twisted are attributes of the package like all others; nothing else appears by itself."""
         from raftkv.client.deferred import KVClient

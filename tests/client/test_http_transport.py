@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import KVClient, Written
-from raftkv.client.deferred.http_transport import ExchangeFailed, HTTPTransport, make_pool
+from raftkv.client.deferred.http_transport import ExchangeFailed, HTTPTransport
 
 
 class Wire(StringTransport):
@@ -141,13 +141,35 @@ class BytesTests(WireTestCase):
         )
         self.assertEqual(self.successResultOf(read), "v")
 
-    def test_pool(self) -> None:
-        """The pool keeps connections for all calls that may be on their way, and never retries by itself."""
-        pool = make_pool(self.reactor, max_connections=77)
-        self.assertEqual(
-            (pool.persistent, pool.retryAutomatically, pool.maxPersistentPerHost),
-            (True, False, 77),
-        )
+    def test_like_the_other_flavours(self) -> None:
+        """The request names its host, whatever treq thinks of it, and has neither cookies nor compression."""
+        self.client = KVClient("http://[::1]:8080", reactor=self.reactor)
+        call, wire = self.begin_set()
+        wire.protocol.dataReceived(answer(b'{"key":"k","revision":4}', b"200 OK\r\nSet-Cookie: a=b"))
+        self.successResultOf(call)
+        wire.clear()
+        call = self.client.get("k")
+        self.assertEqual(wire.value(), b"GET /v1/kv/k HTTP/1.1\r\nHost: [::1]:8080\r\nAccept: application/json\r\n\r\n")
+        call.cancel()
+        self.failureResultOf(call, CancelledError)
+
+    def test_slow_reader(self) -> None:
+        """A stream that is not read pauses its connection, and continues without a loss."""
+        transport = HTTPTransport(self.reactor, requester=None, max_connections=1, connect_timeout_seconds=1.0)
+        opening = transport.open("GET", "http://127.0.0.1:8080/", {})
+        wire = self.accept()
+        wire.protocol.dataReceived(b"HTTP/1.1 200 OK\r\n\r\n")
+        stream, sent = self.successResultOf(opening), 0
+        while wire.producerState == "producing":
+            wire.protocol.dataReceived(b"x" * 50_000)
+            sent += 50_000
+            self.assertLess(sent, 1_000_000)
+        while sent:
+            sent -= len(self.successResultOf(stream.read()))
+        self.assertEqual(wire.producerState, "producing")
+        stream.close()
+        self.reactor.advance(0)
+        self.assertFalse(wire.connected)
 
     def test_quiet(self) -> None:
         """Connections leave no lines in the log of the program."""

@@ -1,4 +1,4 @@
-"""HTTP for the client on Twisted: Twisted's agent with persistent connections, bounded responses, and TLS.
+"""HTTP for the client on Twisted: sends each request with treq, and reads its response, bounded or as a stream.
 
 Every failure becomes an :class:`ExchangeFailed`, which says whether a server may have received the request.
 """
@@ -10,38 +10,25 @@ from collections.abc import Mapping
 from typing import Any, Final, Protocol, cast
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
-from twisted.internet.error import (
-    ConnectError,
-    ConnectingCancelledError,
-    DNSLookupError,
-)
-from twisted.internet.interfaces import (
-    IConsumer,
-    IProtocol,
-    IProtocolFactory,
-    IPushProducer,
-    IStreamClientEndpoint,
-)
-from twisted.internet.protocol import Factory, connectionDone
+from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
+from twisted.internet.interfaces import IPushProducer
 from twisted.internet.protocol import Protocol as TwistedProtocol
+from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from twisted.web import client as web_client
-from twisted.web.client import URI, Agent, HTTPConnectionPool, ResponseDone
+from twisted.web.client import ResponseDone
 from twisted.web.http import PotentialDataLoss
-from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer, IResponse
-from zope.interface import implementer
+from twisted.web.iweb import IResponse
 
-from raftkv.client.addresses import UNIX_SCHEME, path_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
-from raftkv.client.runtime import ExchangeFailed, set_tcp_options
-from raftkv.transport.tls_connection import TlsConnection
+from raftkv.client.deferred.reactor_pipes import Dialer
+from raftkv.client.deferred.treq_agent import PooledTreq
+from raftkv.client.http_connections import Connections
+from raftkv.client.runtime import ExchangeFailed
 
 _HELD_BYTES: Final = 256 * 1024  # buffered by a stream before it pauses its connection
-_IDLE_SECONDS: Final = 60  # how long an idle connection is kept
 
-# Only these errors mean that the request was not sent. A CancelledError does not say how far the request got.
+# With the user's treq client, only these errors mean that the request was not sent.
 # RequestNotSent is not a public name. Without it, the outcome of such a request counts as unknown.
 _NEVER_SENT: Final = (
     ConnectError,
@@ -61,7 +48,7 @@ class Requester(Protocol):
 class HTTPTransport:
     """Sends requests.
 
-    :param requester: a treq client to use; ``None``: Twisted's agent with persistent connections.
+    :param requester: a treq client to use; ``None``: the client's own.
     :param max_connections: the maximum number of idle connections to each host.
     :param connect_timeout_seconds: the time-out for opening a connection.
     :param tls: for ``https`` URLs; ``None``: trust the system's certificates.
@@ -79,35 +66,37 @@ class HTTPTransport:
     ) -> None:
         self._reactor = reactor
         self._max_answer_bytes = max_answer_bytes
-        self.pool: HTTPConnectionPool | None = None
-        if requester is None:
-            self.pool = make_pool(reactor, max_connections=max_connections)
-            endpoints = _Endpoints(reactor, connect_timeout_seconds, tls)
-            agent = Agent.usingEndpointFactory(reactor, endpoints, self.pool)
-            requester = _AgentRequester(agent)
-        self._requester = requester
+        self._dialer = Dialer(reactor, connect_timeout_seconds, tls)
+        self._connections = Connections(self._dialer.dial, max_idle=max_connections, max_answer_bytes=max_answer_bytes)
+        self._for_calls = requester or PooledTreq(self._connections, streams=False)
+        self._for_streams = requester or PooledTreq(self._connections, streams=True)
 
     def exchange(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None) -> Deferred[Answer]:
         """Send a request and read the whole response. Cancelling it closes its connection.
 
         :return: fires with the response, or fails with :class:`ExchangeFailed`.
         """
-        return self._request(method, url, headers, body).addCallback(self._collect).addErrback(_explain)
+        return (
+            self._request(self._for_calls, method, url, headers, body).addCallback(self._collect).addErrback(_explain)
+        )
 
     def open(self, method: str, url: str, headers: Mapping[str, str]) -> Deferred[BodyStream]:
         """Send a request and read only the headers of the response.
 
         :return: fires with the stream of the body, or fails with :class:`ExchangeFailed`.
         """
-        return self._request(method, url, headers, None).addCallback(BodyStream).addErrback(_explain)
+        return self._request(self._for_streams, method, url, headers, None).addCallback(BodyStream).addErrback(_explain)
 
     def close(self) -> Deferred[None]:
         """Close the idle connections; fires once they are closed."""
-        return succeed(None) if self.pool is None else self.pool.closeCachedConnections()
+        self._connections.close()
+        return self._dialer.when_closed()
 
-    def _request(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None) -> Deferred[Any]:
+    def _request(
+        self, treq: Requester, method: str, url: str, headers: Mapping[str, str], body: bytes | None
+    ) -> Deferred[Any]:
         try:
-            return self._requester.request(
+            return treq.request(
                 method,
                 url,
                 headers={name: [value] for name, value in headers.items()},
@@ -123,96 +112,6 @@ class HTTPTransport:
         collector = _Collector(response, self._max_answer_bytes)
         response.deliverBody(collector)
         return collector.done
-
-
-def make_pool(reactor: Any, *, max_connections: int) -> HTTPConnectionPool:
-    """Make a connection pool that does not retry requests."""
-    pool = HTTPConnectionPool(reactor, persistent=True)
-    pool.maxPersistentPerHost = max_connections
-    pool.cachedConnectionTimeout = _IDLE_SECONDS
-    # Its retries would be invisible, so the client could not report whether a write may have been applied.
-    pool.retryAutomatically = False
-    return pool
-
-
-class _AgentRequester:
-    """Sends with an agent. A treq client would add cookies and compression, and refuses IPv6 addresses."""
-
-    def __init__(self, agent: Agent) -> None:
-        self._agent = agent
-
-    def request(self, method: str, url: str, **options: Any) -> Deferred[Any]:
-        data: bytes | None = options["data"]
-        body = None if data is None else _OnePieceProducer(data)
-        return self._agent.request(method.encode("ascii"), url.encode("ascii"), Headers(options["headers"]), body)
-
-
-@implementer(IAgentEndpointFactory)
-class _Endpoints:
-    """Makes the endpoint for a URL.
-
-    Twisted's own factory fails for IPv6 addresses in brackets, and does not accept a context of Python's ``ssl``.
-    """
-
-    def __init__(self, reactor: Any, timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
-        self._reactor = reactor
-        self._timeout_seconds = timeout_seconds
-        self._tls = tls
-
-    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        if uri.scheme.decode("ascii") == UNIX_SCHEME:
-            return _WatchedEndpoint(UNIXClientEndpoint(self._reactor, path_of_socket(uri.host), self._timeout_seconds))
-        host = uri.host.decode("ascii").removeprefix("[").removesuffix("]")
-        endpoint = HostnameEndpoint(self._reactor, host, uri.port, timeout=self._timeout_seconds)
-        if uri.scheme != b"https":
-            return _WatchedEndpoint(endpoint)
-        self._tls = self._tls or ssl.create_default_context()
-        return _WatchedEndpoint(
-            TLSEndpoint(endpoint, self._tls, host, timeout_seconds=self._timeout_seconds, clock=self._reactor)
-        )
-
-
-@implementer(IStreamClientEndpoint)
-class _WatchedEndpoint:
-    """Connects through another endpoint, without log messages, and sets the TCP options."""
-
-    def __init__(self, endpoint: IStreamClientEndpoint) -> None:
-        self._endpoint = endpoint
-
-    def connect(self, protocolFactory: Any) -> Deferred[Any]:
-        # Twisted would log each connection in the log of the user's program.
-        protocolFactory.noisy = False
-        connecting: Deferred[Any] = self._endpoint.connect(protocolFactory)
-        return connecting.addCallback(_set_tcp_options)
-
-
-def _set_tcp_options(protocol: Any) -> Any:
-    transport = protocol.transport
-    if not isinstance(transport, TlsConnection) and hasattr(transport, "getHandle"):  # TLS sets them itself
-        set_tcp_options(transport.getHandle())
-    return protocol
-
-
-@implementer(IBodyProducer)
-class _OnePieceProducer:
-    """A body that is written at once. treq's producer would need several turns of the reactor."""
-
-    def __init__(self, body: bytes) -> None:
-        self._body = body
-        self.length = len(body)
-
-    def startProducing(self, consumer: IConsumer) -> Deferred[None]:
-        consumer.write(self._body)
-        return succeed(None)
-
-    def pauseProducing(self) -> None:
-        """The body was written at once."""
-
-    def resumeProducing(self) -> None:
-        """The body was written at once."""
-
-    def stopProducing(self) -> None:
-        """The body was written at once."""
 
 
 class _Collector(TwistedProtocol):
@@ -341,65 +240,3 @@ def _reason_of(error: BaseException | None) -> str:
     if isinstance(error, ConnectingCancelledError):  # its message is only the address
         return "no connection in time"
     return str(error) or type(error).__name__
-
-
-@implementer(IStreamClientEndpoint)
-class TLSEndpoint:
-    """Opens a TLS connection with a context of Python's ``ssl``. It fires after the handshake, so that nothing is sent
-    before the certificate was checked.
-
-    :param host: the name or address that the certificate must have.
-    :param timeout_seconds: for the connection and the handshake.
-    """
-
-    def __init__(
-        self, endpoint: IStreamClientEndpoint, context: ssl.SSLContext, host: str, *, timeout_seconds: float, clock: Any
-    ) -> None:
-        self._endpoint = endpoint
-        self._context = context
-        self._host = host
-        self._timeout_seconds = timeout_seconds
-        self._clock = clock
-
-    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        factory = Factory.forProtocol(lambda: _ClientConnection(protocolFactory, self._context, self._host))
-        factory.noisy = False
-        connecting: Deferred[Any] = self._endpoint.connect(factory)
-        connecting.addCallback(lambda tls: tls.opened)
-        return connecting.addTimeout(self._timeout_seconds, self._clock)
-
-
-class _ClientConnection(TlsConnection):
-    """Encrypts the connection of another protocol, which is connected after the handshake.
-
-    :ivar opened: fires with that protocol, or fails with the reason.
-    """
-
-    def __init__(self, factory: IProtocolFactory, context: ssl.SSLContext, host: str) -> None:
-        super().__init__()
-        self.opened: Deferred[IProtocol] = Deferred(self._cancelled)
-        self._factory = factory
-        self._context = context
-        self._host = host
-
-    def connectionMade(self) -> None:
-        super().connectionMade()
-        _set_tcp_options(self)
-        self.begin_handshake(self._context, host=self._host)
-
-    def handshake_done(self) -> None:
-        self.protocol = self._factory.buildProtocol(self.transport.getPeer())
-        self.protocol.makeConnection(self)
-        self.opened.callback(self.protocol)
-
-    def tls_failed(self, reason: str) -> None:
-        if not self.opened.called:
-            self.opened.errback(ExchangeFailed(f"no TLS connection: {reason}", maybe_received=False))
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        super().connectionLost(reason)
-        self.tls_failed(str(reason.value))
-
-    def _cancelled(self, opened: Deferred[IProtocol]) -> None:
-        opened.errback(ConnectingCancelledError(self.transport.getPeer()))
-        self.abortConnection()

@@ -18,7 +18,6 @@ from raftkv.client.addresses import parse_rpc_addresses
 from raftkv.client.calls import Calls, RangeIteration
 from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
 from raftkv.client.deferred.client import Items, Pages
-from raftkv.client.deferred.http_transport import TLSEndpoint
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
 from raftkv.client.handles import returns
@@ -45,9 +44,10 @@ from raftkv.client.native.dispatcher import (
 )
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.native.pipeline import Pipeline
+from raftkv.client.native.tls_endpoint import TLSEndpoint
 from raftkv.client.programs.bulk_program import BulkProgram, KeysAndValues, OnProgress, Pair, parts_of_lines
 from raftkv.client.programs.iteration import ItemIteration
-from raftkv.client.reactors import own_reactor, without_global
+from raftkv.client.reactors import expect_running, own_reactor, without_global
 from raftkv.client.reporting import ClientCounters, Reporter
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
 from raftkv.client.results import (
@@ -623,6 +623,7 @@ def _make_pipeline(
     context = ssl.create_default_context() if tls is True else tls
 
     def endpoint(address: str) -> IStreamClientEndpoint:
+        expect_running(reactor)
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
         plain = connect(address) if connect else HostnameEndpoint(reactor, host, int(port), connect_timeout_seconds)

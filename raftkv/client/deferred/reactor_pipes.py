@@ -1,0 +1,137 @@
+"""Connections on a reactor, for the pool that all flavours share (:mod:`raftkv.client.http_connections`)."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any, Final
+
+from twisted.internet.defer import CancelledError, Deferred, DeferredList
+from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
+from twisted.internet.error import ConnectingCancelledError, ConnectionDone
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.python.failure import Failure
+
+from raftkv.client.addresses import UNIX_SCHEME
+from raftkv.client.http_connections import Origin, Pipe
+from raftkv.client.reactors import expect_running
+from raftkv.client.runtime import set_tcp_options
+from raftkv.client.tls_pipe import TlsPipe
+
+_HELD_BYTES: Final = 256 * 1024  # unread, before a connection is paused
+
+
+class Dialer:
+    """Opens connections.
+
+    :param timeout_seconds: for a connection, and again for its TLS handshake.
+    :param tls: for ``https``; ``None``: trust the system's certificates.
+    """
+
+    def __init__(self, reactor: Any, timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
+        self._reactor = reactor
+        self._timeout_seconds = timeout_seconds
+        self._tls = tls
+        self._closing: set[Deferred[None]] = set()
+        self._factory = Factory.forProtocol(lambda: _ProtocolPipe(self._closing))
+        self._factory.noisy = False  # Twisted would log each connection in the log of the user's program
+
+    async def dial(self, origin: Origin) -> Pipe:
+        """Open a connection.
+
+        :raises OSError: it failed, or was cancelled.
+        """
+        expect_running(self._reactor)
+        try:
+            return await self._connect(origin)
+        except (CancelledError, ConnectingCancelledError):
+            raise OSError("no connection in time") from None
+        except Exception as error:  # Twisted's errors have no common base
+            raise OSError(str(error) or type(error).__name__) from error
+
+    def when_closed(self) -> Deferred[Any]:
+        """Fire once the reactor has finished closing connections."""
+        return DeferredList(list(self._closing))
+
+    async def _connect(self, origin: Origin) -> Pipe:
+        endpoint: Any
+        if origin.scheme == UNIX_SCHEME:
+            endpoint = UNIXClientEndpoint(self._reactor, origin.host, self._timeout_seconds)
+        else:
+            endpoint = HostnameEndpoint(self._reactor, origin.host, origin.port, timeout=self._timeout_seconds)
+        pipe: _ProtocolPipe = await endpoint.connect(self._factory)
+        if origin.scheme != "https":
+            return pipe
+        try:
+            self._tls = self._tls or ssl.create_default_context()
+            encrypted = TlsPipe(pipe, self._tls, origin.host)
+            await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(self._timeout_seconds, self._reactor)
+        except Exception:
+            pipe.close()
+            raise
+        return encrypted
+
+
+class _ProtocolPipe(Protocol):
+    """A :class:`~raftkv.client.http_connections.Pipe` on a transport, which is paused while its data is not read.
+
+    :param closing: has a Deferred for each connection, from its :meth:`close` until it has ended.
+    """
+
+    transport: Any
+
+    def __init__(self, closing: set[Deferred[None]]) -> None:
+        self._closing = closing
+        self._closed: Deferred[None] | None = None
+        self._received: list[bytes] = []
+        self._held_bytes = 0
+        self._reader: Deferred[None] | None = None
+        self._reason: Failure | None = None  # why it has ended
+
+    async def write(self, data: bytes) -> None:
+        self.transport.write(data)
+
+    async def read(self) -> bytes:
+        if not self._received and self._reason is None:
+            self._reader = Deferred()
+            await self._reader
+        if not self._received and self._reason is not None and not self._reason.check(ConnectionDone):
+            raise OSError(self._reason.getErrorMessage())
+        data = b"".join(self._received)
+        was_paused = self._held_bytes >= _HELD_BYTES
+        self._received, self._held_bytes = [], 0
+        if was_paused and self._reason is None:
+            self.transport.resumeProducing()
+        return data
+
+    def is_quiet(self) -> bool:
+        return self._reason is None and self._closed is None and not self._received
+
+    def close(self) -> None:
+        if self._reason is None and self._closed is None:
+            self._closed = Deferred()
+            self._closing.add(self._closed)
+            self.transport.abortConnection()
+
+    def connectionMade(self) -> None:
+        if hasattr(self.transport, "getHandle"):
+            set_tcp_options(self.transport.getHandle())
+
+    def dataReceived(self, data: bytes) -> None:
+        if data:
+            self._received.append(data)
+            self._held_bytes += len(data)
+            if self._held_bytes >= _HELD_BYTES:
+                self.transport.pauseProducing()
+            self._wake()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._reason = reason
+        self._wake()
+        if self._closed is not None:
+            self._closing.remove(self._closed)
+            self._closed.callback(None)
+
+    def _wake(self) -> None:
+        reader, self._reader = self._reader, None
+        if reader is not None and not reader.called:  # otherwise the read was cancelled
+            reader.callback(None)

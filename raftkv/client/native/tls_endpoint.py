@@ -1,0 +1,78 @@
+"""TLS for the connections of the native client."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectingCancelledError
+from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
+from twisted.internet.protocol import Factory, connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from raftkv.client.runtime import ExchangeFailed, set_tcp_options
+from raftkv.transport.tls_connection import TlsConnection
+
+
+@implementer(IStreamClientEndpoint)
+class TLSEndpoint:
+    """Opens a TLS connection with a context of Python's ``ssl``. It fires after the handshake, so that nothing is sent
+    before the certificate was checked.
+
+    :param host: the name or address that the certificate must have.
+    :param timeout_seconds: for the connection and the handshake.
+    """
+
+    def __init__(
+        self, endpoint: IStreamClientEndpoint, context: ssl.SSLContext, host: str, *, timeout_seconds: float, clock: Any
+    ) -> None:
+        self._endpoint = endpoint
+        self._context = context
+        self._host = host
+        self._timeout_seconds = timeout_seconds
+        self._clock = clock
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        factory = Factory.forProtocol(lambda: _ClientConnection(protocolFactory, self._context, self._host))
+        factory.noisy = False
+        connecting: Deferred[Any] = self._endpoint.connect(factory)
+        connecting.addCallback(lambda tls: tls.opened)
+        return connecting.addTimeout(self._timeout_seconds, self._clock)
+
+
+class _ClientConnection(TlsConnection):
+    """Encrypts the connection of another protocol, which is connected after the handshake.
+
+    :ivar opened: fires with that protocol, or fails with the reason.
+    """
+
+    def __init__(self, factory: IProtocolFactory, context: ssl.SSLContext, host: str) -> None:
+        super().__init__()
+        self.opened: Deferred[IProtocol] = Deferred(self._cancelled)
+        self._factory = factory
+        self._context = context
+        self._host = host
+
+    def connectionMade(self) -> None:
+        super().connectionMade()
+        set_tcp_options(self.transport.getHandle() if hasattr(self.transport, "getHandle") else None)
+        self.begin_handshake(self._context, host=self._host)
+
+    def handshake_done(self) -> None:
+        self.protocol = self._factory.buildProtocol(self.transport.getPeer())
+        self.protocol.makeConnection(self)
+        self.opened.callback(self.protocol)
+
+    def tls_failed(self, reason: str) -> None:
+        if not self.opened.called:
+            self.opened.errback(ExchangeFailed(f"no TLS connection: {reason}", maybe_received=False))
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        super().connectionLost(reason)
+        self.tls_failed(str(reason.value))
+
+    def _cancelled(self, opened: Deferred[IProtocol]) -> None:
+        opened.errback(ConnectingCancelledError(self.transport.getPeer()))
+        self.abortConnection()
