@@ -18,6 +18,7 @@ from raftkv.client import Fence
 from raftkv.client.answers import fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
 from raftkv.client.sync.runtime import run
+from raftkv.client.validation import checked_fence
 
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
 _WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""
@@ -77,18 +78,19 @@ def txn(
     else:
         document = parse_transaction((file or sys.stdin.buffer).read())
     # The node checks the document. The client's own method would need it as objects, and return no keys.
+    fence = checked_fence(lock)
     operation = Operation(
         method="POST",
         target="/v1/txn",
-        headers={**JSON_HEADERS, **fence_headers(lock)},
+        headers={**JSON_HEADERS, **fence_headers(fence)},
         body=document.encode(),
         read=lambda answer: fields_of(answer).raw,
         is_write=True,
         sessioned=True,
-        lock=fence_name(lock),
+        lock=fence_name(fence),
     )
     with calls.client() as client:
-        result = run(client._engine, lambda: client._engine.call(lambda: operation))
+        result = run(client._engine, lambda: client._engine.call(operation))
     outcome = "succeeded" if result["succeeded"] else "a condition does not hold"
     calls.show(result, "\n".join([f"{outcome}, revision {result['revision']}", *_values(result)]))
     if not result["succeeded"]:

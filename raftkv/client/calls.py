@@ -1,14 +1,17 @@
-"""Every method of the HTTP clients, written once as coroutines and factories; the flavours list them.
+"""Every method of the clients, written once: its signature, its documentation, and the checks of its arguments.
 
-A call builds an :class:`~raftkv.client.operations.Operation`, and the engine carries it out. To add one, write it here
-and add a line to ``KVClient`` in ``aio/client.py``, ``deferred/client.py`` and ``sync/client.py``.
+A call passes the checked arguments to an :class:`Encoder`, and sends the request that it gets. To add a call, write it
+here and in the encoders, and list it in ``aio/client.py``, ``deferred/client.py``, ``sync/client.py`` and, if the RPC
+port can serve it, ``native/client.py``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Any
+from random import Random
+from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.client import operations
 from raftkv.client.model import (
@@ -19,6 +22,7 @@ from raftkv.client.model import (
     GrantedLease,
     LeaseInfo,
     LeaseLike,
+    LeasePage,
     LockInfo,
     Page,
     RevokedLease,
@@ -27,13 +31,11 @@ from raftkv.client.model import (
 )
 from raftkv.client.programs.bulk_program import (
     BulkProgram,
-    KeysAndValues,
     OnProgress,
-    Pair,
     lines_of_pages,
-    parts_of_items,
     parts_of_keys,
     parts_of_lines,
+    parts_of_pairs,
 )
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.engine import Engine
@@ -42,16 +44,403 @@ from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgr
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
-from raftkv.client.results import Cluster, Consistency, Deleted, Record, Status, Written, check_consistency, key_bytes
+from raftkv.client.results import (
+    Cluster,
+    Consistency,
+    Deleted,
+    Record,
+    Status,
+    Written,
+    key_bytes,
+    text_bytes,
+    value_bytes,
+)
+from raftkv.client.retry import RetryPolicy
 from raftkv.client.runtime import Flag, Runtime, seconds_or_forever
-from raftkv.client.validation import lease_number, service_instance
+from raftkv.client.validation import (
+    CheckedFence,
+    Condition,
+    Edges,
+    KeysAndValues,
+    Pair,
+    Reading,
+    checked_addend,
+    checked_condition,
+    checked_fence,
+    checked_keys,
+    checked_pairs,
+    checked_reading,
+    checked_ttl,
+    deleted_edges,
+    lease_number,
+    positive,
+    range_edges,
+    seconds_number,
+    service_instance,
+)
+from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, RequestTimeout
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+# A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
+_UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
 
 
-class RangeIteration:
-    """Iteration over ranges. The native client uses it too, with its own :meth:`page`."""
+class Request(Protocol[T_co]):
+    """An encoded call, which can also decode its response."""
 
-    page: Any
-    _runtime: Any
+    def send(self, sender: Any, timeout: float | None, /) -> Awaitable[T_co]:
+        """Send it, with retries.
+
+        :param sender: the engine of an HTTP client, or the dispatcher of the native client.
+        """
+        ...
+
+
+class Encoder(Protocol):
+    """Encodes checked calls: :mod:`raftkv.client.operations` for HTTP, :mod:`raftkv.client.native.encoding` for RPC."""
+
+    def get_text(self, key: bytes, reading: Reading) -> Request[str | None]: ...
+    def get_bytes(self, key: bytes, reading: Reading) -> Request[bytes | None]: ...
+    def get_record(self, key: bytes, reading: Reading) -> Request[Record | None]: ...
+    def put(
+        self, key: bytes, value: bytes, condition: Condition, lease: int | None, ttl: float | None, fence: CheckedFence
+    ) -> Request[Written]: ...
+    def put_together(self, pairs: Sequence[Pair], fence: CheckedFence) -> Request[list[Written]]: ...
+    def delete(self, key: bytes, condition: Condition, fence: CheckedFence) -> Request[Deleted]: ...
+    def increment(self, key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Request[Counter]: ...
+    def transaction(self, whole: Transaction, fence: CheckedFence) -> Request[TransactionResult]: ...
+    def compact(self, revision: int) -> Request[int]: ...
+    def page(
+        self,
+        edges: Edges,
+        reading: Reading,
+        *,
+        limit: int | None,
+        continue_from: str | None,
+        reverse: bool,
+        keys_only: bool,
+        delimiter: bytes | None,
+    ) -> Request[Page]: ...
+    def count(self, edges: Edges, reading: Reading) -> Request[int]: ...
+    def delete_range(self, edges: Edges, fence: CheckedFence) -> Request[DeletedRange]: ...
+    def grant_lease(self, ttl: float) -> Request[GrantedLease]: ...
+    def keep_alive(self, lease: int) -> Request[GrantedLease]: ...
+    def revoke_lease(self, lease: int) -> Request[RevokedLease]: ...
+    def lease_info(self, lease: int, limit: int | None) -> Request[LeaseInfo]: ...
+    def leases(self, limit: int, continue_from: str | None) -> Request[LeasePage]: ...
+
+
+class KeyCalls:
+    """The methods that the HTTP clients and the native client share.
+
+    They raise at once if an argument is invalid. The flavours turn that into the failure of the call.
+    """
+
+    _encoder: Encoder
+    _sender: Any
+
+    def _runtime(self) -> Runtime:
+        raise NotImplementedError
+
+    def _retrying(self) -> tuple[RetryPolicy, Random]:
+        raise NotImplementedError
+
+    def _send_until(self, request: Request[T], timeout: float | None, stop: Flag) -> Awaitable[T]:
+        """Send a request, and cancel it when a flag is set."""
+        raise NotImplementedError
+
+    def _get_many(
+        self, keys: Iterator[bytes], reading: Reading, progress: OnProgress | None, timeout: float | None
+    ) -> Awaitable[list[Record | None]]:
+        """Split a bulk call into requests, whose size depends on the port. Likewise :meth:`_put_many`."""
+        raise NotImplementedError
+
+    def _put_many(
+        self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
+    ) -> Awaitable[list[Written]]:
+        raise NotImplementedError
+
+    # -- one key -------------------------------------------------------------------------------------------------------
+
+    def get(
+        self,
+        key: str | bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[str | None]:
+        """Read a value as text; ``None`` if the key does not exist.
+
+        A value that is not UTF-8 raises :exc:`~raftkv.client.ValueNotText`; :meth:`get_bytes` reads any value.
+
+        :param consistency: ``"linearizable"``, ``"lease"``, or ``"stale"`` to read the node's local state.
+        :param max_stale: for ``"stale"``: the maximum age of the state that is read, in seconds.
+        :param revision: read the key as of this revision.
+        :param timeout: seconds for this call, including retries, at most 600; ``None``: the client's. Every call has
+            this parameter.
+        """
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.get_text(key_bytes(key), reading).send(self._sender, timeout)
+
+    def get_bytes(
+        self,
+        key: str | bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[bytes | None]:
+        """Read a value as bytes; ``None`` if the key does not exist. The parameters are those of :meth:`get`."""
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.get_bytes(key_bytes(key), reading).send(self._sender, timeout)
+
+    def get_record(
+        self,
+        key: str | bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Record | None]:
+        """Read a value and its revisions; ``None`` if the key does not exist. Parameters as for :meth:`get`."""
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.get_record(key_bytes(key), reading).send(self._sender, timeout)
+
+    def set(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        if_mod_revision: int | None = None,
+        if_exists: bool = False,
+        if_absent: bool = False,
+        lease: LeaseLike | None = None,
+        ttl: float | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Written]:
+        """Set a key. Completes once a majority has the write on disk; retries apply it only once.
+
+        Without ``lease`` or ``ttl``, a key that had an expiry loses it.
+
+        :param if_mod_revision: compare-and-set: only if this is the key's ``mod_revision``; 0: only if the key does not
+            exist.
+        :param if_exists: only if the key exists.
+        :param if_absent: only if the key does not exist.
+        :param lease: a lease, or its ID. The key is deleted when the lease ends.
+        :param ttl: delete the key after so many seconds, with a new lease for this key only.
+        :param lock: a lock (or a leadership) that must still be held.
+        :raises raftkv.errors.PreconditionFailed: the condition does not hold.
+        :raises raftkv.errors.LeaseNotFound: the lease does not exist, or has ended.
+        :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
+        """
+        if lease is not None and ttl is not None:
+            raise BadRequest("ttl: give either lease or ttl, not both")
+        return self._encoder.put(
+            key_bytes(key),
+            value_bytes(value),
+            checked_condition(if_mod_revision, if_exists, if_absent),
+            None if lease is None else lease_number(lease),
+            checked_ttl(ttl),
+            checked_fence(lock),
+        ).send(self._sender, timeout)
+
+    def delete(
+        self,
+        key: str | bytes,
+        *,
+        if_mod_revision: int | None = None,
+        if_exists: bool = False,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Deleted]:
+        """Delete a key. Completes once a majority has the delete on disk. A missing key is not an error.
+
+        :param if_mod_revision: compare-and-delete: only if this is the key's ``mod_revision``.
+        :param if_exists: raise an error if the key does not exist.
+        :param lock: a lock that must still be held.
+        :raises raftkv.errors.PreconditionFailed: the condition does not hold.
+        :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
+        """
+        if if_mod_revision == 0:
+            raise BadRequest("if_mod_revision: found 0, which means a missing key; there would be nothing to delete")
+        condition = checked_condition(if_mod_revision, if_exists)
+        return self._encoder.delete(key_bytes(key), condition, checked_fence(lock)).send(self._sender, timeout)
+
+    def increment(
+        self,
+        key: str | bytes,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Counter]:
+        """Add to the decimal number that is the key's value. A missing key counts as 0.
+
+        :param by: the increment, which may be negative.
+        :param ttl: if this call creates the key, delete it after so many seconds.
+        :param lock: a lock that must still be held.
+        :raises raftkv.errors.Conflict: the value is not a number, or the sum exceeds 64 bits.
+        """
+        request = self._encoder.increment(key_bytes(key), checked_addend(by), checked_ttl(ttl), checked_fence(lock))
+        return request.send(self._sender, timeout)
+
+    async def update(
+        self,
+        key: str | bytes,
+        function: Callable[[str | None], str | bytes | Awaitable[str | bytes]],
+        *,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Record:
+        """Replace a text value by a function of it, atomically; return the new record. The key keeps its lease.
+
+        If another client writes the key meanwhile, the function is called again after a short random pause.
+
+        :param function: gets the value, or ``None`` if the key does not exist. If it raises, nothing is written.
+        :param lock: a lock that must still be held.
+        :param timeout: seconds for each request, and after which no further attempt starts; ``None``: the client's.
+        :raises raftkv.errors.RequestTimeout: with the outcome ``not_applied`` if other clients were always faster.
+        """
+        runtime, (policy, random) = self._runtime(), self._retrying()
+        started, conflicts = runtime.now(), 0
+        while True:
+            old = await self.get_record(key, timeout=timeout)
+            old = old or Record(key=key_bytes(key).decode(), value=b"", create_revision=0, mod_revision=0, version=0)
+            text = old.text if old.version else None
+            value = value_bytes(await runtime.interruptible(partial(function, text), Flag()))
+            try:
+                written = await self.set(
+                    key, value, if_mod_revision=old.mod_revision, lease=old.lease or None, lock=lock, timeout=timeout
+                )
+            except (PreconditionFailed, LeaseNotFound) as error:  # the key ends with its lease
+                conflicts += 1
+                pause = _UPDATE_POLICY.backoff_seconds(conflicts, random)
+                if runtime.now() + pause >= started + (timeout or policy.timeout_seconds):
+                    message = f"update of {old.key!r}: another client wrote the key during all {conflicts} attempts"
+                    raise RequestTimeout(message, "not_applied") from error
+                await runtime.wait(Flag(), pause)
+            else:
+                created = old.create_revision or written.revision
+                return replace(
+                    old, value=value, create_revision=created, mod_revision=written.revision, version=old.version + 1
+                )
+
+    # -- many keys -----------------------------------------------------------------------------------------------------
+
+    def get_many(
+        self,
+        keys: Iterable[str | bytes],
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[list[Record | None]]:
+        """Read many keys. The result has a record for each, in order; ``None`` for keys that do not exist.
+
+        Each read has the given consistency, but they are not read at the same revision.
+
+        :param progress: as for :meth:`put_many`; likewise ``timeout``.
+        """
+        return self._get_many(checked_keys(keys), checked_reading(consistency, max_stale), progress, timeout)
+
+    def put_many(
+        self,
+        items: KeysAndValues,
+        *,
+        lease: LeaseLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[list[Written]]:
+        """Set many keys, given as a mapping or as pairs. The result has an element for each, in order.
+
+        It is not atomic, unlike :meth:`transaction`: it fails with the first error, and other keys may have been set.
+
+        :param lease: attach all keys to this lease.
+        :param progress: called after each request, with the number of finished keys and the number of all keys.
+        :param timeout: seconds for each request; ``None``: the client's.
+        """
+        return self._put_many(checked_pairs(items), None if lease is None else lease_number(lease), progress, timeout)
+
+    def export_lines(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        revision: int | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> ItemIteration[str]:
+        """Iterate over the records of a range at one revision, each as a line of JSON with its line end.
+
+        :param progress: as for :meth:`put_many`; the other parameters are those of :meth:`range`.
+        """
+        read_page = partial(self.page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
+        return lines_of_pages(read_page, self._runtime, progress)
+
+    def import_lines(
+        self,
+        lines: Iterable[str | bytes],
+        *,
+        lock: FenceLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
+        """Set the keys in lines of :meth:`export_lines`, without their revisions and leases; return their number.
+
+        :param lines: such as an open file, which is read as needed.
+        :param lock: a lock that must still be held, for each request.
+        :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
+        :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
+        """
+        fence = checked_fence(lock)
+
+        def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
+            return self._send_until(self._encoder.put_together(pairs, fence), timeout, stop)
+
+        return BulkProgram(self._runtime(), send, progress).stream(parts_of_lines(lines))
+
+    # -- transactions and history --------------------------------------------------------------------------------------
+
+    def transaction(
+        self,
+        *,
+        compare: Sequence[Compare] = (),
+        success: Sequence[TransactionOperation] = (),
+        failure: Sequence[TransactionOperation] = (),
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[TransactionResult]:
+        """Run one of two lists of operations atomically.
+
+        :param compare: the conditions.
+        :param success: the operations to run if all conditions hold.
+        :param failure: the operations to run otherwise.
+        :param lock: a lock that must still be held.
+        :raises raftkv.errors.BadRequest: it has more operations than the servers allow, or writes a key twice.
+        :raises raftkv.errors.TooLarge: it writes or reads more bytes than the servers allow.
+        :raises raftkv.errors.AnswerNotKept: it was applied, but its result was lost.
+        """
+        whole = Transaction(compare=compare, success=success, failure=failure)
+        return self._encoder.transaction(whole, checked_fence(lock)).send(self._sender, timeout)
+
+    def compact(self, revision: int, *, timeout: float | None = None) -> Awaitable[int]:
+        """Discard the history before a revision; return the oldest revision that can still be read.
+
+        :raises raftkv.errors.Compacted: this revision was compacted before.
+        """
+        return self._encoder.compact(positive("revision", revision)).send(self._sender, timeout)
+
+    # -- ranges --------------------------------------------------------------------------------------------------------
 
     def range(
         self,
@@ -154,267 +543,156 @@ class RangeIteration:
             )
         )
 
-    def export_lines(
+    def page(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        limit: int | None = None,
+        continue_from: str | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        delimiter: str | None = None,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Page]:
+        """Read one page of a range, for programs that keep the position themselves, such as a web page with "next".
+
+        :param limit: the maximum number of keys and folders; ``None``: no limit.
+        :param continue_from: ``next`` of the previous page. Only ``limit`` may differ from the previous call.
+        """
+        return self._encoder.page(
+            range_edges(prefix, start, end),
+            checked_reading(consistency, max_stale, revision),
+            limit=None if limit is None else positive("limit", limit),
+            continue_from=None if continue_from is None else text_bytes(continue_from, "continue_from").decode("utf-8"),
+            reverse=reverse,
+            keys_only=keys_only,
+            delimiter=None if delimiter is None else key_bytes(delimiter, "delimiter"),
+        ).send(self._sender, timeout)
+
+    def count(
         self,
         *,
         prefix: str | bytes | None = None,
         start: str | bytes | None = None,
         end: str | bytes | None = None,
         revision: int | None = None,
-        progress: OnProgress | None = None,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
         timeout: float | None = None,
-    ) -> ItemIteration[str]:
-        """Iterate over the records of a range at one revision, each as a line of JSON with its line end.
+    ) -> Awaitable[int]:
+        """Count the keys of a range. The parameters are those of :meth:`range` and :meth:`get`."""
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.count(range_edges(prefix, start, end), reading).send(self._sender, timeout)
 
-        :param progress: as for :meth:`put_many`; the other parameters are those of :meth:`range`.
+    def delete_prefix(
+        self, prefix: str | bytes, *, lock: FenceLike | None = None, timeout: float | None = None
+    ) -> Awaitable[DeletedRange]:
+        """Delete all keys with a prefix, in one revision; an empty prefix deletes all keys.
+
+        :param lock: a lock that must still be held.
         """
-        read_page = partial(self.page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
-        return lines_of_pages(read_page, self._runtime, progress)
+        edges = deleted_edges("prefix", prefix, None, None)
+        return self._encoder.delete_range(edges, checked_fence(lock)).send(self._sender, timeout)
+
+    def delete_range(
+        self,
+        *,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[DeletedRange]:
+        """Delete the keys from ``start`` up to, but not including, ``end``, in one revision; either may be omitted.
+
+        :param lock: a lock that must still be held.
+        """
+        edges = deleted_edges("prefix", None, start, end)
+        return self._encoder.delete_range(edges, checked_fence(lock)).send(self._sender, timeout)
+
+    # -- leases --------------------------------------------------------------------------------------------------------
+
+    def grant_lease(self, ttl: float, *, timeout: float | None = None) -> Awaitable[GrantedLease]:
+        """Grant a lease that the client does not keep alive.
+
+        :param ttl: seconds after which it ends.
+        """
+        return self._encoder.grant_lease(seconds_number("ttl", ttl)).send(self._sender, timeout)
+
+    def keep_alive(self, lease: LeaseLike, *, timeout: float | None = None) -> Awaitable[GrantedLease]:
+        """Reset the remaining time of a lease to its time to live.
+
+        :raises raftkv.errors.LeaseNotFound: the lease has ended.
+        """
+        return self._encoder.keep_alive(lease_number(lease)).send(self._sender, timeout)
+
+    def revoke_lease(self, lease: LeaseLike, *, timeout: float | None = None) -> Awaitable[RevokedLease]:
+        """End a lease, and with it all its keys and locks.
+
+        :raises raftkv.errors.LeaseNotFound: the lease has ended already.
+        """
+        return self._encoder.revoke_lease(lease_number(lease)).send(self._sender, timeout)
+
+    def lease_info(
+        self, lease: LeaseLike, *, limit: int | None = None, timeout: float | None = None
+    ) -> Awaitable[LeaseInfo]:
+        """Read the remaining time and the keys of a lease.
+
+        :param limit: the maximum number of keys to return; ``None`` is 1,000.
+        :raises raftkv.errors.LeaseNotFound: the lease has ended.
+        """
+        request = self._encoder.lease_info(lease_number(lease), None if limit is None else positive("limit", limit))
+        return request.send(self._sender, timeout)
+
+    def leases(self, *, page_size: int = 500, timeout: float | None = None) -> ItemIteration[LeaseInfo]:
+        """Iterate over all leases.
+
+        :param timeout: seconds for each request; ``None``: the client's.
+        """
+        return ItemIteration(
+            lambda token: self._encoder.leases(positive("limit", page_size), token).send(self._sender, timeout),
+            lambda page: page.leases,
+        )
 
 
-class Calls(RangeIteration):
-    """The methods of a client."""
+class Calls(KeyCalls):
+    """The methods of the HTTP clients."""
+
+    _encoder = operations
 
     def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+        self._engine = self._sender = engine
 
     def _runtime(self) -> Runtime:
         return self._engine.runtime
 
-    # -- one key -----------------------------------------------------------------------------------------------------
+    def _retrying(self) -> tuple[RetryPolicy, Random]:
+        return self._engine.core.policy, self._engine.core.random
 
-    async def get(
-        self,
-        key: str | bytes,
-        *,
-        consistency: Consistency = "linearizable",
-        max_stale: float | None = None,
-        revision: int | None = None,
-        timeout: float | None = None,
-    ) -> str | None:
-        """Read a value as text; ``None`` if the key does not exist.
+    def _send_until(self, request: Any, timeout: float | None, stop: Flag) -> Awaitable[Any]:
+        return self._engine.call(request, timeout_seconds=timeout, stop=stop)
 
-        A value that is not UTF-8 raises :exc:`~raftkv.client.ValueNotText`; :meth:`get_bytes` reads any value.
-
-        :param consistency: ``"linearizable"``, ``"lease"``, or ``"stale"`` to read the node's local state.
-        :param max_stale: for ``"stale"``: the maximum age of the state that is read, in seconds.
-        :param revision: read the key as of this revision.
-        :param timeout: seconds for this call, including retries, at most 600; ``None``: the client's. Every call has
-            this parameter.
-        """
-        return await self._engine.optional(
-            lambda: operations.get_text(key, consistency, max_stale, revision), timeout_seconds=timeout
-        )
-
-    async def get_bytes(
-        self,
-        key: str | bytes,
-        *,
-        consistency: Consistency = "linearizable",
-        max_stale: float | None = None,
-        revision: int | None = None,
-        timeout: float | None = None,
-    ) -> bytes | None:
-        """Read a value as bytes; ``None`` if the key does not exist. The parameters are those of :meth:`get`."""
-        return await self._engine.optional(
-            lambda: operations.get_bytes(key, consistency, max_stale, revision), timeout_seconds=timeout
-        )
-
-    async def get_record(
-        self,
-        key: str | bytes,
-        *,
-        consistency: Consistency = "linearizable",
-        max_stale: float | None = None,
-        revision: int | None = None,
-        timeout: float | None = None,
-    ) -> Record | None:
-        """Read a value and its revisions; ``None`` if the key does not exist. Parameters as for :meth:`get`."""
-        return await self._engine.optional(
-            lambda: operations.get_record(key, consistency, max_stale, revision), timeout_seconds=timeout
-        )
-
-    async def set(
-        self,
-        key: str | bytes,
-        value: str | bytes,
-        *,
-        if_mod_revision: int | None = None,
-        if_exists: bool = False,
-        if_absent: bool = False,
-        lease: LeaseLike | None = None,
-        ttl: float | None = None,
-        lock: FenceLike | None = None,
-        timeout: float | None = None,
-    ) -> Written:
-        """Set a key. Completes once a majority has the write on disk; retries apply it only once.
-
-        :param if_mod_revision: compare-and-set: only if this is the key's ``mod_revision``; 0: only if the key does not
-            exist.
-        :param if_exists: only if the key exists.
-        :param if_absent: only if the key does not exist.
-        :param lease: a lease, or its ID. The key is deleted when the lease ends.
-        :param ttl: delete the key after so many seconds, with a new lease for this key only.
-        :param lock: a lock (or a leadership) that must still be held.
-        :raises raftkv.errors.PreconditionFailed: the condition does not hold.
-        :raises raftkv.errors.LeaseNotFound: the lease does not exist, or has ended.
-        :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
-        """
-        return await self._engine.call(
-            lambda: operations.set_value(
-                key,
-                value,
-                if_mod_revision=if_mod_revision,
-                if_exists=if_exists,
-                if_absent=if_absent,
-                lease=lease,
-                ttl=ttl,
-                lock=lock,
-            ),
-            timeout_seconds=timeout,
-        )
-
-    async def delete(
-        self,
-        key: str | bytes,
-        *,
-        if_mod_revision: int | None = None,
-        if_exists: bool = False,
-        lock: FenceLike | None = None,
-        timeout: float | None = None,
-    ) -> Deleted:
-        """Delete a key. Completes once a majority has the delete on disk. A missing key is not an error.
-
-        :param if_mod_revision: compare-and-delete: only if this is the key's ``mod_revision``.
-        :param if_exists: raise an error if the key does not exist.
-        :param lock: a lock that must still be held.
-        :raises raftkv.errors.PreconditionFailed: the condition does not hold.
-        :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
-        """
-        return await self._engine.call(
-            lambda: operations.delete_key(key, if_mod_revision=if_mod_revision, if_exists=if_exists, lock=lock),
-            timeout_seconds=timeout,
-        )
-
-    async def increment(
-        self,
-        key: str | bytes,
-        by: int = 1,
-        *,
-        ttl: float | None = None,
-        lock: FenceLike | None = None,
-        timeout: float | None = None,
-    ) -> Counter:
-        """Add to the decimal number that is the key's value. A missing key counts as 0.
-
-        :param by: the increment, which may be negative.
-        :param ttl: if this call creates the key, delete it after so many seconds.
-        :param lock: a lock that must still be held.
-        :raises raftkv.errors.Conflict: the value is not a number, or the sum exceeds 64 bits.
-        """
-        return await self._engine.call(
-            lambda: operations.increment(key, by, ttl=ttl, lock=lock), timeout_seconds=timeout
-        )
-
-    # -- many keys ---------------------------------------------------------------------------------------------------
-
-    async def get_many(
-        self,
-        keys: Iterable[str | bytes],
-        *,
-        consistency: Consistency = "linearizable",
-        max_stale: float | None = None,
-        progress: OnProgress | None = None,
-        timeout: float | None = None,
-    ) -> list[Record | None]:
-        """Read many keys. The result has a record for each, in order; ``None`` for keys that do not exist.
-
-        Each read has the given consistency, but they are not read at the same revision.
-
-        :param progress: as for :meth:`put_many`; likewise ``timeout``.
-        """
-        check_consistency(consistency, max_stale)
-
+    def _get_many(
+        self, keys: Iterator[bytes], reading: Reading, progress: OnProgress | None, timeout: float | None
+    ) -> Awaitable[list[Record | None]]:
         def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Record | None]]:
-            make = partial(operations.get_many, [key for key, _ in pairs], consistency, max_stale)
-            return self._engine.call(make, timeout_seconds=timeout, stop=stop)
+            return self._send_until(operations.get_many([key for key, _ in pairs], reading), timeout, stop)
 
-        return await BulkProgram(self._runtime(), send, progress).collect(parts_of_keys(keys))
+        return BulkProgram(self._runtime(), send, progress).collect(parts_of_keys(keys))
 
-    async def put_many(
-        self,
-        items: KeysAndValues,
-        *,
-        lease: LeaseLike | None = None,
-        progress: OnProgress | None = None,
-        timeout: float | None = None,
-    ) -> list[Written]:
-        """Set many keys, given as a mapping or as pairs. The result has an element for each, in order.
+    def _put_many(
+        self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
+    ) -> Awaitable[list[Written]]:
+        def send(part: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
+            return self._send_until(operations.put_together(part, None, lease), timeout, stop)
 
-        It is not atomic, unlike :meth:`transaction`: it fails with the first error, and other keys may have been set.
+        return BulkProgram(self._runtime(), send, progress).collect(parts_of_pairs(pairs))
 
-        :param lease: attach all keys to this lease.
-        :param progress: called after each request, with the number of finished keys and the number of all keys.
-        :param timeout: seconds for each request; ``None``: the client's.
-        """
-        number = None if lease is None else lease_number(lease)
-        return await self._bulk_write(number, None, progress, timeout).collect(parts_of_items(items))
-
-    async def import_lines(
-        self,
-        lines: Iterable[str | bytes],
-        *,
-        lock: FenceLike | None = None,
-        progress: OnProgress | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Set the keys in lines of :meth:`export_lines`, without their revisions and leases; return their number.
-
-        :param lines: such as an open file, which is read as needed.
-        :param lock: a lock that must still be held, for each request.
-        :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
-        :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
-        """
-        return await self._bulk_write(None, lock, progress, timeout).stream(parts_of_lines(lines))
-
-    def _bulk_write(
-        self, lease: int | None, lock: FenceLike | None, progress: OnProgress | None, timeout: float | None
-    ) -> BulkProgram[Written]:
-        def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
-            make = partial(operations.put_many, pairs, lease, lock)
-            return self._engine.call(make, timeout_seconds=timeout, stop=stop)
-
-        return BulkProgram(self._runtime(), send, progress)
-
-    # -- transactions and history ------------------------------------------------------------------------------------
-
-    async def transaction(
-        self,
-        *,
-        compare: Sequence[Compare] = (),
-        success: Sequence[TransactionOperation] = (),
-        failure: Sequence[TransactionOperation] = (),
-        lock: FenceLike | None = None,
-        timeout: float | None = None,
-    ) -> TransactionResult:
-        """Run one of two lists of operations atomically.
-
-        :param compare: the conditions.
-        :param success: the operations to run if all conditions hold.
-        :param failure: the operations to run otherwise.
-        :param lock: a lock that must still be held.
-        """
-        return await self._engine.call(
-            lambda: operations.transaction(Transaction(compare=compare, success=success, failure=failure), lock=lock),
-            timeout_seconds=timeout,
-        )
-
-    async def compact(self, revision: int, *, timeout: float | None = None) -> int:
-        """Discard the history before a revision; return the oldest revision that can still be read.
-
-        :raises raftkv.errors.Compacted: this revision was compacted before.
-        """
-        return await self._engine.call(lambda: operations.compact(revision), timeout_seconds=timeout)
+    # -- watches -------------------------------------------------------------------------------------------------------
 
     def watch(
         self,
@@ -481,93 +759,7 @@ class Calls(RangeIteration):
         """
         return CacheProgram(self._engine, prefix, max_stale=max_stale, timeout=timeout)
 
-    # -- ranges ------------------------------------------------------------------------------------------------------
-
-    async def page(
-        self,
-        *,
-        prefix: str | bytes | None = None,
-        start: str | bytes | None = None,
-        end: str | bytes | None = None,
-        limit: int | None = None,
-        continue_from: str | None = None,
-        reverse: bool = False,
-        keys_only: bool = False,
-        delimiter: str | None = None,
-        revision: int | None = None,
-        consistency: Consistency = "linearizable",
-        max_stale: float | None = None,
-        timeout: float | None = None,
-    ) -> Page:
-        """Read one page of a range, for programs that keep the position themselves, such as a web page with "next".
-
-        :param limit: the maximum number of keys and folders; ``None``: no limit.
-        :param continue_from: ``next`` of the previous page. Only ``limit`` may differ from the previous call.
-        """
-        return await self._engine.call(
-            lambda: operations.page(
-                prefix=prefix,
-                start=start,
-                end=end,
-                limit=limit,
-                continue_from=continue_from,
-                reverse=reverse,
-                keys_only=keys_only,
-                delimiter=delimiter,
-                revision=revision,
-                consistency=consistency,
-                max_stale=max_stale,
-            ),
-            timeout_seconds=timeout,
-        )
-
-    async def count(
-        self,
-        *,
-        prefix: str | bytes | None = None,
-        start: str | bytes | None = None,
-        end: str | bytes | None = None,
-        revision: int | None = None,
-        consistency: Consistency = "linearizable",
-        max_stale: float | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Count the keys of a range. The parameters are those of :meth:`range` and :meth:`get`."""
-        return await self._engine.call(
-            lambda: operations.count(
-                prefix=prefix, start=start, end=end, revision=revision, consistency=consistency, max_stale=max_stale
-            ),
-            timeout_seconds=timeout,
-        )
-
-    async def delete_prefix(
-        self, prefix: str | bytes, *, lock: FenceLike | None = None, timeout: float | None = None
-    ) -> DeletedRange:
-        """Delete all keys with a prefix, in one revision; an empty prefix deletes all keys.
-
-        :param lock: a lock that must still be held.
-        """
-        return await self._engine.call(
-            lambda: operations.delete_range(prefix=prefix, lock=lock), timeout_seconds=timeout
-        )
-
-    async def delete_range(
-        self,
-        *,
-        start: str | bytes | None = None,
-        end: str | bytes | None = None,
-        lock: FenceLike | None = None,
-        timeout: float | None = None,
-    ) -> DeletedRange:
-        """Delete the keys from ``start`` up to, but not including, ``end``, in one revision; either may be omitted.
-
-        :param lock: a lock that must still be held.
-        """
-        return await self._engine.call(
-            lambda: operations.delete_range(start=start, end=end, lock=lock), timeout_seconds=timeout
-        )
-
-    # -- leases ------------------------------------------------------------------------------------------------------
+    # -- leases that are kept alive ------------------------------------------------------------------------------------
 
     def lease(self, ttl: float, *, timeout: float | None = None) -> LeaseProgram:
         """Make a lease that is granted at the start of a ``with`` block, kept alive, and revoked at its end.
@@ -610,49 +802,6 @@ class Calls(RangeIteration):
         """
         return self.register(*service_instance(name, id, address, meta), ttl=ttl, timeout=timeout)
 
-    async def grant_lease(self, ttl: float, *, timeout: float | None = None) -> GrantedLease:
-        """Grant a lease that the client does not keep alive.
-
-        :param ttl: seconds after which it ends.
-        """
-        return await self._engine.call(lambda: operations.grant_lease(ttl), timeout_seconds=timeout)
-
-    async def keep_alive(self, lease: LeaseLike, *, timeout: float | None = None) -> GrantedLease:
-        """Reset the remaining time of a lease to its time to live.
-
-        :raises raftkv.errors.LeaseNotFound: the lease has ended.
-        """
-        return await self._engine.call(lambda: operations.keep_alive(lease), timeout_seconds=timeout)
-
-    async def revoke_lease(self, lease: LeaseLike, *, timeout: float | None = None) -> RevokedLease:
-        """End a lease, and with it all its keys and locks.
-
-        :raises raftkv.errors.LeaseNotFound: the lease has ended already.
-        """
-        return await self._engine.call(lambda: operations.revoke_lease(lease), timeout_seconds=timeout)
-
-    async def lease_info(
-        self, lease: LeaseLike, *, limit: int | None = None, timeout: float | None = None
-    ) -> LeaseInfo:
-        """Read the remaining time and the keys of a lease.
-
-        :param limit: the maximum number of keys to return; ``None`` is 1,000.
-        :raises raftkv.errors.LeaseNotFound: the lease has ended.
-        """
-        return await self._engine.call(lambda: operations.lease_info(lease, limit=limit), timeout_seconds=timeout)
-
-    def leases(self, *, page_size: int = 500, timeout: float | None = None) -> ItemIteration[LeaseInfo]:
-        """Iterate over all leases.
-
-        :param timeout: seconds for each request; ``None``: the client's.
-        """
-        return ItemIteration(
-            lambda token: self._engine.call(
-                lambda: operations.leases(limit=page_size, continue_from=token), timeout_seconds=timeout
-            ),
-            lambda page: page.leases,
-        )
-
     # -- locks and elections -----------------------------------------------------------------------------------------
 
     def lock(
@@ -688,7 +837,7 @@ class Calls(RangeIteration):
 
     async def lock_info(self, name: str | bytes, *, timeout: float | None = None) -> LockInfo:
         """Read the holder of a lock, and the number of clients that wait for it."""
-        return await self._engine.call(lambda: operations.lock_info(name), timeout_seconds=timeout)
+        return await self._engine.call(operations.lock_info(name), timeout_seconds=timeout)
 
     def locks(self, *, page_size: int = 500, timeout: float | None = None) -> ItemIteration[LockInfo]:
         """Iterate over all locks that are held.
@@ -697,7 +846,7 @@ class Calls(RangeIteration):
         """
         return ItemIteration(
             lambda token: self._engine.call(
-                lambda: operations.locks(limit=page_size, continue_from=token), timeout_seconds=timeout
+                operations.locks(positive("limit", page_size), token), timeout_seconds=timeout
             ),
             lambda page: page.locks,
         )
@@ -708,7 +857,7 @@ class Calls(RangeIteration):
         :param token: the holder's token; ``None`` releases the lock regardless of its holder.
         :raises raftkv.errors.LockNotHeld: the lock is not held with this token.
         """
-        return await self._engine.call(lambda: operations.unlock(name, token=token), timeout_seconds=timeout)
+        return await self._engine.call(operations.unlock(name, token=token), timeout_seconds=timeout)
 
     def election(self, name: str | bytes) -> ElectionProgram:
         """Return an election, to campaign in or to observe. This sends nothing."""
@@ -718,25 +867,25 @@ class Calls(RangeIteration):
 
     async def status(self, *, timeout: float | None = None) -> Status:
         """Read the status of one node: the one that the client currently uses."""
-        return await self._engine.call(operations.status, timeout_seconds=timeout)
+        return await self._engine.call(operations.status(), timeout_seconds=timeout)
 
     async def cluster(self, *, timeout: float | None = None) -> Cluster:
         """Read the members of the cluster and their health."""
-        return await self._engine.call(operations.cluster, timeout_seconds=timeout)
+        return await self._engine.call(operations.cluster(), timeout_seconds=timeout)
 
     async def change_members(self, document: Mapping[str, Any], *, timeout: float | None = None) -> Cluster:
         """Change the members; return them once the change is committed.
 
         :param document: the body of ``POST /v1/cluster/members``.
         """
-        return await self._engine.call(lambda: operations.change_members(document), timeout_seconds=timeout)
+        return await self._engine.call(operations.change_members(document), timeout_seconds=timeout)
 
     async def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> str:
         """Transfer leadership; return the ID of the new leader.
 
         :param to: the ID of the member that should lead; ``None``: the leader chooses.
         """
-        return await self._engine.call(lambda: operations.transfer_leadership(to), timeout_seconds=timeout)
+        return await self._engine.call(operations.transfer_leadership(to), timeout_seconds=timeout)
 
     async def request(
         self,
@@ -754,9 +903,7 @@ class Calls(RangeIteration):
         :param document: the JSON body.
         :param query: the query parameters; those that are ``None`` are omitted.
         """
-        return await self._engine.call(
-            lambda: operations.request(method, path, document, query or {}), timeout_seconds=timeout
-        )
+        return await self._engine.call(operations.request(method, path, document, query or {}), timeout_seconds=timeout)
 
     async def close(self) -> None:
         """Cancel pending calls and close all connections. Closing twice is allowed.

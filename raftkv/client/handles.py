@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
 import ssl
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from functools import partial, update_wrapper
@@ -59,7 +60,7 @@ def documented(call: Method, method: Callable[..., Any], result: str) -> Method:
     """
     update_wrapper(call, method)
     signature = inspect.signature(method)
-    shown = result.format(signature.return_annotation)
+    shown = result.format(re.sub(r"^Awaitable\[(.*)\]$", r"\1", signature.return_annotation))
     call.__signature__ = signature.replace(return_annotation=shown)  # type: ignore[attr-defined]  # functions have it
     return call
 

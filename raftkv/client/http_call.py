@@ -105,18 +105,10 @@ class Core:
         mean = seconds if self._answer_seconds is None else self._answer_seconds
         self._answer_seconds = mean + _SMOOTHING * (seconds - mean)
 
-    def call(
-        self,
-        operation: Operation[T],
-        *,
-        now: float,
-        none_if_missing: bool = False,
-        timeout_seconds: float | None = None,
-    ) -> HTTPCall[T]:
+    def call(self, operation: Operation[T], *, now: float, timeout_seconds: float | None = None) -> HTTPCall[T]:
         """Make a call.
 
         :param now: the time, on a monotonic clock that is used for the whole call.
-        :param none_if_missing: whether the result is ``None`` instead of an error if the key does not exist.
         :param timeout_seconds: for the whole call; ``None``: the client's, plus the operation's own wait.
         """
         attempt_seconds = self.policy.attempt_timeout_seconds + operation.wait_seconds
@@ -128,7 +120,6 @@ class Core:
         return HTTPCall(
             self,
             operation,
-            none_if_missing=none_if_missing,
             timeout_seconds=timeout_seconds,
             attempt_timeout_seconds=attempt_seconds,
             now=now,
@@ -149,7 +140,6 @@ class HTTPCall(Generic[T]):
         core: Core,
         operation: Operation[T],
         *,
-        none_if_missing: bool,
         timeout_seconds: float,
         attempt_timeout_seconds: float,
         now: float,
@@ -157,7 +147,6 @@ class HTTPCall(Generic[T]):
         self._core = core
         self._operation = operation
         self._session = core.waiting_session if operation.wait_seconds else core.session
-        self._none_if_missing = none_if_missing
         self._sequence: int | None = None
         self._address = ""
         self._token = ""  # of the last attempt
@@ -236,7 +225,7 @@ class HTTPCall(Generic[T]):
         try:
             result = self._operation.interpret(answer)
         except RaftKVError as error:
-            if self._none_if_missing and isinstance(error, KeyNotFound):
+            if self._operation.none_if_missing and isinstance(error, KeyNotFound):
                 return Finished(None)
             if isinstance(error, Unauthenticated) and self._token and self._core.credentials.is_renewable:
                 if self._core.token == self._token:  # otherwise another call has replaced it
@@ -277,7 +266,6 @@ class HTTPCall(Generic[T]):
         repeat = HTTPCall(
             self._core,
             self._operation,
-            none_if_missing=self._none_if_missing,
             timeout_seconds=self._core.policy.timeout_seconds,
             attempt_timeout_seconds=self._core.policy.attempt_timeout_seconds,
             now=now,

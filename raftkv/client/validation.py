@@ -1,36 +1,59 @@
 """Checks the arguments of calls and the parts of transactions, for the HTTP clients and the native client.
 
+:mod:`raftkv.client.calls` applies these checks, so the encoders get only valid arguments.
 :func:`encode_transaction` writes a transaction with a :class:`TransactionEncoder`: as JSON, or as a command.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import os
-from collections.abc import Mapping
-from typing import Any, Final, Protocol, TypeVar
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, get_args
 
-from raftkv.client.model import LeaseLike
+from raftkv.client.model import FenceLike, LeaseLike
 from raftkv.client.requests import (
     Compare,
+    Comparison,
     Delete,
     DeleteRange,
     Get,
     Increment,
     Put,
     Range,
+    Target,
     Transaction,
     TransactionOperation,
 )
-from raftkv.client.results import key_bytes, text_bytes, value_bytes
+from raftkv.client.results import Consistency, check_consistency, key_bytes, text_bytes, value_bytes
 from raftkv.discovery.source_model import split_address
 from raftkv.errors import BadRequest
 
 T = TypeVar("T")
 
 MAX_INTEGER: Final = 2**63 - 1  #: the maximum of revisions, lease IDs and tokens
+_TARGETS: Final = get_args(Target)
+_COMPARISONS: Final = get_args(Comparison)
 
 Edges = Mapping[str, bytes]  #: the given ones of ``prefix``, ``start`` and ``end``
+CheckedFence: TypeAlias = tuple[bytes, int] | None  #: the name of a lock, and its token
+Pair: TypeAlias = tuple[bytes, bytes]  #: a key and its value, which is empty for a read
+KeysAndValues: TypeAlias = Mapping[Any, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
+#: The condition of a write: the key's ``mod_revision``, 0 if it must not exist, :data:`EXISTS`, or ``None``.
+Condition: TypeAlias = int | None
+EXISTS: Final = -1
+
+
+class Reading(NamedTuple):
+    """The options that all reads share."""
+
+    consistency: Consistency = "linearizable"
+    max_stale: float | None = None
+    revision: int | None = None
+
+
+LATEST: Final = Reading()
 
 
 class TransactionEncoder(Protocol[T]):
@@ -56,7 +79,7 @@ class TransactionEncoder(Protocol[T]):
         ...
 
     def increment(self, key: bytes, by: int, ttl: float | None) -> T:
-        """Check ``ttl``, and encode an increment."""
+        """Encode an increment."""
         ...
 
     def delete_range(self, edges: Edges) -> T:
@@ -94,6 +117,9 @@ def encode_transaction(whole: Transaction, encoder: TransactionEncoder[T]) -> T:
 def _compare(compare: Compare, encoder: TransactionEncoder[T]) -> T:
     if not isinstance(compare, Compare):
         raise TypeError(f"compare: expected a Compare, not {type(compare).__name__}")
+    for found, known in ((compare.target, _TARGETS), (compare.op, _COMPARISONS)):
+        if found not in known:
+            raise BadRequest(f"compare: {found!r:.80} is not one of {', '.join(known)}")
     edges = range_edges(compare.prefix, compare.start, compare.end)
     if (compare.key is None) is not bool(edges):
         raise BadRequest("compare: give either key, or prefix, or start and end")
@@ -121,12 +147,9 @@ def _operation(operation: TransactionOperation, encoder: TransactionEncoder[T]) 
     if isinstance(operation, Delete):
         return encoder.delete(key_bytes(operation.key))
     if isinstance(operation, Increment):
-        return encoder.increment(key_bytes(operation.key), checked_addend(operation.by), operation.ttl)
+        return encoder.increment(key_bytes(operation.key), checked_addend(operation.by), checked_ttl(operation.ttl))
     if isinstance(operation, DeleteRange):
-        edges = range_edges(operation.prefix, operation.start, operation.end)
-        if not edges:
-            raise BadRequest("delete: give prefix, start or end; prefix='' is every key")
-        return encoder.delete_range(edges)
+        return encoder.delete_range(deleted_edges("delete", operation.prefix, operation.start, operation.end))
     if isinstance(operation, Range):
         if operation.limit is not None:
             positive("limit", operation.limit)
@@ -155,6 +178,71 @@ def range_edges(prefix: str | bytes | None, start: str | bytes | None, end: str 
         raise BadRequest("prefix: give either prefix, or start and end")
     given: dict[str, Any] = {"prefix": prefix, "start": start, "end": end}
     return {name: text_bytes(found, name) for name, found in given.items() if found is not None}
+
+
+def deleted_edges(label: str, prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None) -> Edges:
+    """Return the edges of a range to delete, which needs at least one."""
+    if not (edges := range_edges(prefix, start, end)):
+        raise BadRequest(f"{label}: give prefix, start or end; prefix='' is every key")
+    return edges
+
+
+def checked_reading(consistency: Consistency, max_stale: float | None, revision: int | None = None) -> Reading:
+    """Check the options of a read."""
+    if consistency == "linearizable" and max_stale is None and revision is None:
+        return LATEST
+    check_consistency(consistency, max_stale)
+    return Reading(consistency, max_stale, _revision(revision))
+
+
+def checked_condition(if_mod_revision: int | None, if_exists: bool, if_absent: bool = False) -> Condition:
+    """Check the condition of a write."""
+    if (if_mod_revision is not None) + if_exists + if_absent > 1:
+        raise BadRequest("if_exists: give only one of if_mod_revision, if_exists and if_absent")
+    if if_mod_revision is None:
+        return EXISTS if if_exists else 0 if if_absent else None
+    is_integer = isinstance(if_mod_revision, int) and not isinstance(if_mod_revision, bool)
+    if not is_integer or not 0 <= if_mod_revision <= MAX_INTEGER:
+        raise BadRequest(f"if_mod_revision: found {if_mod_revision!r}, expected an integer from 0 to {MAX_INTEGER}")
+    return if_mod_revision
+
+
+def checked_fence(lock: FenceLike | None) -> CheckedFence:
+    """Check the lock that a write depends on."""
+    if lock is None:
+        return None
+    fence = lock.fence
+    return key_bytes(fence.name, "lock"), positive("token", fence.token)
+
+
+def checked_keys(keys: Iterable[str | bytes]) -> Iterator[bytes]:
+    """Check the keys of a bulk read. The user's iterable is not touched before the result is."""
+    if isinstance(keys, str | bytes):
+        raise TypeError("keys: expected a list of keys, got a single key")
+    yield from map(key_bytes, keys)
+
+
+def checked_pairs(items: KeysAndValues) -> Iterator[Pair]:
+    """Check the keys and values of a bulk write, as lazily as :func:`checked_keys`."""
+    for key, value in items.items() if isinstance(items, Mapping) else items:
+        yield key_bytes(key), value_bytes(value)
+
+
+def checked_ttl(ttl: float | None) -> float | None:
+    """Check an optional time to live."""
+    return None if ttl is None else seconds_number("ttl", ttl)
+
+
+def seconds_number(name: str, seconds: float, *, at_least: float = 0.001) -> float:
+    """Check a number of seconds.
+
+    :param at_least: the minimum; servers count in milliseconds.
+    :raises BadRequest: it is not a number, or less than ``at_least``.
+    """
+    is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
+    if not is_number or not at_least <= seconds < math.inf:
+        raise BadRequest(f"{name}: found {seconds!r}, expected a number of seconds from {at_least:g}")
+    return seconds
 
 
 def lease_number(lease: LeaseLike) -> int:

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 import raftkv
 import raftkv.client.aio
 import raftkv.client.sync
-from raftkv.client.calls import Calls, RangeIteration
+from raftkv.client.calls import Calls, KeyCalls
 
 # The blocking client first: it must not need an event loop either.
 WITHOUT_TWISTED = """
@@ -43,12 +43,11 @@ class FlavourTests(SynchronousTestCase):
     """The flavours compared with each other."""
 
     def test_same_methods(self) -> None:
-        """Every flavour has all methods of the shared calls, with the same parameters and documentation."""
-        calls = {name: method for name, method in vars(Calls).items() if callable(method) and name[0] != "_"}
-        calls |= {name: method for name, method in vars(RangeIteration).items() if callable(method)}
-        for flavour in (raftkv.client, raftkv.client.aio, raftkv.client.sync):
-            for name, method in calls.items():
-                listed = getattr(flavour.KVClient, name)
+        """Every client has all methods of the shared calls, with the same parameters and documentation."""
+        clients = [(flavour.KVClient, Calls) for flavour in (raftkv.client, raftkv.client.aio, raftkv.client.sync)]
+        for client, calls in [*clients, (raftkv.client.NativeClient, KeyCalls)]:
+            for name in [name for name in dir(calls) if name[0] != "_"]:
+                listed, method = getattr(client, name), getattr(calls, name)
                 self.assertEqual(listed.__doc__, method.__doc__, name)
                 self.assertEqual(signature(listed).parameters, signature(method).parameters, name)
 

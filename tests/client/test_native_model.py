@@ -468,7 +468,7 @@ class FaultTests(NativeTestCase):
 
     def test_nonsense(self) -> None:
         """Malformed responses are errors, and for a write the outcome is unknown."""
-        get = encoding.transaction(Transaction(success=[Get("k")]))
+        get = encoding.transaction_command(Transaction(success=[Get("k")]))
         reader = decoding.TransactionReader(lambda: "c0")
         for command, answer, read in (
             (commands.put(b"k", b""), (0,), decoding.written),

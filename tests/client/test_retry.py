@@ -28,6 +28,7 @@ from raftkv.client.retry import (
 )
 from raftkv.client.runtime import reactor_clock
 from raftkv.client.session import SESSION_WINDOW, ClientSession
+from raftkv.client.validation import LATEST
 from tests.client.fakes import A, B, C, FixedRandom
 
 
@@ -234,7 +235,7 @@ class AnswerTests(SynchronousTestCase):
             (503, {"error": {**good, "code": "made_up", "outcome": "unknown"}}),
         ):
             with self.assertRaises(UnexpectedAnswer) as caught:
-                self.interpret(operations.set_value("k", "v"), status, body)
+                self.interpret(operations.put(b"k", b"v"), status, body)
             self.assertEqual((caught.exception.outcome, caught.exception.status), ("unknown", status))
             self.assertLess(len(str(caught.exception)), 400)
 
@@ -243,21 +244,21 @@ class AnswerTests(SynchronousTestCase):
         told = {"error": {"code": "overloaded", "message": "m", "outcome": "not_applied"}}
         for text, seconds in (("7", 7.0), ("nan", 1.0), ("-1", 1.0), ("Fri, 31 Dec 1999 23:59:59 GMT", 1.0)):
             with self.assertRaises(errors.Overloaded) as caught:
-                self.interpret(operations.set_value("k", "v"), 429, told, **{"retry-after": text})
+                self.interpret(operations.put(b"k", b"v"), 429, told, **{"retry-after": text})
             self.assertEqual(caught.exception.retry_after_seconds, seconds)
 
     def test_compacted(self) -> None:
         """A compacted revision names the oldest one that is left."""
         told = {"error": {"code": "compacted", "message": "m", "outcome": "not_applied"}, "compact_revision": 5}
         with self.assertRaises(errors.Compacted) as caught:
-            self.interpret(operations.get_record("k"), 410, told)
+            self.interpret(operations.get_record(b"k", LATEST), 410, told)
         self.assertEqual(caught.exception.compact_revision, 5)
 
     def test_base64(self) -> None:
         """A value that is no base64 is refused."""
         body = {"key": "k", "value_base64": "%", "create_revision": 1, "mod_revision": 1, "version": 1}
         with self.assertRaises(UnexpectedAnswer):
-            self.interpret(operations.get_record("k"), 200, body)
+            self.interpret(operations.get_record(b"k", LATEST), 200, body)
 
 
 class ClockTests(SynchronousTestCase):
@@ -280,7 +281,7 @@ class ClockTests(SynchronousTestCase):
     def test_core_shares(self) -> None:
         """All calls of one core use one session."""
         core = Core(A, policy=RetryPolicy(), follow_leader=True, random=Random(1), entropy=bytes)
-        calls = [core.call(operations.set_value("k", "v"), now=0.0) for _ in range(2)]
+        calls = [core.call(operations.put(b"k", b"v"), now=0.0) for _ in range(2)]
         self.assertTrue(all(call.admit() for call in calls))
         self.assertEqual(len(core.session), 2)
         for call in calls:

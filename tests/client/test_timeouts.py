@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import NativeClient, Put
-from raftkv.client.calls import Calls, RangeIteration
+from raftkv.client.calls import Calls, KeyCalls
 from raftkv.client.programs.lock_program import ElectionProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -25,7 +25,7 @@ class SignatureTests(SynchronousTestCase):
     def test_every_call(self) -> None:
         """Every call of every client has it; closing has its own limit, and ``election`` sends nothing."""
         events = {name: getattr(WatchProgram, name) for name in ("ready", "next_revision", "next_batch")}
-        for kind in (Calls, RangeIteration, ElectionProgram, NativeClient, events):
+        for kind in (Calls, KeyCalls, ElectionProgram, NativeClient, events):
             members = kind if isinstance(kind, dict) else vars(kind)
             for name, method in members.items():
                 if callable(method) and name[0] != "_" and name not in ("close", "election"):

@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 def coroutine(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+    method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Make a method that runs a coroutine of the object's program."""
 
@@ -191,6 +191,7 @@ class KVClient(ClientHandle):
     set = coroutine(Calls.set)
     delete = coroutine(Calls.delete)
     increment = coroutine(Calls.increment)
+    update = coroutine(Calls.update)
     transaction = coroutine(Calls.transaction)
     compact = coroutine(Calls.compact)
     watch = returns(Watch, Calls.watch)

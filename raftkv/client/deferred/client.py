@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 def deferred(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+    method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], Deferred[T]]:
     """Make a method that runs a coroutine of the object's program, and returns a Deferred."""
 
@@ -273,6 +273,7 @@ class KVClient(CallsHandle):
     set = deferred(Calls.set)
     delete = deferred(Calls.delete)
     increment = deferred(Calls.increment)
+    update = deferred(Calls.update)
     transaction = deferred(Calls.transaction)
     compact = deferred(Calls.compact)
     watch = returns(Watch, Calls.watch)

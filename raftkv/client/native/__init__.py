@@ -1,6 +1,6 @@
 """``NativeClient``: a client for Twisted over the RPC port, with many requests in flight on one connection.
 
-``client`` has the methods. Each encodes a command (``encoding``), submits it (``dispatcher``), and decodes the response
+``client`` lists the methods. Each encodes a command (``encoding``), submits it (``dispatcher``), and decodes the result
 (``decoding``). ``pipeline`` sends, retries and completes requests, and ``leader_connector`` connects to the leader.
 """
 

@@ -20,7 +20,7 @@ from raftkv.client.model import (
     RevokedLease,
     TransactionResult,
 )
-from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written
+from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written, text_of
 from raftkv.errors import AnswerNotKept, InvariantViolation, RaftKVError
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Command, Operation, error_of_result
@@ -196,9 +196,7 @@ def record(key: bytes, found: Any, staleness: float | None) -> Record | None:
     """Decode a record; ``None`` if the key does not exist."""
     if found is None:
         return None
-    if type(found) is not tuple or tuple(map(type, found)) != _RECORD:
-        raise UnexpectedAnswer(0, f"malformed record: {found!r:.80}")
-    value, create_revision, mod_revision, version, lease = found
+    value, create_revision, mod_revision, version, lease = _checked_record(found)
     return Record(
         key=key.decode(),
         value=value,
@@ -208,6 +206,22 @@ def record(key: bytes, found: Any, staleness: float | None) -> Record | None:
         lease=lease,
         staleness=staleness,
     )
+
+
+def value(key: bytes, found: Any, _: float | None) -> bytes | None:
+    """Decode only the value of a record."""
+    return None if found is None else _checked_record(found)[0]
+
+
+def text(key: bytes, found: Any, _: float | None) -> str | None:
+    """Decode only the value of a record, as text."""
+    return None if found is None else text_of(key.decode(), _checked_record(found)[0])
+
+
+def _checked_record(found: Any) -> tuple[bytes, int, int, int, int]:
+    if type(found) is not tuple or tuple(map(type, found)) != _RECORD:
+        raise UnexpectedAnswer(0, f"malformed record: {found!r:.80}")
+    return found
 
 
 def records(items: Sequence[Any]) -> tuple[Record, ...]:
@@ -270,11 +284,11 @@ class ResponseMap:
         return UnexpectedAnswer(0, f"{name}: unexpected value {self._found.get(name)!r:.80}")
 
 
-def record_of_past(key: bytes, answer: Any) -> Record | None:
-    """Decode the response to ``record``."""
+def record_of_past(answer: Any) -> tuple[Any, float | None]:
+    """Return the encoded record in the response to ``record``, and its staleness."""
     response = ResponseMap(answer)
     age_ms = response.integer_or_none("staleness_ms")
-    return record(key, response.raw("record"), None if age_ms is None else age_ms / 1000)
+    return response.raw("record"), None if age_ms is None else age_ms / 1000
 
 
 def page(answer: Any) -> Page:

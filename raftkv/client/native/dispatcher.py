@@ -14,10 +14,11 @@ from typing import Any, Final, TypeVar
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
+from raftkv.client.native.decoding import TransactionReader
 from raftkv.client.native.pipeline import CallRequest, NativeRequest, Pipeline
 from raftkv.client.process import this_process
 from raftkv.client.programs.bulk_program import OnProgress
-from raftkv.client.results import Consistency, check_consistency
+from raftkv.client.results import Consistency
 from raftkv.client.retry import check_timeout
 from raftkv.client.session import ClientSession
 from raftkv.errors import BadRequest, NotFound, RaftKVError, TooLarge
@@ -25,7 +26,6 @@ from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.commands import Command
 from raftkv.protocols.rpc_port.rpc_client import Done, RpcClientProtocol, StaleRecords
-from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCY_NUMBERS
 
 T = TypeVar("T")
 Decode = Callable[[Any, Any, float | None], T]  #: makes a result of a command or key, its response, and the staleness
@@ -63,9 +63,9 @@ class Dispatcher:
         return self._made
 
     @property
-    def cluster_id(self) -> str:
-        """The ID of the cluster that the client is connected to."""
-        return self.pipeline.connector.cluster_id
+    def transactions(self) -> TransactionReader:
+        """Decodes transactions, whose pages have the ID of the cluster that the client is connected to."""
+        return TransactionReader(lambda: self.pipeline.connector.cluster_id)
 
     def close(self) -> Deferred[None]:
         """Fail all requests and close the connection."""
@@ -104,30 +104,11 @@ class Dispatcher:
         pipeline.submit(request)
         return result
 
-    def write(self, encode: Callable[[], Command], decode: Decode[T], timeout: float | None = None) -> Deferred[T]:
-        """Submit a command that is applied once.
-
-        :param encode: makes the command; if it raises, the Deferred fails.
-        """
-        try:
-            command = encode()
-        except Exception:
-            return fail(Failure())
-        return self.submit(command, None, decode, timeout=timeout)
-
-    def write_repeatable(
-        self, encode: Callable[[], Command], decode: Decode[T], timeout: float | None = None
-    ) -> Deferred[T]:
+    def write_repeatable(self, command: Command, decode: Decode[T], timeout: float | None = None) -> Deferred[T]:
         """Submit a command that may be applied twice without harm. It is sent without a sequence number.
 
         For a keepalive, the recorded response of an earlier attempt would not extend the lease.
-
-        :param encode: as for :meth:`write`.
         """
-        try:
-            command = encode()
-        except Exception:
-            return fail(Failure())
 
         def send(connection: RpcClientProtocol, answered: Done) -> None:
             connection.write((command,), answered)
@@ -137,21 +118,13 @@ class Dispatcher:
         )
 
     def read(
-        self,
-        name: str,
-        arguments: Callable[[], Mapping[str, Any]],
-        decode: Callable[[Any], T],
-        timeout: float | None = None,
+        self, name: str, arguments: Mapping[str, Any], decode: Callable[[Any], T], timeout: float | None = None
     ) -> Deferred[T]:
         """Call a reading method of the RPC port.
 
-        :param arguments: makes the arguments; if it raises, the Deferred fails. Those that are ``None`` or ``False``
-            are omitted.
+        :param arguments: those that are ``None`` or ``False`` are omitted.
         """
-        try:
-            given = {key: value for key, value in arguments().items() if value is not None and value is not False}
-        except Exception:
-            return fail(Failure())
+        given = {key: value for key, value in arguments.items() if value is not None and value is not False}
 
         def send(connection: RpcClientProtocol, answered: Done) -> None:
             connection.call(name, given, answered, changes=False)
@@ -223,18 +196,6 @@ def _error_of_timeout(timeout: float) -> BadRequest | None:
 
 def _unpickled(make_pipeline: Callable[..., Pipeline]) -> Dispatcher:
     return Dispatcher(make_pipeline, ClientSession(entropy=os.urandom))
-
-
-def read_arguments(consistency: Consistency, max_stale: float | None) -> dict[str, int | None]:
-    """Return the arguments that all reading methods of the RPC port have.
-
-    :raises BadRequest: one of them is invalid.
-    """
-    check_consistency(consistency, max_stale)
-    return {
-        "consistency": CONSISTENCY_NUMBERS[consistency] or None,
-        "max_stale_ms": None if max_stale is None else int(max_stale * 1000),  # rounded down: an upper limit
-    }
 
 
 def _unknown_method(what: str, answer: NotFound) -> NotFound:

@@ -1,167 +1,269 @@
-"""Encodes calls as commands of the state machine. Checks arguments like the HTTP clients, and the size of messages."""
+"""The :class:`~raftkv.client.calls.Encoder` for the RPC port: commands of the state machine, and reading methods.
+
+Its arguments have been checked. It only refuses what exceeds the size of a message.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
 
-from raftkv.client.model import FenceLike, LeaseLike
-from raftkv.client.operations.operation import seconds_number
-from raftkv.client.requests import Range, Transaction
-from raftkv.client.results import key_bytes, value_bytes
-from raftkv.client.validation import (
-    MAX_INTEGER,
-    Edges,
-    checked_addend,
-    encode_transaction,
-    lease_number,
-    positive,
-    range_edges,
+from twisted.internet.defer import Deferred
+
+from raftkv.client.model import (
+    Counter,
+    DeletedRange,
+    GrantedLease,
+    LeaseInfo,
+    LeasePage,
+    Page,
+    RevokedLease,
+    TransactionResult,
 )
+from raftkv.client.native import decoding
+from raftkv.client.native.dispatcher import Decode, Dispatcher
+from raftkv.client.requests import Range, Transaction
+from raftkv.client.results import Deleted, Record, Written
+from raftkv.client.validation import EXISTS, CheckedFence, Condition, Edges, Pair, Reading, encode_transaction
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS, named_range, size_of
 from raftkv.kvstore.commands import Command, Compare, Operation
-from raftkv.protocols.rpc_port.rpc_messages import MAX_ITEMS, RPC_LIMITS
+from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCY_NUMBERS, MAX_ITEMS, RPC_LIMITS
 
-_MAX_COMMAND_BYTES: Final = (
-    RPC_LIMITS.max_message_bytes // 2
-)  # of keys and values; several times the limit of the servers
+T = TypeVar("T")
+
+_MAX_COMMAND_BYTES: Final = RPC_LIMITS.max_message_bytes // 2  # of keys and values; several times the servers' limit
 _MAX_MILLISECONDS: Final = 2.0**62  # servers refuse it, but it fits into a command
+_LEASE_KEYS: Final = 1_000  # returned by lease_info() without a limit
 
 
-def expectation(if_mod_revision: int | None, *, if_exists: bool = False, if_absent: bool = False) -> int:
-    """Return the condition of a write as commands contain it.
+@dataclass(slots=True)
+class Request(Generic[T]):
+    """An encoded call.
 
-    :raises BadRequest: a negative revision, or more than one condition.
+    :ivar send: given the dispatcher and the call's ``timeout``.
     """
-    if if_mod_revision is None and not if_absent:
-        return commands.EXISTS if if_exists else commands.ANY
-    if (if_mod_revision is not None) + if_exists + if_absent > 1:
-        raise BadRequest("if_exists: give only one of if_mod_revision, if_exists and if_absent")
-    if if_mod_revision is None:
-        return commands.ABSENT
-    if (
-        isinstance(if_mod_revision, bool)
-        or not isinstance(if_mod_revision, int)
-        or not 0 <= if_mod_revision <= MAX_INTEGER
-    ):
-        raise BadRequest(f"if_mod_revision: found {if_mod_revision!r}, expected an integer from 0 to {MAX_INTEGER}")
-    return if_mod_revision
+
+    send: Callable[[Dispatcher, float | None], Deferred[T]]
+
+
+# -- writes ------------------------------------------------------------------------------------------------------------
 
 
 def put(
-    key: str | bytes,
-    value: str | bytes,
-    expect: int = commands.ANY,
-    *,
-    lease: LeaseLike | None = None,
-    ttl: float | None = None,
-    lock: FenceLike | None = None,
-) -> Command:
-    """Encode a put.
-
-    :raises BadRequest: an argument is invalid.
-    """
-    if lease is not None and ttl is not None:
-        raise BadRequest("ttl: give either lease or ttl, not both")
-    number = commands.NO_LEASE if lease is None else lease_number(lease)
-    ttl_ms = 0 if ttl is None else milliseconds("ttl", ttl)
-    made = commands.put(key_bytes(key), value_bytes(value), expect, lease=number, ttl_ms=ttl_ms)
-    check_size(len(made[2]) + len(made[3]))
-    return fenced(made, lock)
+    key: bytes, value: bytes, condition: Condition, lease: int | None, ttl: float | None, fence: CheckedFence
+) -> Request[Written]:
+    """Set a key."""
+    command = commands.put(
+        key, value, _expectation(condition), lease=lease or commands.NO_LEASE, ttl_ms=_milliseconds(ttl)
+    )
+    decode = decoding.written if ttl is None else decoding.written_with_lease
+    return _write(_sendable(command, len(key) + len(value), fence), decode)
 
 
-def plain_put(key: str | bytes, value: str | bytes) -> Command:
-    """Encode a put without options, in few steps."""
-    made = commands.plain_put(key_bytes(key), value_bytes(value))
-    size_bytes = len(made[2]) + len(made[3])
-    if size_bytes > _MAX_COMMAND_BYTES:  # checked here too, because the call itself takes time
-        check_size(size_bytes)
-    return made
+def put_command(key: bytes, value: bytes, lease: int | None = None) -> Command:
+    """Return the command for a put without a condition, in few steps."""
+    command = commands.plain_put(key, value) if lease is None else commands.put(key, value, lease=lease)
+    size_bytes = len(key) + len(value)
+    return command if size_bytes <= _MAX_COMMAND_BYTES else _sendable(command, size_bytes, None)
 
 
-def puts(pairs: Sequence[tuple[bytes, bytes]]) -> Command:
-    """Encode a transaction that sets different keys, which have been checked."""
-    check_size(sum([len(key) + len(value) for key, value in pairs]))
-    return commands.transaction((), [commands.plain_put(key, value) for key, value in pairs], ())
+def put_together(pairs: Sequence[Pair], fence: CheckedFence) -> Request[list[Written]]:
+    """Set different keys in one transaction."""
+    command = commands.transaction((), [commands.plain_put(key, value) for key, value in pairs], ())
+    size_bytes = sum([len(key) + len(value) for key, value in pairs])
+    return _write(_sendable(command, size_bytes, fence), lambda *response: [decoding.written(*response)] * len(pairs))
 
 
-def check_size(size_bytes: int) -> None:
-    """Refuse a command that exceeds the size of a message. A server would close the connection, with all its requests.
+def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Request[Deleted]:
+    """Delete a key."""
+    return _write(_sendable(commands.delete(key, _expectation(condition)), len(key), fence), decoding.deleted)
 
-    :param size_bytes: of keys and values.
-    :raises TooLarge: it is too large.
+
+def delete_range(edges: Edges, fence: CheckedFence) -> Request[DeletedRange]:
+    """Delete a range."""
+    start, end = _named(edges)
+    return _write(_sendable(commands.delete_range(start, end), len(start) + len(end), fence), decoding.deleted_range)
+
+
+def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Request[Counter]:
+    """Add to a counter."""
+    return _write(_sendable(commands.increment(key, by, _milliseconds(ttl)), len(key), fence), decoding.counter)
+
+
+def transaction(whole: Transaction, fence: CheckedFence) -> Request[TransactionResult]:
+    """Run a transaction."""
+    command = transaction_command(whole, fence)
+    return Request(
+        lambda dispatcher, timeout: dispatcher.submit(command, None, dispatcher.transactions.read, None, timeout)
+    )
+
+
+def transaction_command(whole: Transaction, fence: CheckedFence = None) -> Command:
+    """Check a transaction, and return its command."""
+    command: Command = encode_transaction(whole, _Commands())
+    return _sendable(command, size_of(command), fence)
+
+
+def compact(revision: int) -> Request[int]:
+    """Discard the history before a revision."""
+    return _write(commands.compact(revision), decoding.compacted)
+
+
+def grant_lease(ttl: float) -> Request[GrantedLease]:
+    """Grant a lease."""
+    return _write(commands.grant(_milliseconds(ttl)), decoding.granted)
+
+
+def keep_alive(lease: int) -> Request[GrantedLease]:
+    """Reset the remaining time of a lease."""
+    command = commands.keepalive(lease)
+    return Request(lambda dispatcher, timeout: dispatcher.write_repeatable(command, decoding.kept_alive, timeout))
+
+
+def revoke_lease(lease: int) -> Request[RevokedLease]:
+    """End a lease."""
+    return _write(commands.revoke(lease), decoding.revoked)
+
+
+def _write(command: Command, decode: Decode[T]) -> Request[T]:
+    return Request(lambda dispatcher, timeout: dispatcher.submit(command, None, decode, None, timeout))
+
+
+def _sendable(command: Command, size_bytes: int, fence: CheckedFence) -> Command:
+    """Add the fence to a command.
+
+    :param size_bytes: of its keys and values.
+    :raises TooLarge: it exceeds the size of a message. A server would close the connection, with all its requests.
     """
     if size_bytes > _MAX_COMMAND_BYTES:
         raise TooLarge(f"the write has {size_bytes} bytes of keys and values, at most {_MAX_COMMAND_BYTES} can be sent")
+    return command if fence is None else commands.fenced(*fence, command)
 
 
-def delete(key: str | bytes, if_mod_revision: int | None, *, if_exists: bool, lock: FenceLike | None = None) -> Command:
-    """Encode a delete.
-
-    :raises BadRequest: an argument is invalid.
-    """
-    if if_mod_revision == 0:
-        raise BadRequest("if_mod_revision: found 0, which means a missing key; there would be nothing to delete")
-    name = key_bytes(key)
-    check_size(len(name))
-    return fenced(commands.delete(name, expectation(if_mod_revision, if_exists=if_exists)), lock)
+def _expectation(condition: Condition) -> int:
+    if condition is None:
+        return commands.ANY
+    return commands.EXISTS if condition == EXISTS else condition or commands.ABSENT
 
 
-def delete_range(
-    prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None, lock: FenceLike | None
-) -> Command:
-    """Encode a delete of a range.
-
-    :raises BadRequest: there is no ``prefix``, ``start`` or ``end``; an empty ``prefix`` means all keys.
-    """
-    edges = range_edges(prefix, start, end)
-    if not edges:
-        raise BadRequest("prefix: give prefix, start or end; prefix='' is every key")
-    start_key, end_key = _named(edges)
-    check_size(len(start_key) + len(end_key))
-    return fenced(commands.delete_range(start_key, end_key), lock)
+def _milliseconds(seconds: float | None) -> int:
+    return 0 if seconds is None else round(min(seconds * 1000, _MAX_MILLISECONDS))
 
 
-def increment(key: str | bytes, by: int, ttl: float | None, lock: FenceLike | None) -> Command:
-    """Encode an increment.
-
-    :raises BadRequest: ``by`` does not fit into 64 bits.
-    """
-    name = key_bytes(key)
-    check_size(len(name))
-    return fenced(_Commands().increment(name, checked_addend(by), ttl), lock)
+# -- reads -------------------------------------------------------------------------------------------------------------
 
 
-def transaction(whole: Transaction, lock: FenceLike | None = None) -> Command:
-    """Encode a transaction.
-
-    :raises BadRequest: a part of it is invalid.
-    :raises TooLarge: it exceeds the size of a message.
-    """
-    command: Command = encode_transaction(whole, _Commands())
-    check_size(size_of(command))
-    return fenced(command, lock)
+def get_record(key: bytes, reading: Reading) -> Request[Record | None]:
+    """Read a key with its revisions."""
+    return _get(key, reading, decoding.record)
 
 
-def fenced(command: Command, lock: FenceLike | None) -> Command:
-    """Make a command conditional on a lock; ``None``: return it unchanged.
-
-    :raises BadRequest: the name or token of the lock is invalid.
-    """
-    if lock is None:
-        return command
-    fence = lock.fence
-    return commands.fenced(key_bytes(fence.name, "lock"), positive("token", fence.token), command)
+def get_text(key: bytes, reading: Reading) -> Request[str | None]:
+    """Read a value as text."""
+    return _get(key, reading, decoding.text)
 
 
-def milliseconds(name: str, seconds: float) -> int:
-    """Convert seconds to milliseconds, as commands contain them.
+def get_bytes(key: bytes, reading: Reading) -> Request[bytes | None]:
+    """Read a value as bytes."""
+    return _get(key, reading, decoding.value)
 
-    :raises BadRequest: it is not a number, or less than 0.001.
-    """
-    return round(min(seconds_number(name, seconds) * 1000, _MAX_MILLISECONDS))
+
+def _get(key: bytes, reading: Reading, decode: Decode[T]) -> Request[T]:
+    consistency, max_stale, revision = reading
+    if revision is None:
+        return Request(lambda dispatcher, timeout: dispatcher.submit(key, consistency, decode, max_stale, timeout))
+    arguments = {"key": key, **_read_arguments(reading)}
+    return _read("record", arguments, lambda answer: decode(key, *decoding.record_of_past(answer)))
+
+
+def page(
+    edges: Edges,
+    reading: Reading,
+    *,
+    limit: int | None,
+    continue_from: str | None,
+    reverse: bool,
+    keys_only: bool,
+    delimiter: bytes | None,
+) -> Request[Page]:
+    """Read a page. A response holds a part of it; the next parts are read at the revision of the first."""
+    arguments = {
+        **edges,
+        "reverse": reverse,
+        "keys_only": keys_only,
+        "delimiter": delimiter,
+        **_read_arguments(reading),
+    }
+
+    async def read_parts(dispatcher: Dispatcher, timeout: float | None) -> Page:
+        parts: list[Page] = []
+        left, token = limit, continue_from
+        while True:
+            part = await dispatcher.read(
+                "range", {**arguments, "limit": left, "continue": token}, decoding.page, timeout
+            )
+            parts.append(part)
+            token = part.next
+            if left is not None:
+                left -= len(part.records) + len(part.folders)
+            if token is None or (left is not None and left <= 0):
+                return part if len(parts) == 1 else _joined(parts)
+
+    return Request(lambda dispatcher, timeout: Deferred.fromCoroutine(read_parts(dispatcher, timeout)))
+
+
+def _joined(parts: list[Page]) -> Page:
+    return replace(
+        parts[0],
+        records=tuple(record for part in parts for record in part.records),
+        folders=tuple(folder for part in parts for folder in part.folders),
+        next=parts[-1].next,
+    )
+
+
+def count(edges: Edges, reading: Reading) -> Request[int]:
+    """Count the keys of a range."""
+    return _read("range", {**edges, "count_only": True, **_read_arguments(reading)}, decoding.count)
+
+
+def lease_info(lease: int, limit: int | None) -> Request[LeaseInfo]:
+    """Read a lease with its keys, of which a response holds a part."""
+    wanted = limit or _LEASE_KEYS
+
+    async def read_parts(dispatcher: Dispatcher, timeout: float | None) -> LeaseInfo:
+        keys: list[str] = []
+        while True:
+            arguments = {"lease": lease, "limit": wanted - len(keys), "after": keys[-1].encode() if keys else None}
+            info = await dispatcher.read("lease", arguments, partial(decoding.lease_info, lease), timeout)
+            keys += info.keys
+            if len(keys) >= min(wanted, info.count) or not info.keys:
+                return replace(info, keys=tuple(keys))
+
+    return Request(lambda dispatcher, timeout: Deferred.fromCoroutine(read_parts(dispatcher, timeout)))
+
+
+def leases(limit: int, continue_from: str | None) -> Request[LeasePage]:
+    """Read a page of all leases."""
+    return _read("leases", {"limit": limit, "continue": continue_from}, decoding.lease_page)
+
+
+def _read(name: str, arguments: dict[str, Any], decode: Callable[[Any], T]) -> Request[T]:
+    return Request(lambda dispatcher, timeout: dispatcher.read(name, arguments, decode, timeout))
+
+
+def _read_arguments(reading: Reading) -> dict[str, int | None]:
+    return {
+        "revision": reading.revision,
+        "consistency": CONSISTENCY_NUMBERS[reading.consistency] or None,
+        "max_stale_ms": None if reading.max_stale is None else int(reading.max_stale * 1000),  # rounded down
+    }
+
+
+# -- transactions ------------------------------------------------------------------------------------------------------
 
 
 def _named(edges: Edges) -> tuple[bytes, bytes]:
@@ -172,10 +274,6 @@ class _Commands:
     """Encodes a transaction as a command."""
 
     def compare(self, where: bytes | Edges, target: str, op: str, operand: bytes | int | None) -> Compare:
-        if target not in commands.TARGETS:
-            raise BadRequest(f"compare: {target!r:.80} is not one of {', '.join(commands.TARGETS)}")
-        if op not in commands.OPERATORS:
-            raise BadRequest(f"compare: {op!r:.80} is not one of {', '.join(commands.OPERATORS)}")
         start, end = (where, None) if isinstance(where, bytes) else _named(where)
         return commands.compare(commands.TARGETS[target], commands.OPERATORS[op], start, operand, end=end)
 
@@ -189,7 +287,7 @@ class _Commands:
         return commands.delete(key)
 
     def increment(self, key: bytes, by: int, ttl: float | None) -> Operation:
-        return commands.increment(key, by, 0 if ttl is None else milliseconds("ttl", ttl))
+        return commands.increment(key, by, _milliseconds(ttl))
 
     def delete_range(self, edges: Edges) -> Operation:
         return commands.delete_range(*_named(edges))

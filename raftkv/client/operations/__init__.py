@@ -1,6 +1,7 @@
 """The operations of the HTTP API: for each, the request and how to read its response. There is no I/O here.
 
-A new endpoint needs a function here, and a method in :mod:`raftkv.client.calls`.
+A new endpoint needs a function here, and a method in :mod:`raftkv.client.calls`. This package is the
+:class:`~raftkv.client.calls.Encoder` for HTTP.
 """
 
 from raftkv.client.operations.cluster_operations import (
@@ -14,14 +15,14 @@ from raftkv.client.operations.cluster_operations import (
 from raftkv.client.operations.key_operations import (
     compact,
     count,
-    delete_key,
+    delete,
     delete_range,
     get_bytes,
     get_record,
     get_text,
     increment,
     page,
-    set_value,
+    put,
     watch,
 )
 from raftkv.client.operations.lease_operations import (
@@ -40,7 +41,7 @@ from raftkv.client.operations.lease_operations import (
     unlock,
 )
 from raftkv.client.operations.operation import Operation
-from raftkv.client.operations.transaction_operations import get_many, put_many, transaction
+from raftkv.client.operations.transaction_operations import get_many, put_together, transaction
 
 __all__ = [
     "Operation",
@@ -49,7 +50,7 @@ __all__ = [
     "cluster",
     "compact",
     "count",
-    "delete_key",
+    "delete",
     "delete_range",
     "election_info",
     "get_bytes",
@@ -67,11 +68,11 @@ __all__ = [
     "login",
     "page",
     "proclaim",
-    "put_many",
+    "put",
+    "put_together",
     "request",
     "resign",
     "revoke_lease",
-    "set_value",
     "status",
     "transaction",
     "transfer_leadership",

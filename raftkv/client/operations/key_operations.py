@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import NoReturn
 
 from raftkv.client.answers import Answer, Fields, fields_of
-from raftkv.client.model import Counter, DeletedRange, Event, EventType, FenceLike, LeaseLike, Page
+from raftkv.client.model import Counter, DeletedRange, Event, EventType, Page
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     RAW,
@@ -18,177 +18,112 @@ from raftkv.client.operations.operation import (
     json_body,
     path_segment,
     query_string,
-    range_fields,
     read_query,
     read_record,
     read_staleness,
-    seconds_number,
     seconds_text,
     texts,
 )
 from raftkv.client.results import (
-    Consistency,
     Deleted,
     Record,
     UnexpectedAnswer,
     Written,
     key_bytes,
-    text_bytes,
-    value_bytes,
 )
-from raftkv.client.validation import checked_addend, lease_number, positive
+from raftkv.client.validation import EXISTS, LATEST, CheckedFence, Condition, Edges, Reading, positive, range_edges
 from raftkv.errors import BadRequest
 
 _JSON_ONLY: Mapping[str, str] = {"Accept": "application/json"}
 
 
-def set_value(
-    key: str | bytes,
-    value: str | bytes,
-    *,
-    if_mod_revision: int | None = None,
-    if_exists: bool = False,
-    if_absent: bool = False,
-    lease: LeaseLike | None = None,
+def put(
+    key: bytes,
+    value: bytes,
+    condition: Condition = None,
+    lease: int | None = None,
     ttl: float | None = None,
-    lock: FenceLike | None = None,
+    fence: CheckedFence = None,
 ) -> Operation[Written]:
-    """Set a key.
-
-    :raises BadRequest: an argument is invalid.
-    """
-    encoded = key_bytes(key)
-    query: Query = []
-    if lease is not None:
-        if ttl is not None:
-            raise BadRequest("ttl: give either lease or ttl, not both")
-        query.append(("lease", str(lease_number(lease))))
+    """Set a key."""
+    query: Query = [] if lease is None else [("lease", str(lease))]
     if ttl is not None:
-        query.append(("ttl", seconds_text("ttl", ttl)))
+        query.append(("ttl", seconds_text(ttl)))
     return Operation(
         method="PUT",
-        target=_path_of(encoded) + query_string(query),
-        headers={
-            "Content-Type": RAW,
-            **condition_headers(if_mod_revision, if_exists=if_exists, if_absent=if_absent),
-            **fence_headers(lock),
-        },
-        body=value_bytes(value),
+        target=_path_of(key) + query_string(query),
+        headers={"Content-Type": RAW, **_condition_headers(condition), **fence_headers(fence)},
+        body=value,
         read=_read_written,
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        key=encoded,
-        lock=fence_name(lock),
-        lease=0 if lease is None else lease_number(lease),
+        key=key,
+        lock=fence_name(fence),
+        lease=lease or 0,
     )
 
 
-def delete_key(
-    key: str | bytes,
-    *,
-    if_mod_revision: int | None = None,
-    if_exists: bool = False,
-    lock: FenceLike | None = None,
-) -> Operation[Deleted]:
-    """Delete a key.
-
-    :raises BadRequest: an argument is invalid.
-    """
-    encoded = key_bytes(key)
-    if if_mod_revision == 0:
-        raise BadRequest("if_mod_revision: found 0, which means a missing key; there would be nothing to delete")
+def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Operation[Deleted]:
+    """Delete a key."""
     return Operation(
         method="DELETE",
-        target=_path_of(encoded),
-        headers={**condition_headers(if_mod_revision, if_exists=if_exists), **fence_headers(lock)},
+        target=_path_of(key),
+        headers={**_condition_headers(condition), **fence_headers(fence)},
         read=_read_deleted,
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        key=encoded,
-        lock=fence_name(lock),
+        key=key,
+        lock=fence_name(fence),
     )
 
 
-def get_record(
-    key: str | bytes,
-    consistency: Consistency = "linearizable",
-    max_stale: float | None = None,
-    revision: int | None = None,
-) -> Operation[Record]:
-    """Read a key with its revisions.
-
-    :raises BadRequest: an argument is invalid.
-    """
-
-    def read(answer: Answer) -> Record:
-        return read_record(fields_of(answer), staleness=read_staleness(answer))
-
-    return _get(key, consistency, max_stale, revision, accept="application/json", read=read)
+def get_record(key: bytes, reading: Reading) -> Operation[Record | None]:
+    """Read a key with its revisions."""
+    return _get(
+        key, reading, _JSON_ONLY, lambda answer: read_record(fields_of(answer), staleness=read_staleness(answer))
+    )
 
 
-def get_text(
-    key: str | bytes,
-    consistency: Consistency = "linearizable",
-    max_stale: float | None = None,
-    revision: int | None = None,
-) -> Operation[str]:
+def get_text(key: bytes, reading: Reading) -> Operation[str | None]:
     """Read a value as text. The result is :exc:`~raftkv.client.results.ValueNotText` if it is not UTF-8."""
-
-    def read(answer: Answer) -> str:
-        return read_record(fields_of(answer)).text
-
-    return _get(key, consistency, max_stale, revision, accept="application/json", read=read)
+    return _get(key, reading, _JSON_ONLY, lambda answer: read_record(fields_of(answer)).text)
 
 
-def get_bytes(
-    key: str | bytes,
-    consistency: Consistency = "linearizable",
-    max_stale: float | None = None,
-    revision: int | None = None,
-) -> Operation[bytes]:
+def get_bytes(key: bytes, reading: Reading) -> Operation[bytes | None]:
     """Read a value as bytes, without base64."""
-    return _get(key, consistency, max_stale, revision, accept=RAW, read=_read_raw)
+    return _get(key, reading, {"Accept": RAW}, _read_raw)
 
 
-def increment(
-    key: str | bytes, by: int = 1, *, ttl: float | None = None, lock: FenceLike | None = None
-) -> Operation[Counter]:
-    """Add to the decimal number that is the key's value.
-
-    :raises BadRequest: ``by`` exceeds 64 bits.
-    """
-    encoded = key_bytes(key)
+def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Operation[Counter]:
+    """Add to the decimal number that is the key's value."""
     return Operation(
         method="POST",
         target="/v1/increment",
-        headers={**JSON_HEADERS, **fence_headers(lock)},
-        body=json_body(increment_fields(encoded, checked_addend(by), ttl)),
+        headers={**JSON_HEADERS, **fence_headers(fence)},
+        body=json_body(increment_fields(key, by, ttl)),
         read=lambda answer: read_counter(fields_of(answer)),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        key=encoded,
-        lock=fence_name(lock),
+        key=key,
+        lock=fence_name(fence),
     )
 
 
 def increment_fields(key: bytes, by: int, ttl: float | None) -> dict[str, object]:
     """Return the JSON of an increment."""
-    return {"key": key.decode("utf-8"), "by": by, **({} if ttl is None else {"ttl": seconds_number("ttl", ttl)})}
+    return {"key": key.decode("utf-8"), "by": by, **({} if ttl is None else {"ttl": ttl})}
 
 
 def compact(revision: int) -> Operation[int]:
-    """Discard the history before a revision. The result is the oldest revision that can still be read.
-
-    :raises BadRequest: the revision is invalid.
-    """
+    """Discard the history before a revision. The result is the oldest revision that can still be read."""
     return Operation(
         method="POST",
         target="/v1/compact",
         headers=JSON_HEADERS,
-        body=json_body({"revision": positive("revision", revision)}),
+        body=json_body({"revision": revision}),
         read=lambda answer: fields_of(answer).integer("compact_revision"),
         is_write=True,
         sessioned=True,
@@ -196,39 +131,21 @@ def compact(revision: int) -> Operation[int]:
     )
 
 
-def condition_headers(
-    if_mod_revision: int | None, *, if_exists: bool = False, if_absent: bool = False
-) -> dict[str, str]:
-    """Return the headers for the condition of a write.
-
-    :raises BadRequest: a negative revision, or more than one condition.
-    """
-    if (if_mod_revision is not None) + if_exists + if_absent > 1:
-        raise BadRequest("if_exists: give only one of if_mod_revision, if_exists and if_absent")
-    if if_mod_revision is None:
-        return {"If-Match": "*"} if if_exists else {"If-None-Match": "*"} if if_absent else {}
-    if isinstance(if_mod_revision, bool) or not isinstance(if_mod_revision, int) or if_mod_revision < 0:
-        raise BadRequest(f"if_mod_revision: found {if_mod_revision!r}, expected an integer from 0")
-    return {"If-Match": f'"{if_mod_revision}"'} if if_mod_revision else {"If-None-Match": "*"}
+def _condition_headers(condition: Condition) -> dict[str, str]:
+    if condition is None:
+        return {}
+    return {"If-Match": "*" if condition == EXISTS else f'"{condition}"'} if condition else {"If-None-Match": "*"}
 
 
-def _get(
-    key: str | bytes,
-    consistency: Consistency,
-    max_stale: float | None,
-    revision: int | None,
-    *,
-    accept: str,
-    read: Callable[[Answer], T],
-) -> Operation[T]:
-    encoded = key_bytes(key)
+def _get(key: bytes, reading: Reading, headers: Mapping[str, str], read: Callable[[Answer], T]) -> Operation[T | None]:
     return Operation(
         method="GET",
-        target=_path_of(encoded) + query_string(read_query(consistency, max_stale, revision)),
-        headers={"Accept": accept},
+        target=_path_of(key) + query_string(read_query(reading)),
+        headers=headers,
         read=read,
-        prefer_leader=consistency != "stale",
-        key=encoded,
+        prefer_leader=reading.consistency != "stale",
+        key=key,
+        none_if_missing=True,
     )
 
 
@@ -260,87 +177,55 @@ def _read_raw(answer: Answer) -> bytes:
 
 
 def page(
+    edges: Edges,
+    reading: Reading = LATEST,
     *,
-    prefix: str | bytes | None = None,
-    start: str | bytes | None = None,
-    end: str | bytes | None = None,
     limit: int | None = None,
     continue_from: str | None = None,
     reverse: bool = False,
     keys_only: bool = False,
-    delimiter: str | None = None,
-    revision: int | None = None,
-    consistency: Consistency = "linearizable",
-    max_stale: float | None = None,
+    delimiter: bytes | None = None,
 ) -> Operation[Page]:
-    """Read a page of a range.
-
-    :raises BadRequest: an argument is invalid.
-    """
-    query: Query = list(range_fields(prefix, start, end).items())
+    """Read a page of a range."""
+    query: Query = list(edges.items())
     if limit is not None:
-        query.append(("limit", str(positive("limit", limit))))
+        query.append(("limit", str(limit)))
     if continue_from is not None:
-        query.append(("continue", text_bytes(continue_from, "continue_from")))
+        query.append(("continue", continue_from))
     query += [(name, "true") for name, given in (("reverse", reverse), ("keys_only", keys_only)) if given]
     if delimiter is not None:
-        query.append(("delimiter", key_bytes(delimiter, "delimiter")))
-    query += read_query(consistency, max_stale, revision)
+        query.append(("delimiter", delimiter))
     return Operation(
         method="GET",
-        target="/v1/kv" + query_string(query),
+        target="/v1/kv" + query_string(query + read_query(reading)),
         headers=_JSON_ONLY,
         read=lambda answer: read_page(fields_of(answer), with_values=not keys_only),
-        prefer_leader=consistency != "stale",
+        prefer_leader=reading.consistency != "stale",
     )
 
 
-def count(
-    *,
-    prefix: str | bytes | None = None,
-    start: str | bytes | None = None,
-    end: str | bytes | None = None,
-    revision: int | None = None,
-    consistency: Consistency = "linearizable",
-    max_stale: float | None = None,
-) -> Operation[int]:
-    """Count the keys of a range.
-
-    :raises BadRequest: an argument is invalid.
-    """
-    query: Query = [*range_fields(prefix, start, end).items(), ("count_only", "true")]
+def count(edges: Edges, reading: Reading) -> Operation[int]:
+    """Count the keys of a range."""
     return Operation(
         method="GET",
-        target="/v1/kv" + query_string(query + read_query(consistency, max_stale, revision)),
+        target="/v1/kv" + query_string([*edges.items(), ("count_only", "true"), *read_query(reading)]),
         headers=_JSON_ONLY,
         read=lambda answer: fields_of(answer).integer("count"),
-        prefer_leader=consistency != "stale",
+        prefer_leader=reading.consistency != "stale",
     )
 
 
-def delete_range(
-    *,
-    prefix: str | bytes | None = None,
-    start: str | bytes | None = None,
-    end: str | bytes | None = None,
-    lock: FenceLike | None = None,
-) -> Operation[DeletedRange]:
-    """Delete a range, in one revision.
-
-    :raises BadRequest: there is no ``prefix``, ``start`` or ``end``; an empty ``prefix`` means all keys.
-    """
-    fields = range_fields(prefix, start, end)
-    if not fields:
-        raise BadRequest("prefix: give prefix, start or end; prefix='' is every key")
+def delete_range(edges: Edges, fence: CheckedFence) -> Operation[DeletedRange]:
+    """Delete a range, in one revision."""
     return Operation(
         method="DELETE",
-        target="/v1/kv" + query_string(list(fields.items())),
-        headers=fence_headers(lock),
+        target="/v1/kv" + query_string(list(edges.items())),
+        headers=fence_headers(fence),
         read=_read_deleted_range,
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=fence_name(lock),
+        lock=fence_name(fence),
     )
 
 
@@ -379,7 +264,7 @@ def watch(
     :param progress_seconds: the interval of the server's progress messages.
     :raises BadRequest: an argument is invalid.
     """
-    query: Query = list(range_fields(prefix, start, end).items())
+    query: Query = list(range_edges(prefix, start, end).items())
     if key is not None:
         if query:
             raise BadRequest("key: give only one of key, prefix, or start and end")
@@ -392,7 +277,7 @@ def watch(
         query.append(("filter", only))
     if not previous:
         query.append(("prev_kv", "false"))
-    query.append(("progress", seconds_text("progress", progress_seconds)))
+    query.append(("progress", seconds_text(progress_seconds)))
     return Operation(
         method="GET",
         target="/v1/watch" + query_string(query),

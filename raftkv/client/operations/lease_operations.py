@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from raftkv.client.answers import Answer, Fields, fields_of
@@ -22,16 +23,16 @@ from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,
     Query,
+    T,
     json_body,
     path_segment,
     query_string,
     read_value,
-    seconds_number,
     texts,
     value_fields,
 )
-from raftkv.client.results import key_bytes, text_bytes, value_bytes
-from raftkv.client.validation import lease_number, positive
+from raftkv.client.results import key_bytes, value_bytes
+from raftkv.client.validation import lease_number, positive, seconds_number
 
 ELECTIONS = "elections/"  #: the prefix of the locks and keys of all elections
 
@@ -42,7 +43,7 @@ def grant_lease(ttl: float) -> Operation[GrantedLease]:
         method="POST",
         target="/v1/leases",
         headers=JSON_HEADERS,
-        body=json_body({"ttl": seconds_number("ttl", ttl)}),
+        body=json_body({"ttl": ttl}),
         read=_read_granted,
         is_write=True,
         sessioned=True,
@@ -50,7 +51,7 @@ def grant_lease(ttl: float) -> Operation[GrantedLease]:
     )
 
 
-def keep_alive(lease: LeaseLike, *, queues: bool = True) -> Operation[GrantedLease]:
+def keep_alive(lease: int, *, queues: bool = True) -> Operation[GrantedLease]:
     """Reset the remaining time of a lease.
 
     It has no sequence number: with one, a repeated request would return the recorded response, and not extend the
@@ -58,11 +59,10 @@ def keep_alive(lease: LeaseLike, *, queues: bool = True) -> Operation[GrantedLea
 
     :param queues: whether it waits for admission.
     """
-    number = lease_number(lease)
     return Operation(
         method="POST",
-        lease=number,
-        target=f"/v1/leases/{number}/keepalive",
+        lease=lease,
+        target=f"/v1/leases/{lease}/keepalive",
         read=_read_granted,
         is_write=True,
         idempotent=True,
@@ -71,13 +71,12 @@ def keep_alive(lease: LeaseLike, *, queues: bool = True) -> Operation[GrantedLea
     )
 
 
-def revoke_lease(lease: LeaseLike) -> Operation[RevokedLease]:
+def revoke_lease(lease: int) -> Operation[RevokedLease]:
     """End a lease, and with it all its keys and locks."""
-    number = lease_number(lease)
     return Operation(
         method="DELETE",
-        lease=number,
-        target=f"/v1/leases/{number}",
+        lease=lease,
+        target=f"/v1/leases/{lease}",
         read=_read_revoked,
         is_write=True,
         sessioned=True,
@@ -85,28 +84,31 @@ def revoke_lease(lease: LeaseLike) -> Operation[RevokedLease]:
     )
 
 
-def lease_info(lease: LeaseLike, *, limit: int | None = None) -> Operation[LeaseInfo]:
+def lease_info(lease: int, limit: int | None) -> Operation[LeaseInfo]:
     """Read the remaining time and the keys of a lease.
 
     :param limit: the maximum number of keys to return.
     """
-    query: Query = [] if limit is None else [("limit", str(positive("limit", limit)))]
-    number = lease_number(lease)
+    query: Query = [] if limit is None else [("limit", str(limit))]
     return Operation(
         method="GET",
-        lease=number,
-        target=f"/v1/leases/{number}" + query_string(query),
+        lease=lease,
+        target=f"/v1/leases/{lease}" + query_string(query),
         read=lambda answer: _read_info(fields_of(answer)),
         prefer_leader=True,
     )
 
 
-def leases(*, limit: int | None = None, continue_from: str | None = None) -> Operation[LeasePage]:
+def leases(limit: int, continue_from: str | None) -> Operation[LeasePage]:
     """Read a page of all leases."""
-    query: Query = [] if limit is None else [("limit", str(positive("limit", limit)))]
+    return _list("/v1/leases", limit, continue_from, _read_page)
+
+
+def _list(path: str, limit: int, continue_from: str | None, read: Callable[[Answer], T]) -> Operation[T]:
+    query: Query = [("limit", str(limit))]
     if continue_from is not None:
-        query.append(("continue", text_bytes(continue_from, "continue_from")))
-    return Operation(method="GET", target="/v1/leases" + query_string(query), read=_read_page, prefer_leader=True)
+        query.append(("continue", continue_from))
+    return Operation(method="GET", target=path + query_string(query), read=read, prefer_leader=True)
 
 
 def _read_granted(answer: Answer) -> GrantedLease:
@@ -183,12 +185,9 @@ def lock_info(name: str | bytes) -> Operation[LockInfo]:
     )
 
 
-def locks(*, limit: int | None = None, continue_from: str | None = None) -> Operation[LockPage]:
+def locks(limit: int, continue_from: str | None) -> Operation[LockPage]:
     """Read a page of the locks that are held."""
-    query: Query = [] if limit is None else [("limit", str(positive("limit", limit)))]
-    if continue_from is not None:
-        query.append(("continue", text_bytes(continue_from, "continue_from")))
-    return Operation(method="GET", target="/v1/locks" + query_string(query), read=_read_locks, prefer_leader=True)
+    return _list("/v1/locks", limit, continue_from, _read_locks)
 
 
 def campaign(

@@ -5,16 +5,14 @@ from __future__ import annotations
 import base64
 import json
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
 from raftkv.client.answers import Answer, Fields, error_of
-from raftkv.client.model import FenceLike
-from raftkv.client.results import Record, UnexpectedAnswer, check_consistency, key_bytes
-from raftkv.client.validation import Edges, positive, range_edges
-from raftkv.errors import BadRequest, KeyNotFound
+from raftkv.client.results import Record, UnexpectedAnswer
+from raftkv.client.validation import CheckedFence, Edges, Reading
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -39,6 +37,7 @@ class Operation(Generic[T_co]):
     :ivar wait_seconds: how long the server may wait before it responds. Such a write uses a separate session, so that
         it does not block the window of sequence numbers for others.
     :ivar is_login: whether it is sent without a token.
+    :ivar none_if_missing: whether the result is ``None`` if the key does not exist.
     """
 
     method: str
@@ -56,6 +55,7 @@ class Operation(Generic[T_co]):
     queues: bool = True
     wait_seconds: float = 0.0
     is_login: bool = False
+    none_if_missing: bool = False
 
     @property
     def description(self) -> str:
@@ -80,12 +80,10 @@ class Operation(Generic[T_co]):
             # The server may have applied it, but the response is malformed.
             raise unexpected.with_outcome("unknown" if self.is_write else "not_applied") from None
 
-    def interpret_or_none(self, answer: Answer) -> T_co | None:
-        """Return the result of a response; ``None`` if the key does not exist."""
-        try:
-            return self.interpret(answer)
-        except KeyNotFound:
-            return None
+    def send(self, engine: Any, timeout: float | None) -> Awaitable[T_co]:
+        """Carry it out; see :class:`raftkv.client.calls.Request`."""
+        sending: Awaitable[T_co] = engine.call(self, timeout_seconds=timeout)
+        return sending
 
 
 # -- requests ----------------------------------------------------------------------------------------------------------
@@ -102,18 +100,14 @@ def query_string(query: Query) -> str:
     return "?" + urlencode(query, quote_via=quote, safe="") if query else ""
 
 
-def read_query(consistency: str = "linearizable", max_stale: float | None = None, revision: int | None = None) -> Query:
-    """Return the query parameters that all reads share.
-
-    :raises BadRequest: one of them is invalid.
-    """
-    check_consistency(consistency, max_stale)
-    query: Query = [] if consistency == "linearizable" else [("consistency", consistency)]
-    if max_stale is not None:
+def read_query(reading: Reading) -> Query:
+    """Return the query parameters that all reads share."""
+    query: Query = [] if reading.consistency == "linearizable" else [("consistency", reading.consistency)]
+    if reading.max_stale is not None:
         # Rounded down, because it is an upper limit.
-        query.append(("max_stale", f"{math.floor(max_stale * 1000) / 1000:.3f}"))
-    if revision is not None:
-        query.append(("revision", str(positive("revision", revision))))
+        query.append(("max_stale", f"{math.floor(reading.max_stale * 1000) / 1000:.3f}"))
+    if reading.revision is not None:
+        query.append(("revision", str(reading.revision)))
     return query
 
 
@@ -130,51 +124,24 @@ def value_fields(value: bytes, name: str = "value") -> dict[str, str]:
         return {f"{name}_base64": base64.b64encode(value).decode("ascii")}
 
 
-def range_fields(prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None) -> dict[str, str]:
-    """Return the fields of a range, which are the same in a query and in JSON.
-
-    :raises BadRequest: ``prefix`` was combined with another one, or one is not UTF-8.
-    """
-    return edge_fields(range_edges(prefix, start, end))
-
-
 def edge_fields(edges: Edges) -> dict[str, str]:
     """Return the fields of a range, given its edges."""
     return {name: edge.decode("utf-8") for name, edge in edges.items()}
 
 
-def fence_headers(lock: FenceLike | None) -> dict[str, str]:
+def fence_headers(fence: CheckedFence) -> dict[str, str]:
     """Return the header that makes a write conditional on a lock."""
-    if lock is None:
-        return {}
-    fence = lock.fence
-    name = quote(key_bytes(fence.name, "lock"), safe="")
-    return {"X-Lock": f"{name}={positive('token', fence.token)}"}
+    return {} if fence is None else {"X-Lock": f"{quote(fence[0], safe='')}={fence[1]}"}
 
 
-def fence_name(lock: FenceLike | None) -> bytes:
+def fence_name(fence: CheckedFence) -> bytes:
     """Return the name of the lock of a fence; empty for ``None``."""
-    return b"" if lock is None else key_bytes(lock.fence.name, "lock")
+    return b"" if fence is None else fence[0]
 
 
-def seconds_text(name: str, seconds: float, *, at_least: float = 0.001) -> str:
-    """Return a number of seconds as text, for a query.
-
-    :raises BadRequest: it is invalid.
-    """
-    return f"{seconds_number(name, seconds, at_least=at_least):.3f}".rstrip("0").rstrip(".")
-
-
-def seconds_number(name: str, seconds: float, *, at_least: float = 0.001) -> float:
-    """Check a number of seconds.
-
-    :param at_least: the minimum; servers count in milliseconds.
-    :raises BadRequest: it is not a number, or less than ``at_least``.
-    """
-    is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
-    if not is_number or not at_least <= seconds < math.inf:
-        raise BadRequest(f"{name}: found {seconds!r}, expected a number of seconds from {at_least:g}")
-    return seconds
+def seconds_text(seconds: float) -> str:
+    """Return a number of seconds as text, for a query."""
+    return f"{seconds:.3f}".rstrip("0").rstrip(".")
 
 
 # -- answers -----------------------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from typing import Any
 import orjson
 
 from raftkv.client.answers import Answer, Fields, fields_of
-from raftkv.client.model import DeletedRange, FenceLike, OperationResult, Page, TransactionResult
+from raftkv.client.model import DeletedRange, OperationResult, Page, TransactionResult
 from raftkv.client.operations.key_operations import increment_fields, read_counter, read_page
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
@@ -24,11 +24,11 @@ from raftkv.client.operations.operation import (
     value_fields,
 )
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
-from raftkv.client.results import Consistency, Deleted, Record, Written
-from raftkv.client.validation import Edges, encode_transaction
+from raftkv.client.results import Deleted, Record, Written
+from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
 
 
-def transaction(whole: Transaction, *, lock: FenceLike | None = None) -> Operation[TransactionResult]:
+def transaction(whole: Transaction, fence: CheckedFence) -> Operation[TransactionResult]:
     """Run a transaction.
 
     :raises BadRequest: a part of it is invalid.
@@ -37,20 +37,18 @@ def transaction(whole: Transaction, *, lock: FenceLike | None = None) -> Operati
     return Operation(
         method="POST",
         target="/v1/txn",
-        headers={**JSON_HEADERS, **fence_headers(lock)},
+        headers={**JSON_HEADERS, **fence_headers(fence)},
         body=json_body(document),
         read=lambda answer: _read_transaction(fields_of(answer), whole),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=fence_name(lock),
+        lock=fence_name(fence),
     )
 
 
-def put_many(
-    pairs: Sequence[tuple[bytes, bytes]], lease: int | None, lock: FenceLike | None = None
-) -> Operation[list[Written]]:
-    """Set different keys, which have been checked, in one transaction."""
+def put_together(pairs: Sequence[Pair], fence: CheckedFence, lease: int | None = None) -> Operation[list[Written]]:
+    """Set different keys in one transaction."""
     tenure = {} if lease is None else {"lease": lease}
     try:
         puts = [{"op": "put", "key": key.decode(), "value": value.decode(), **tenure} for key, value in pairs]
@@ -59,21 +57,19 @@ def put_many(
     return Operation(
         method="POST",
         target="/v1/txn",
-        headers={**JSON_HEADERS, **fence_headers(lock)},
+        headers={**JSON_HEADERS, **fence_headers(fence)},
         body=orjson.dumps({"success": puts}),
         read=lambda answer: [Written(revision=fields_of(answer).integer("revision"))] * len(pairs),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
         lease=lease or 0,
-        lock=fence_name(lock),
+        lock=fence_name(fence),
     )
 
 
-def get_many(
-    keys: Sequence[bytes], consistency: Consistency, max_stale: float | None
-) -> Operation[list[Record | None]]:
-    """Read keys, which have been checked."""
+def get_many(keys: Sequence[bytes], reading: Reading) -> Operation[list[Record | None]]:
+    """Read keys."""
 
     def read(answer: Answer) -> list[Record | None]:
         body, staleness = fields_of(answer), read_staleness(answer)
@@ -84,11 +80,11 @@ def get_many(
 
     return Operation(
         method="POST",
-        target="/v1/get" + query_string(read_query(consistency, max_stale)),
+        target="/v1/get" + query_string(read_query(reading)),
         headers=JSON_HEADERS,
         body=orjson.dumps({"keys": [key.decode("utf-8") for key in keys]}),
         read=read,
-        prefer_leader=consistency != "stale",
+        prefer_leader=reading.consistency != "stale",
     )
 
 

@@ -6,7 +6,7 @@ import base64
 import math
 from codecs import BOM_UTF8
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -15,15 +15,14 @@ import orjson
 from raftkv.client.model import Page
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.programs.iteration import ItemIteration
-from raftkv.client.results import Record, key_bytes, value_bytes
+from raftkv.client.results import Record
 from raftkv.client.runtime import Flag, Runtime
+from raftkv.client.validation import Pair
 from raftkv.errors import BadRequest, RequestTimeout, TooLarge
 
 T = TypeVar("T")
 
 OnProgress: TypeAlias = Callable[[int, int | None], object]  #: given the finished keys, and all keys if that is known
-Pair: TypeAlias = tuple[bytes, bytes]  #: a key and its value, which is empty for a read
-KeysAndValues: TypeAlias = Mapping[Any, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
 
 _PUTS_PER_PART: Final = 128  # the default of limits.maxTransactionOperations
 _BYTES_PER_PART: Final = 512 * 1024
@@ -149,19 +148,11 @@ class BulkProgram(Generic[T]):
 # -- parts -------------------------------------------------------------------------------------------------------------
 
 
-def parts_of_keys(keys: Iterable[str | bytes]) -> Iterator[Sequence[Pair]]:
+def parts_of_keys(keys: Iterable[bytes]) -> Iterator[Sequence[Pair]]:
     """Split the keys of a bulk read."""
-    if isinstance(keys, str | bytes):
-        raise TypeError("keys: expected a list of keys, got a single key")
-    pairs = [(key_bytes(key), b"") for key in keys]
+    pairs = [(key, b"") for key in keys]
     for start in range(0, len(pairs), _READS_PER_PART):
         yield pairs[start : start + _READS_PER_PART]
-
-
-def parts_of_items(items: KeysAndValues) -> Iterator[Sequence[Pair]]:
-    """Split the keys and values of a bulk write."""
-    pairs = items.items() if isinstance(items, Mapping) else items
-    yield from _transactions((key_bytes(key), value_bytes(value)) for key, value in pairs)
 
 
 def parts_of_lines(lines: Iterable[str | bytes]) -> Iterator[Sequence[Pair]]:
@@ -171,10 +162,10 @@ def parts_of_lines(lines: Iterable[str | bytes]) -> Iterator[Sequence[Pair]]:
     """
     if isinstance(lines, str | bytes):
         raise TypeError("lines: expected an open file or a list of lines, got a string")
-    yield from _transactions(_parse_lines(lines))
+    yield from parts_of_pairs(_parse_lines(lines))
 
 
-def _transactions(pairs: Iterable[Pair]) -> Iterator[Sequence[Pair]]:
+def parts_of_pairs(pairs: Iterable[Pair]) -> Iterator[Sequence[Pair]]:
     """Group puts into transactions, in which no key occurs twice."""
     part: dict[bytes, bytes] = {}
     size_bytes = 0

@@ -272,7 +272,7 @@ class CacheProgram:
         token: str | None = None
         while True:
             page = await self._engine.call(
-                partial(operations.page, prefix=self.prefix, limit=_PAGE_RECORDS, continue_from=token),
+                operations.page({"prefix": self.prefix.encode()}, limit=_PAGE_RECORDS, continue_from=token),
                 timeout_seconds=self._timeout,
                 stop=stop,
             )
@@ -350,7 +350,7 @@ class CacheProgram:
 
     async def _cluster_id(self, stop: Flag) -> str:
         with suppress(Forbidden, Unauthenticated, NotFound):  # without the right `monitor`, or behind a proxy
-            return (await self._engine.call(operations.status, timeout_seconds=self._timeout, stop=stop)).cluster_id
+            return (await self._engine.call(operations.status(), timeout_seconds=self._timeout, stop=stop)).cluster_id
         return ""
 
 

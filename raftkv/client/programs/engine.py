@@ -95,23 +95,14 @@ class Engine:
         return self._here().runtime
 
     async def call(
-        self, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None, stop: Flag | None = None
+        self, operation: Operation[T], *, timeout_seconds: float | None = None, stop: Flag | None = None
     ) -> T:
         """Carry out an operation.
 
-        :param make: makes the operation. It is called here so that its errors are raised where the caller awaits.
         :param timeout_seconds: for the whole call; ``None``: the client's.
         :param stop: cancels the call when it is set.
         """
-        result: T = await self._carry_out(self.begin(make(), timeout_seconds=timeout_seconds), stop=stop)
-        return result
-
-    async def optional(
-        self, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None, stop: Flag | None = None
-    ) -> T | None:
-        """Carry out an operation like :meth:`call`; return ``None`` if its key does not exist."""
-        call = self.begin(make(), none_if_missing=True, timeout_seconds=timeout_seconds)
-        result: T | None = await self._carry_out(call, stop=stop)
+        result: T = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
         return result
 
     async def open(self, call: HTTPCall[Any], stop: Flag, *, until: float = math.inf) -> Stream | None:
@@ -187,9 +178,7 @@ class Engine:
         parts.recent_tenures.append(tenure)
         return tenure
 
-    def begin(
-        self, operation: Operation[T], *, none_if_missing: bool = False, timeout_seconds: float | None = None
-    ) -> HTTPCall[T]:
+    def begin(self, operation: Operation[T], *, timeout_seconds: float | None = None) -> HTTPCall[T]:
         """Make a call. It keeps its sequence number until :meth:`end`.
 
         :param timeout_seconds: for the whole call, except the time that the operation itself may wait; ``None``: the
@@ -208,12 +197,11 @@ class Engine:
                 return HTTPCall(
                     core,
                     operation,
-                    none_if_missing=none_if_missing,
                     timeout_seconds=timeout_seconds + operation.wait_seconds,
                     attempt_timeout_seconds=core.policy.attempt_timeout_seconds + operation.wait_seconds,
                     now=now,
                 )
-        return core.call(operation, none_if_missing=none_if_missing, timeout_seconds=timeout_seconds, now=now)
+        return core.call(operation, timeout_seconds=timeout_seconds, now=now)
 
     async def finish(self, call: HTTPCall[T]) -> T:
         """Carry out a call of :meth:`begin`. It can be repeated afterwards."""

@@ -10,19 +10,18 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from functools import partial
 from types import TracebackType
 from typing import Final
 
 from raftkv.client import operations
 from raftkv.client.model import GrantedLease
-from raftkv.client.operations.operation import seconds_number
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.grants import give_back, take
-from raftkv.client.results import NotReached, UnexpectedAnswer
+from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value_bytes
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.runtime import Flag
+from raftkv.client.validation import Reading, seconds_number
 from raftkv.errors import (
     Conflict,
     LeaseNotFound,
@@ -155,7 +154,7 @@ class LeaseKeeper:
         # Until the loss has to be reported; after that, a whole time to live.
         left = min(self._valid_until - sent if sent < self._valid_until else self.ttl, MAX_TIMEOUT_SECONDS)
         try:
-            kept = await self._engine.call(lambda: operations.keep_alive(self.id, queues=False), timeout_seconds=left)
+            kept = await self._engine.call(operations.keep_alive(self.id, queues=False), timeout_seconds=left)
         except LeaseNotFound:
             self.is_gone = True
             self._report()
@@ -318,10 +317,9 @@ class RegistrationProgram:
     def __init__(
         self, engine: Engine, key: str | bytes, value: str | bytes, *, ttl: float, timeout: float | None = None
     ) -> None:
-        operations.set_value(key, value)  # raises here if an argument is invalid
         self._engine = engine
-        self._key = key
-        self._value = value
+        self._key = key_bytes(key)
+        self._value = value_bytes(value)
         self._ttl = ttl
         self._timeout = timeout
         self._lease = LeaseProgram(engine, ttl, timeout=timeout)
@@ -379,7 +377,8 @@ class RegistrationProgram:
                     if isinstance(error, LeaseNotFound):
                         is_missing = False  # wait until the keeper notices it too; the next check gets a new lease
                     if not stop.is_set:
-                        self._engine.reporter.failed(runtime.now(), f"the registration of {self._key!r}", str(error))
+                        what = f"the registration of {self._key.decode()!r}"
+                        self._engine.reporter.failed(runtime.now(), what, str(error))
                         await runtime.wait(stop, _PAUSE_SECONDS)
         finally:
             forget()
@@ -397,8 +396,8 @@ class RegistrationProgram:
                 self._lease = lease
             return True
         # A stale read is enough, because the write has a condition.
-        read = partial(operations.get_record, self._key, "stale")
-        return await self._engine.optional(read, timeout_seconds=self._timeout, stop=stop) is None
+        read = operations.get_record(self._key, Reading("stale"))
+        return await self._engine.call(read, timeout_seconds=self._timeout, stop=stop) is None
 
     async def _new_lease(self) -> LeaseProgram:
         lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
@@ -407,7 +406,7 @@ class RegistrationProgram:
 
     async def _set(self, *, only_if_absent: bool, stop: Flag | None = None) -> None:
         await self._engine.call(
-            lambda: operations.set_value(self._key, self._value, lease=self._lease.kept.id, if_absent=only_if_absent),
+            operations.put(self._key, self._value, 0 if only_if_absent else None, self._lease.kept.id),
             timeout_seconds=self._timeout,
             stop=stop,
         )

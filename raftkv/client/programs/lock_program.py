@@ -26,7 +26,6 @@ from raftkv.client import operations
 from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Leader, LeaseLike
 from raftkv.client.operations import Operation
 from raftkv.client.operations.lease_operations import ELECTIONS
-from raftkv.client.operations.operation import seconds_number
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import Engine, Tenure
 from raftkv.client.programs.grants import give_back, take
@@ -36,7 +35,7 @@ from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.results import Record, key_bytes
 from raftkv.client.retry import check_timeout
 from raftkv.client.runtime import Stopped, seconds_or_forever
-from raftkv.client.validation import lease_number
+from raftkv.client.validation import lease_number, seconds_number
 from raftkv.errors import (
     BadRequest,
     Compacted,
@@ -168,7 +167,7 @@ class LockProgram:
         """
         election = self._lock_name.removeprefix(ELECTIONS)
         return await self._engine.call(
-            lambda: operations.proclaim(election, value, token=self.taken.token), timeout_seconds=timeout
+            operations.proclaim(election, value, token=self.taken.token), timeout_seconds=timeout
         )
 
     async def when_lost(self, timeout: float = math.inf) -> bool:
@@ -359,7 +358,7 @@ class ElectionProgram:
 
         :param timeout: seconds for this call; ``None``: the client's.
         """
-        return await self._engine.call(lambda: operations.election_info(self._name), timeout_seconds=timeout)
+        return await self._engine.call(operations.election_info(self._name), timeout_seconds=timeout)
 
     def observe(
         self, *, silence: float = SILENCE_SECONDS, max_outage: float | None = 60.0, timeout: float | None = None
@@ -433,7 +432,7 @@ class ObserveProgram(Iteration[Leader | None]):
                 self._watch = None
         key = self._key
         asked_at = self._engine.runtime.now()
-        page = await self._engine.call(lambda: operations.page(start=key, end=key + "\0"))
+        page = await self._engine.call(operations.page({"start": key.encode(), "end": key.encode() + b"\0"}))
         self._asked_at = asked_at
         if not self._is_closed:
             after = page.revision + 1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 def blocking(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+    method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Make a method that runs a coroutine of the object's program to its end."""
 
@@ -201,6 +201,7 @@ class KVClient(ClientHandle):
     set = blocking(Calls.set)
     delete = blocking(Calls.delete)
     increment = blocking(Calls.increment)
+    update = blocking(Calls.update)
     transaction = blocking(Calls.transaction)
     compact = blocking(Calls.compact)
     watch = returns(Watch, Calls.watch)

@@ -288,12 +288,12 @@ class BlockingRuntime:
         return found[0]
 
 
-def run(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:
     """Run a coroutine of a blocking client to its end; see :meth:`BlockingRuntime.run`."""
     runtime = engine.runtime
     if not isinstance(runtime, BlockingRuntime):
         raise TypeError("this object belongs to another flavour of the client")
-    return runtime.run(make)
+    return runtime.run(make)  # type: ignore[arg-type]  # the calls over HTTP return coroutines
 
 
 def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
