@@ -1,7 +1,7 @@
-"""A fake cluster on the loopback address that implements the API, with faults that a test chooses.
+"""A fake cluster on the loopback address: faults that a test chooses, in front of the real API of a ``MemoryStore``.
 
-Three nodes share one store; each has its own port and threads. Faults are scripted by request, never by
-time, so that the same test always meets the same trouble.
+Three nodes share the store; each has its own port and threads. Faults are scripted by request, never by time, and
+cluster time passes only by :meth:`FakeCluster.advance`, so that the same test always meets the same trouble.
 """
 
 from __future__ import annotations
@@ -10,14 +10,21 @@ import select
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from typing import Any, Literal
+from urllib.parse import parse_qsl
 
 import h11
+from twisted.internet.address import IPv4Address
+from twisted.internet.protocol import connectionDone
+from twisted.internet.testing import StringTransport
 
-from tests.client.contract import Contract, Reply, Request, Waiting, Watching
+from raftkv.errors import NoLeader, RaftKVError
+from raftkv.kvstore import Store, commands
+from raftkv.testing import MemoryStore
+from raftkv.web.http.error_responses import error_response
 
 Trouble = Literal[
     *("lose request", "lose answer", "cut answer", "no leader", "no leader for long", "hang"),
@@ -25,6 +32,24 @@ Trouble = Literal[
 ]
 LOOK_SECONDS = 0.02  # between two looks at whether a client has gone
 GUARD_SECONDS = 20.0  # after which whatever waits in vain gives up, so that a test fails rather than hangs
+
+
+@dataclass
+class Request:
+    """A request; ``headers`` by lower-case name."""
+
+    method: str
+    target: str
+    headers: Mapping[str, str]
+    body: bytes
+
+    @property
+    def line(self) -> str:
+        return f"{self.method} {self.target.partition('?')[0]}"
+
+    @property
+    def query(self) -> dict[str, str]:
+        return dict(parse_qsl(self.target.partition("?")[2], keep_blank_values=True))
 
 
 @dataclass
@@ -36,7 +61,7 @@ class Seen:
 
     @property
     def line(self) -> str:
-        return f"{self.request.method} {self.request.path}"
+        return self.request.line
 
     @property
     def number(self) -> tuple[str | None, str | None]:
@@ -55,13 +80,15 @@ class Planned:
 class FakeCluster:
     """See the module.
 
-    :ivar contract: the API.
+    :ivar before: functions by the line of a request, which run before it is served. An error is its response.
     :ivar seen: all requests, in the order in which they came.
     """
 
     def __init__(self, nodes: int = 3) -> None:
         self.changed = threading.Condition()
-        self.contract = Contract(wrote=self.changed.notify_all)
+        self.before: dict[str, Callable[[Request], object]] = {}
+        self._memory: MemoryStore | None = None  # made when it is needed
+        self._seconds = 0.0
         self.seen: list[Seen] = []
         self.streams = 0
         self._planned: deque[Planned] = deque()
@@ -85,10 +112,38 @@ class FakeCluster:
         with self.changed:
             self._planned.clear()
 
-    def do(self, act: Callable[[Contract], Any]) -> Any:
-        """Do something to the store, beside the clients."""
+    @property
+    def memory(self) -> MemoryStore:
         with self.changed:
-            return act(self.contract)
+            return self._memory or self.replace_store()
+
+    @property
+    def store(self) -> Store:
+        return self.memory._replica.state()
+
+    def replace_store(self, cluster_id: str | None = None) -> MemoryStore:
+        """Continue with an empty store, as after a restore. Open streams stay with the old one."""
+        with self.changed:
+            self._memory = memory = MemoryStore()
+            replica = memory._replica
+            replica.identity = replace(replica.identity, cluster_id=cluster_id or replica.identity.cluster_id)
+            cluster_clock = replica._parts.proposals._cluster_clock
+            cluster_clock._monotonic = lambda: self._seconds
+            cluster_clock.stand_still()
+            return memory
+
+    def apply(self, *written: commands.Command) -> None:
+        """Write to the store, beside the clients."""
+        with self.changed:
+            self.memory._replica.write(written, lambda _: None)
+            self.memory.advance(0)
+            self.changed.notify_all()
+
+    def advance(self, seconds: float) -> None:
+        """Advance cluster time; leases expire."""
+        with self.changed:
+            self._seconds += seconds
+            self.apply(commands.expire(1000))
 
     def wait_for(self, condition: Callable[[], bool]) -> None:
         """Wait until something holds."""
@@ -160,7 +215,7 @@ class FakeCluster:
         """Answer a request; return whether the connection is to be used again."""
         with self.changed:
             self.seen.append(Seen(node, request))
-            trouble = self._trouble_for(f"{request.method} {request.path}")
+            trouble = self._trouble_for(request.line)
             self.changed.notify_all()
             if trouble == "lose request":
                 return False
@@ -168,21 +223,27 @@ class FakeCluster:
                 while not self._is_closed and not gone(connection):
                     self.changed.wait(LOOK_SECONDS)
                 return False
-            if trouble in ("no leader", "no leader for long"):
-                body = b'{"error":{"code":"no_leader","message":"none is known","outcome":"not_applied"}}'
-                send(http, connection, Reply(503, {"Retry-After": "0" if trouble == "no leader" else "3600"}, body))
-                return True
-            reply = self.contract.handle(request)
-            if trouble == "lose answer":
-                return False
-            if isinstance(reply, Waiting):
-                reply = self._wait(reply, connection)
-            if isinstance(reply, Watching):
-                self._stream(http, connection, reply, trouble)
-                return False
-        if reply is None:
-            return False
-        send(http, connection, reply, cut_off=trouble == "cut answer")
+            try:
+                if trouble in ("no leader", "no leader for long"):
+                    refusal = NoLeader()
+                    refusal.retry_after_seconds = 0 if trouble == "no leader" else 3600
+                    raise refusal
+                self.before.get(request.line, lambda _: None)(request)
+            except RaftKVError as error:
+                told = error_response(error, is_write=request.method != "GET")
+                head, body = h11.Response(status_code=told.status, headers=list(told.headers)), told.body
+            else:
+                with closing(self._ask(request, connection, waits=trouble != "lose answer")) as response:
+                    head = next(response, None)
+                    if head is None or trouble == "lose answer":
+                        return False
+                    if (b"content-type", b"text/event-stream") in [(n, v.partition(b";")[0]) for n, v in head.headers]:
+                        self._stream(http, connection, head, response, trouble)
+                        return False
+                    body = b"".join(response)
+        data = http.send(passed_on(head, ("Content-Length", str(len(body)))))
+        data += http.send(h11.Data(data=body)) + http.send(h11.EndOfMessage())
+        connection.sendall(data[: len(data) - len(body) // 2 - 1] if trouble == "cut answer" else data)
         return trouble != "cut answer"
 
     def _trouble_for(self, line: str) -> Trouble | None:
@@ -190,52 +251,84 @@ class FakeCluster:
             return self._planned.popleft().trouble
         return None
 
-    def _wait(self, waiting: Waiting, connection: socket.socket) -> Reply | None:
-        """Wait for a lock. Closing the connection removes the request from the queue."""
-        while not self._is_closed:
-            settled = self.contract.settled(waiting)
-            if settled is not None:
-                return settled
-            if gone(connection):
-                self.contract.leave(waiting)
-                return None
-            self.changed.wait(LOOK_SECONDS)
-        return None
+    def _ask(self, request: Request, connection: socket.socket, *, waits: bool) -> Iterator[Any]:
+        """Pass a request to the store, and yield the head and the pieces of its response until the client has gone.
 
-    def _stream(self, http: h11.Connection, connection: socket.socket, watching: Watching, trouble: str | None) -> None:
-        head = [("Content-Type", "text/event-stream"), ("Transfer-Encoding", "chunked")]
-        connection.sendall(http.send(h11.Response(status_code=200, headers=head)) or b"")
+        :param waits: ``False``: the connection breaks without the store noticing it, so a lock's queue is unchanged.
+        """
+        memory, http, end = self.memory, h11.Connection(h11.CLIENT), _StoreEnd(self.changed)
+        head = h11.Request(method=request.method, target=request.target, headers=list(request.headers.items()))
+        protocol = memory._site.buildProtocol(end.getPeer())
+        protocol.makeConnection(end)
+        protocol.dataReceived(http.send(head) + http.send(h11.Data(data=request.body)) + http.send(h11.EndOfMessage()))
+        memory.advance(0)
+        if not waits:
+            return
+        try:
+            while not isinstance(event := http.next_event(), h11.EndOfMessage):
+                if event is not h11.NEED_DATA:
+                    yield bytes(event.data) if isinstance(event, h11.Data) else event
+                elif data := end.value():
+                    end.clear()
+                    http.receive_data(data)
+                elif self._is_closed or end.disconnecting or gone(connection):
+                    return
+                else:
+                    self.changed.wait(LOOK_SECONDS)
+                    memory.advance(0)
+        finally:
+            protocol.connectionLost(connectionDone)
+            memory.advance(0)
+
+    def _stream(
+        self, http: h11.Connection, connection: socket.socket, head: Any, pieces: Iterator[bytes], trouble: str | None
+    ) -> None:
+        connection.sendall(http.send(passed_on(head, ("Transfer-Encoding", "chunked"))))
         self._streaming.add(connection)
         self.streams += 1
         self.changed.notify_all()
-        for piece in self._pieces(watching, connection, trouble):
-            connection.sendall(http.send(h11.Data(data=piece)) or b"")
-        connection.sendall(http.send(h11.EndOfMessage()) or b"")
+        for piece in troubled(pieces, trouble):
+            connection.sendall(http.send(h11.Data(data=piece)))
+        connection.sendall(http.send(h11.EndOfMessage()))
 
-    def _pieces(self, watching: Watching, connection: socket.socket, trouble: str | None) -> Iterator[bytes]:
-        yield self.contract.progress(watching)
-        if trouble == "silent stream":
-            while not self._is_closed and not gone(connection):
-                self.changed.wait(LOOK_SECONDS)
-            return
+
+class _StoreEnd(StringTransport):
+    """The transport of the store's end of a connection."""
+
+    bufferSize = 2**62
+
+    def __init__(self, changed: threading.Condition) -> None:
+        loopback = IPv4Address("TCP", "127.0.0.1", 0)
+        super().__init__(loopback, loopback, lenient=True)
+        self._changed = changed
+
+    def write(self, data: bytes) -> None:
+        super().write(data)
+        self._changed.notify_all()
+
+
+def passed_on(head: Any, framing: tuple[str, str]) -> h11.Response:
+    """Return the head of a response for the client. It names no leader, since the store has no address."""
+    own = (b"x-raft-leader", b"content-length", b"transfer-encoding", b"connection")
+    return h11.Response(status_code=head.status_code, headers=[framing, *(h for h in head.headers if h[0] not in own)])
+
+
+def troubled(pieces: Iterator[bytes], trouble: str | None) -> Iterator[bytes]:
+    """Yield the pieces of a stream, whose first message has its position."""
+    if trouble in ("silent stream", "overflow"):
+        first = next(pieces)
+        first = first[: first.index(b"\n\n", first.index(b"event:")) + 2]
+        yield first
         if trouble == "overflow":
-            yield b'event: overflow\ndata: {"revision":%d}\n\n' % watching.position
+            yield first.replace(b"progress", b"overflow")
+        else:
+            deque(pieces, maxlen=0)
+        return
+    for piece in pieces:
+        if trouble == "end stream" and b"event: put" in piece:
+            yield piece[: piece.rfind(b"event: put")]  # the last event of a revision is missing
             return
-        quiet = 0
-        while not self._is_closed and connection in self._streaming and not gone(connection):
-            news = self.contract.news(watching)
-            if trouble == "end stream" and news:
-                # In the middle of the events: the last event of a revision is missing.
-                yield news[: news.rfind(b"event:")]
-                return
-            if news:
-                yield news
-                if b"event: compacted" in news:
-                    return
-            quiet = 0 if news or self.changed.wait(LOOK_SECONDS) else quiet + 1
-            if quiet * LOOK_SECONDS >= watching.progress:
-                quiet = 0
-                yield self.contract.progress(watching)
+        yield piece
 
 
 def read_request(http: h11.Connection, connection: socket.socket) -> Request | None:
@@ -252,18 +345,9 @@ def read_request(http: h11.Connection, connection: socket.socket) -> Request | N
             body += event.data
         elif isinstance(event, h11.EndOfMessage) and head is not None:
             headers = {name.decode(): value.decode() for name, value in head.headers}
-            return Request.of(head.method.decode(), head.target.decode(), headers, body)
+            return Request(head.method.decode(), head.target.decode(), headers, body)
         else:
             return None
-
-
-def send(http: h11.Connection, connection: socket.socket, reply: Reply, *, cut_off: bool = False) -> None:
-    """Send an answer, or the first half of it."""
-    headers = [*reply.headers.items(), ("Content-Length", str(len(reply.body)))]
-    data = http.send(h11.Response(status_code=reply.status, headers=headers)) or b""
-    data += http.send(h11.Data(data=reply.body)) or b""
-    data += http.send(h11.EndOfMessage()) or b""
-    connection.sendall(data[: len(data) - len(reply.body) // 2 - 1] if cut_off else data)
 
 
 def gone(connection: socket.socket) -> bool:

@@ -128,7 +128,7 @@ async def awaited(call: Callable[[], Any]) -> Any:
 
 
 class FlavouredTestCase(SynchronousTestCase):
-    """A client of one flavour, and a cluster that speaks the contract. Tests are inherited by one class a flavour."""
+    """A client of one flavour, and the fake cluster. Tests are inherited by one class a flavour."""
 
     driver_class: type[Driver]
 

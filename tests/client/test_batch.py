@@ -13,7 +13,7 @@ from raftkv.interfaces import Command
 from raftkv.kvstore.commands import PUT
 from raftkv.protocols.framing import TERMINATOR
 from raftkv.protocols.rpc_port.rpc_messages import GET, WRITE
-from tests.client.test_native import A, B, NativeTestCase
+from tests.client.native_cases import A, B, NativeTestCase
 
 _NEWLINE = TERMINATOR[0]
 

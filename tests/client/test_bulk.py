@@ -16,14 +16,14 @@ from twisted.internet.task import Clock
 from raftkv import errors
 from raftkv.client import Counter, Fence, Increment, NativeClient
 from tests.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
-from tests.client.test_native_model import AgreementTestCase
+from tests.client.native_cases import AgreementTestCase
 
 ITEMS = {f"k{number:04}": str(number) for number in range(600)}
 LINES = [json.dumps({"key": key, "value": value}) for key, value in ITEMS.items()]
 
 
 class BulkTests(FlavouredTestCase):
-    """The flavours against the contract."""
+    """The flavours."""
 
     def test_put_and_get(self) -> None:
         """Results are in the order of the keys, and progress ends with the total."""
@@ -63,14 +63,12 @@ class BulkTroubleTests(FlavouredTestCase):
     def test_page_too_large(self) -> None:
         """If a large page of an export cannot be read, a small one is tried, and no record is skipped."""
         self.run_call(lambda: self.client.put_many({str(number): "" for number in range(20)}))
-        pages = self.cluster.contract._kv
 
-        def small_pages(request: Any) -> Any:
+        def small_pages(request: Any) -> None:
             if int(request.query["limit"]) > 8:
                 raise errors.Overloaded
-            return pages(request)
 
-        self.patch(self.cluster.contract, "_kv", small_pages)
+        self.cluster.before["GET /v1/kv"] = small_pages
         self.assertEqual(len(set(self.all_of(self.client.export_lines(timeout=0.9)))), 20)
 
     def test_closed(self) -> None:

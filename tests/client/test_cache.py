@@ -1,4 +1,4 @@
-"""A local copy of a prefix, in every flavour of the client against the contract."""
+"""A local copy of a prefix, in every flavour of the client."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class CacheTestCase(FlavouredTestCase):
     def write(self, values: dict[str, str]) -> None:
         """Set keys beside the client."""
         commands = [put(key.encode(), value.encode()) for key, value in values.items()]
-        self.cluster.do(lambda contract: [contract.apply(command) for command in commands])
+        self.cluster.apply(*commands)
 
     def wait(self, cache: Any, revision: int) -> None:
         self.run_call(lambda: cache.wait_for(revision))
@@ -166,13 +166,7 @@ class TroubleTests(CacheTestCase):
 
     def restore(self, values: dict[str, str], *, cluster_id: str = "c1") -> None:
         """Replace the cluster by one with these values."""
-
-        def replace(contract: Any) -> None:
-            contract.__init__(wrote=contract.wrote)
-            status = contract._status
-            contract._status = lambda request: {**status(request), "cluster_id": cluster_id}
-
-        self.cluster.do(replace)
+        self.cluster.replace_store(cluster_id)
         self.write({f"flags/{key}": value for key, value in values.items()})
         self.cluster.break_streams()
 
@@ -231,15 +225,14 @@ class TroubleTests(CacheTestCase):
 
     def test_compacted_during_the_fill(self) -> None:
         """If the range is compacted while it is read, it is read again."""
-        handle, refused = self.cluster.contract._kv, []
+        refused = []
 
-        def refuse_once(request: Any) -> Any:
+        def refuse_once(request: Any) -> None:
             if not refused:
                 refused.append(request)
                 raise errors.Compacted(7)
-            return handle(request)
 
-        self.cluster.contract._kv = refuse_once  # type: ignore[method-assign]
+        self.cluster.before["GET /v1/kv"] = refuse_once
         self.assertEqual((len(self.cache()), len(refused)), (0, 1))
 
 
@@ -349,8 +342,9 @@ class BlockingThreadTests(CacheTestCase):
 
     def test_refused_watch(self) -> None:
         """The pauses grow while the cluster refuses the watch, and the cache continues afterwards."""
+        watch = mock.Mock(side_effect=errors.Forbidden("revoked"))
         with (
-            mock.patch.object(self.cluster.contract, "_watch", side_effect=errors.Forbidden("revoked")) as watch,
+            mock.patch.dict(self.cluster.before, {"GET /v1/watch": watch}),
             mock.patch.object(RetryPolicy, "backoff_seconds", return_value=0.01) as backoff,
         ):
             flags = self.cache()

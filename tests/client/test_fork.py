@@ -13,7 +13,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, NativeClient, aio, sync
-from raftkv.errors import BadRequest, LockNotHeld, RaftKVError
+from raftkv.errors import BadRequest, Conflict, LockNotHeld, RaftKVError
 from tests.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.client.flavour_drivers import AsyncioDriver, BlockingDriver, FlavouredTestCase
 from tests.client.forking import Child
@@ -145,6 +145,36 @@ class BlockingForkTests(ForkTests):
     """Blocking."""
 
     driver_class = BlockingDriver
+
+    def test_cache(self) -> None:
+        """The first read in a child fills the cache, in any number of threads, and it stays current from then on."""
+        self.client.set("flags/a", "parent")
+        flags = self.enter(self.client.cache("flags/"))
+
+        def read() -> Any:
+            self.client.set("flags/a", "child")
+            first = [call.result() for call in [self.driver.start(lambda: flags["a"]) for _ in range(4)]]
+            flags.wait_for(self.client.set("flags/a", "later").revision)
+            return first, flags["a"]
+
+        self.assertEqual(self.in_child(read).result(), (["child"] * 4, "later"))
+        flags.wait_for(3)
+        self.assertEqual(flags["a"], "later")
+        self.leave(flags)
+        self.in_child(lambda: str(self.assertRaises(Conflict, len, flags))).result()
+
+    def test_cache_that_cannot_be_filled(self) -> None:
+        """If the first read in a child fails, the next one tries again."""
+        flags = self.enter(self.client.cache("flags/"))
+
+        def refuse_once(_: object) -> None:
+            self.cluster.before.clear()
+            raise BadRequest("not now")
+
+        self.cluster.before["GET /v1/kv"] = refuse_once
+        child = self.in_child(lambda: (str(self.assertRaises(BadRequest, len, flags)), len(flags)))
+        self.assertEqual(child.result(), ("not now", 0))
+        self.leave(flags)
 
     def test_threads(self) -> None:
         """A program with one thread still has one when it forks, though it has used the client."""

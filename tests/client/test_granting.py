@@ -16,8 +16,8 @@ from raftkv.client.sync import KVClient
 from tests.client.fakecluster import FakeCluster
 from tests.client.fakes import Sent
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
-from tests.client.test_interrupted import Interrupt, at_moment, interrupt
-from tests.client.test_kvclient import ClientTestCase
+from tests.client.http_case import ClientTestCase
+from tests.client.interrupting import Interrupt, at_moment, interrupt
 
 HELD = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "token": 3}
 
@@ -179,7 +179,7 @@ class AnyMomentTests(FlavouredTestCase):
         if self.driver_class.__name__ == "BlockingDriver":
             self.skipTest("a blocked thread cannot be cancelled, but interrupted; see below")
         random = Random(7)
-        store = self.cluster.contract.store
+        store = self.cluster.store
         for _ in range(60):
             holder, lock = self.enter(self.client.lock("l", ttl=60)), self.client.lock("l", ttl=60)
             waiting = self.driver.start(lock.acquire)
@@ -205,7 +205,7 @@ class InterruptedTests(SynchronousTestCase):
 
     def test_interrupted(self) -> None:
         """field-A7: no lock stays taken that a signal handler kept from its caller."""
-        store = self.cluster.contract.store
+        store = self.cluster.store
         for moment in range(10_000):
             lock = self.client.lock("l", ttl=60)
             try:
@@ -238,7 +238,7 @@ class InterruptedTests(SynchronousTestCase):
         ):
             with self.assertRaisesRegex(RuntimeError, "new thread"):
                 take()
-            store = self.cluster.contract.store
+            store = self.cluster.store
             self.assertEqual((store.ticket_count, store.lease_count), (0, 0))
 
 

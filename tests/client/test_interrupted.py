@@ -7,52 +7,14 @@ moments, and can raise at each of them in turn.
 
 from __future__ import annotations
 
-import gc
-import sys
 from collections.abc import Callable, Iterator
-from types import FrameType
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.sync import KVClient, Lock
 from tests.client.fakecluster import FakeCluster
-
-
-class Interrupt(BaseException):
-    """The exception of a signal handler."""
-
-
-def at_moment(moment: int, act: Callable[[], object], work: Callable[[], Any], *, after: str = "") -> Any:
-    """Do some work, and let something happen at one moment of it, in the same thread.
-
-    :param moment: how many moments pass before.
-    :param after: the name of a function; only the moments after it count.
-    """
-    left = moment
-
-    def profile(frame: FrameType, event: str, function: object) -> None:
-        nonlocal left
-        if frame.f_code.co_filename == __file__ or event not in ("call", "c_return"):
-            return
-        if not after or getattr(function, "__name__", "") == after:
-            left -= 1
-            if left == -1:
-                sys.setprofile(None)
-                act()
-
-    gc.disable()  # Python ignores exceptions during a collection
-    sys.setprofile(profile)
-    try:
-        return work()
-    finally:
-        sys.setprofile(None)
-        gc.enable()
-
-
-def interrupt() -> None:
-    """Raise an exception, like a signal handler that ends a task."""
-    raise Interrupt
+from tests.client.interrupting import Interrupt, at_moment, interrupt
 
 
 class InterruptedTests(SynchronousTestCase):
@@ -97,11 +59,11 @@ class InterruptedTests(SynchronousTestCase):
         moment = 2  # after __exit__ and the functions that it calls have started
         while True:
             lock.__enter__()
-            self.assertIsNotNone(self.cluster.contract.store.lock(b"l"))
+            self.assertIsNotNone(self.cluster.store.lock(b"l"))
             try:
                 at_moment(moment, interrupt, lambda: lock.__exit__(None, None, None))
             except Interrupt:
-                self.cluster.wait_for(lambda: self.cluster.contract.store.lock(b"l") is None)
+                self.cluster.wait_for(lambda: self.cluster.store.lock(b"l") is None)
                 moment += 1
             else:
                 break

@@ -1,4 +1,4 @@
-"""Keys, ranges, transactions and history, in every flavour of the client against the contract."""
+"""Keys, ranges, transactions and history, in every flavour of the client."""
 
 from __future__ import annotations
 
@@ -80,9 +80,9 @@ class KeyTests(FlavouredTestCase):
         written = self.run_call(lambda: client.set("b", "2", ttl=1.5))
         self.assertEqual(self.run_call(lambda: client.get_record("a")).lease, granted.id)
         self.assertEqual(self.run_call(lambda: client.get_record("b")).lease, written.lease)
-        self.cluster.do(lambda contract: contract.advance(2))
+        self.cluster.advance(2)
         self.assertIsNone(self.run_call(lambda: client.get("b")))
-        self.cluster.do(lambda contract: contract.advance(4))
+        self.cluster.advance(4)
         self.assertIsNone(self.run_call(lambda: client.get("a")))
         lost = self.fails(errors.LeaseNotFound, lambda: client.set("a", "1", lease=granted.id))
         self.assertEqual(lost.lease, granted.id)
@@ -100,7 +100,7 @@ class KeyTests(FlavouredTestCase):
         ):
             error = self.fails(errors.LockNotHeld, write)
             self.assertEqual((error.name, error.token, error.outcome), ("l/1 ä".encode(), 0, "not_applied"))
-        self.assertEqual(self.cluster.contract.store.revision, 0)
+        self.assertEqual(self.cluster.store.revision, 0)
 
     def test_increment(self) -> None:
         """A counter begins at 0, goes up and down, and is a number for ever."""
@@ -331,16 +331,14 @@ class TroubleTests(FlavouredTestCase):
 
     def outcome(self, place: int, trouble: Any) -> Any:
         """Carry a write out on a new store, and return its result and what became of the store."""
-        store = type(self.cluster.contract)
-        self.cluster.do(lambda contract: contract.__init__(wrote=contract.wrote))
-        self.assertIsInstance(self.cluster.contract, store)
+        self.cluster.replace_store()
         self.client = self.make()
         self.prepare()
         if trouble is not None:
             self.cluster.plan(trouble)
         result = self.run_call(lambda: self.WRITES[place](self.client))
-        contents = self.cluster.do(lambda contract: list(contract.store.scan(b"", None, 100)))
-        return result, contents, self.cluster.contract.store.revision
+        contents = list(self.cluster.store.scan(b"", None, 100))
+        return result, contents, self.cluster.store.revision
 
     def test_node_that_hangs(self) -> None:
         """B66: a node that takes the request and says nothing is given up for another one."""

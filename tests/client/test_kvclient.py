@@ -7,9 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError, ConnectionLost
-from twisted.internet.task import Clock
 from twisted.python.failure import Failure
-from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.client import ResponseFailed, ResponseNeverReceived
 
 from raftkv import errors
@@ -23,45 +21,13 @@ from raftkv.client import (
     ValueNotText,
     Written,
 )
-from tests.client.fakes import A, B, C, FakeTreq, FixedRandom
+from tests.client.fakes import A, B, C
+from tests.client.http_case import ClientTestCase
 
 
 def lost() -> ResponseNeverReceived:
     """The error of Agent when a connection breaks after the request was written."""
     return ResponseNeverReceived([Failure(ConnectionLost())])
-
-
-class ClientTestCase(SynchronousTestCase):
-    """A client of three addresses, its clock and its treq."""
-
-    addresses: Any = (A, B, C)
-
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.treq = FakeTreq()
-        self.clients: list[KVClient] = []
-        self.client = self.make()
-        self.addCleanup(self.check_quiet)
-
-    def make(self, **options: Any) -> KVClient:
-        client = KVClient(
-            self.addresses,
-            reactor=self.clock,
-            treq_client=self.treq,
-            random=FixedRandom(),  # type: ignore[arg-type]
-            entropy=bytes,
-            **options,
-        )
-        self.clients.append(client)
-        return client
-
-    def check_quiet(self) -> None:
-        for client in self.clients:
-            self.successResultOf(client.close())
-        self.assertEqual(self.clock.getDelayedCalls(), [])
-
-    def error_of(self, call: Deferred[Any], kind: type[errors.RaftKVError]) -> Any:
-        return self.failureResultOf(call, kind).value
 
 
 class RequestTests(ClientTestCase):

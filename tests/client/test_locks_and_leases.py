@@ -1,4 +1,4 @@
-"""Leases, locks and elections, in every flavour of the client against the contract."""
+"""Leases, locks and elections, in every flavour of the client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class LeaseTests(FlavouredTestCase):
         lease = self.run_call(lambda: client.grant_lease(10))
         self.assertEqual(lease.ttl, 10)
         self.run_call(lambda: client.set("a", "1", lease=lease.id))
-        self.cluster.do(lambda contract: contract.advance(4))
+        self.cluster.advance(4)
         info = self.run_call(lambda: client.lease_info(lease.id))
         self.assertEqual((info.ttl, info.count, info.keys), (10, 1, ("a",)))
         self.assertApproximates(info.remaining, 6, 1.5)  # a real node advances cluster time in steps
@@ -64,7 +64,7 @@ class LeaseTests(FlavouredTestCase):
         """B37: the holder learns that a lease has ended, also at the end of the block."""
         lease = self.enter(self.client.lease(SHORT))
         waiting = self.driver.start(lease.when_lost)
-        self.cluster.do(lambda contract: contract.advance(SHORT))
+        self.cluster.advance(SHORT)
         self.assertTrue(waiting.result(10))
         self.assertTrue(lease.lost)
         self.assertEqual(lease.remaining, 0)
@@ -118,7 +118,7 @@ class RegistrationTests(FlavouredTestCase):
     """Keys that exist as long as a program is there."""
 
     def value(self) -> Any:
-        found = self.cluster.do(lambda contract: contract.store.get(b"worker/7"))
+        found = self.cluster.store.get(b"worker/7")
         return None if found is None else found[0]
 
     def test_block(self) -> None:
@@ -130,16 +130,16 @@ class RegistrationTests(FlavouredTestCase):
             self.fails(errors.Conflict, self.entering(registration))
             self.leave(registration)
             self.assertIsNone(self.value())
-        self.assertEqual(self.cluster.contract.store.lease_count, 0)
+        self.assertEqual(self.cluster.store.lease_count, 0)
 
     def test_set_again(self) -> None:
         """field-A11: if the lease has ended, the key is set again."""
         self.cluster.plan("no leader", "PUT /v1/kv/worker")
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT))
         for _ in range(2):
-            self.cluster.do(lambda contract: contract.advance(SHORT))
+            self.cluster.advance(SHORT)
             self.assertIsNone(self.value())
-            self.cluster.wait_for(lambda: self.cluster.contract.store.get(b"worker/7") is not None)
+            self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
         self.leave(registration)
         self.assertIsNone(self.value())
 
@@ -149,12 +149,12 @@ class RegistrationTests(FlavouredTestCase):
         old = self.enter(self.client.register("worker/7", "old", ttl=SHORT))
         newer = self.make()
         new = self.enter(newer.register("worker/7", "new", ttl=30))
-        self.cluster.do(lambda contract: contract.advance(SHORT))  # ends the lease of the old one
+        self.cluster.advance(SHORT)  # ends the lease of the old one
         self.cluster.seen.clear()
         self.cluster.wait_for(lambda: any(seen.line == "PUT /v1/kv/worker%2F7" for seen in self.cluster.seen))
         self.assertEqual(self.value(), b"new")
         self.leave(new)
-        self.cluster.wait_for(lambda: self.cluster.contract.store.get(b"worker/7") is not None)
+        self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
         self.assertEqual(self.value(), b"old")
         new = self.enter(newer.register("worker/7", "new", ttl=30))
         self.leave(old)
@@ -165,47 +165,43 @@ class RegistrationTests(FlavouredTestCase):
         """A key that was deleted while its lease exists is set again."""
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT))
         self.run_call(lambda: self.make().delete("worker/7"))
-        self.cluster.wait_for(lambda: self.cluster.contract.store.get(b"worker/7") is not None)
-        self.assertEqual(self.cluster.contract.store.lease_count, 1)
+        self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
+        self.assertEqual(self.cluster.store.lease_count, 1)
         self.leave(registration)
         self.assertIsNone(self.value())
 
     def test_lease_ends_before_the_key_is_set_again(self) -> None:
         """If the lease ends between the check of the key and the write, the key is set with a new lease."""
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT))
-        contract = self.cluster.contract
-        handle = contract._key
 
-        def expire_first(request: Any, key: bytes) -> Any:
-            if request.method == "PUT":
-                del contract._key
-                contract.advance(SHORT)
-            return handle(request, key)
+        def expire_first(_: object) -> None:
+            self.cluster.before.clear()
+            self.cluster.advance(SHORT)
 
-        contract._key = expire_first  # type: ignore[method-assign]
+        self.cluster.before["PUT /v1/kv/worker%2F7"] = expire_first
         self.run_call(lambda: self.make().delete("worker/7"))
-        self.cluster.wait_for(lambda: contract.store.get(b"worker/7") is not None)
+        self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
         self.leave(registration)
 
     def test_never_deleted_meanwhile(self) -> None:
         """A registration whose responses are lost is not revoked: the key stays once it is there."""
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT, timeout=0.3))
-        self.cluster.do(lambda contract: contract.advance(SHORT))
+        self.cluster.advance(SHORT)
         for _ in range(6):
             self.cluster.plan("lose answer", "PUT /v1/kv/worker")
-        self.cluster.wait_for(lambda: self.cluster.contract.store.get(b"worker/7") is not None)
-        revision = self.cluster.contract.store.revision
+        self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
+        revision = self.cluster.store.revision
         time.sleep(2.5)
-        self.assertEqual(self.cluster.contract.store.revision, revision)
+        self.assertEqual(self.cluster.store.revision, revision)
         self.leave(registration)
 
     def test_refused(self) -> None:
         """If a key cannot be set, its lease is revoked; an invalid key is refused at once."""
-        self.cluster.contract._key = lambda request, key: self.refuse()  # type: ignore[method-assign]
+        self.cluster.before["PUT /v1/kv/worker%2F7"] = lambda _: self.refuse()
         registration = self.client.register("worker/7", "here", ttl=30)
         for _ in range(2):
             self.fails(errors.TooLarge, self.entering(registration))
-        self.assertEqual(self.cluster.contract.store.lease_count, 0)
+        self.assertEqual(self.cluster.store.lease_count, 0)
         with self.assertRaises(errors.BadRequest):
             self.client.register("worker/7", "here", ttl=0)
 
@@ -237,10 +233,8 @@ class LockTests(FlavouredTestCase):
             while not waiting.done():
                 # The time may be earlier here than for the client, which then repeats the request for the rest of the
                 # time.
-                self.cluster.wait_for(
-                    lambda waiting=waiting: waiting.done() or self.cluster.contract.store.ticket_count == 2
-                )
-                self.cluster.do(lambda contract, wait=wait: contract.advance(wait))
+                self.cluster.wait_for(lambda waiting=waiting: waiting.done() or self.cluster.store.ticket_count == 2)
+                self.cluster.advance(wait)
             error = waiting.exception(10)
             assert isinstance(error, errors.LockHeld)
             self.assertEqual((error.name, error.token), (b"l", first.token))
@@ -253,7 +247,7 @@ class LockTests(FlavouredTestCase):
         waiting = []
         for number, lock in enumerate(locks):
             waiting.append(self.driver.start(lock.acquire))
-            self.cluster.wait_for(lambda number=number: self.cluster.contract.store.ticket_count == number + 2)
+            self.cluster.wait_for(lambda number=number: self.cluster.store.ticket_count == number + 2)
         tokens = [holder.token]
         for lock, asked in zip(locks, waiting, strict=True):
             self.run_call(holder.release)
@@ -270,7 +264,7 @@ class LockTests(FlavouredTestCase):
             lock = self.client.lock("l", wait=None)
             self.cluster.plan(trouble, "POST /v1/locks/l")
             waiting = self.driver.start(lock.acquire)
-            self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 2)
+            self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
             self.run_call(holder.release)
             waiting.result(10)
             self.assertTrue(self.run_call(lock.release))
@@ -285,7 +279,7 @@ class LockTests(FlavouredTestCase):
         waiting = []
         for number in range(3):
             waiting.append(self.driver.start(client.lock("l", wait=None).acquire))
-            self.cluster.wait_for(lambda number=number: self.cluster.contract.store.ticket_count == number + 2)
+            self.cluster.wait_for(lambda number=number: self.cluster.store.ticket_count == number + 2)
         self.run_call(lambda: client.set("k", "v"))
         own, others = (
             {seen.number[0] for seen in self.cluster.seen if seen.line == "PUT /v1/kv/k"},
@@ -303,9 +297,9 @@ class LockTests(FlavouredTestCase):
             self.skipTest("a blocked thread cannot be cancelled")
         holder = self.enter(self.client.lock("l"))
         waiting = self.driver.start(self.client.lock("l").acquire)
-        self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 2)
+        self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
         waiting.cancel()
-        self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 1)
+        self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 1)
         self.leave(holder)
 
     def test_taken_away(self) -> None:
@@ -324,7 +318,7 @@ class LockTests(FlavouredTestCase):
         holder = self.enter(self.client.lock("l", ttl=60))
         lock = self.client.lock("l", ttl=SHORT, wait=None)
         waiting = self.driver.start(lock.acquire)
-        self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 2)
+        self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
         with self.cluster.changed:  # let a time to live pass
             self.cluster.changed.wait_for(lambda: False, SHORT)
         self.cluster.seen.clear()
@@ -344,7 +338,7 @@ class LockTests(FlavouredTestCase):
         self.leave(lock)
         self.assertFalse(lease.lost)
         again = self.enter(self.client.lock("l", lease=lease))
-        self.cluster.do(lambda contract: contract.advance(SHORT))
+        self.cluster.advance(SHORT)
         self.assertTrue(self.run_call(again.when_lost))
         self.run_call(lease.revoke)
         self.enter(lease)
@@ -364,7 +358,7 @@ class LockTests(FlavouredTestCase):
         self.fails(errors.Conflict, lock.acquire)
         other = self.client.lock("l")
         waiting = self.driver.start(other.acquire)
-        self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 2)
+        self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
         self.fails(errors.Conflict, other.acquire)
         self.leave(lock)
         waiting.result(10)
@@ -409,7 +403,7 @@ class ElectionTests(FlavouredTestCase):
         first = self.enter(election.campaign("alice"))
         second = election.campaign(b"\xff")
         waiting = self.driver.start(second.campaign)
-        self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 2)
+        self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
         info = self.run_call(election.info)
         self.assertEqual(info.leader, Leader(value=b"alice", token=first.token, lease=first.lease))
         self.assertEqual(info.candidates, 1)
@@ -473,7 +467,7 @@ class ElectionTests(FlavouredTestCase):
             return leadership.when_lost() if len(tokens) == 1 else self.client.get("k")
 
         leading = self.driver.start(lambda: election.lead(work, "me", ttl=SHORT))
-        self.cluster.wait_for(lambda: self.cluster.contract.store.lease_count == 1)
+        self.cluster.wait_for(lambda: self.cluster.store.lease_count == 1)
         self.run_call(lambda: self.client.unlock("elections/e"))
         self.assertIsNone(leading.result(10))
         self.assertEqual(len(tokens), 2)

@@ -26,7 +26,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "python-client.md"
 
 
 class ManualTests(SynchronousTestCase):
-    """The page's Python blocks, run one after the other, against a cluster that speaks the contract."""
+    """The page's Python blocks, run one after the other, against the fake cluster."""
 
     def setUp(self) -> None:
         if not PAGE.exists():

@@ -33,7 +33,7 @@ CONTRACT = {
     test_locks_and_leases: ("LeaseTests", "RegistrationTests", "LockTests", "ElectionTests"),
 }
 # Tests that observe or break the requests to the fake cluster.
-NEEDS_NETWORK = re.compile(r"cluster\.(plan|seen|close|break_streams|changed)|contract\._key")
+NEEDS_NETWORK = re.compile(r"cluster\.(plan|seen|close|break_streams|changed|before)")
 
 
 class MemoryControls:
@@ -41,16 +41,12 @@ class MemoryControls:
 
     def __init__(self) -> None:
         self.memory = MemoryStore()
-        self.contract = self
         self.advance = self.memory.advance
         self.store = self.memory._replica.state()
 
-    def apply(self, command: Any) -> None:
-        self.memory._inbox.append(lambda: self.memory._replica.write([command], lambda _: None))
+    def apply(self, *commands: Any) -> None:
+        self.memory._inbox.append(lambda: self.memory._replica.write(commands, lambda _: None))
         self.advance(0)
-
-    def do(self, act: Callable[[Any], Any]) -> Any:
-        return act(self)
 
     def wait_for(self, condition: Callable[[], bool]) -> None:
         deadline = time.monotonic() + GUARD_SECONDS

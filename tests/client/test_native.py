@@ -5,64 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.task import Clock
-from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client import ClientClosed, Compare, Deleted, NativeClient, NotReached, Record, ValueNotText, Written
+from raftkv.client import ClientClosed, Compare, Deleted, NotReached, Record, ValueNotText, Written
 from raftkv.client.native.pipeline import NativeRequest
-from tests.client.fakes import FixedRandom
+from tests.client.native_cases import A, B, NativeTestCase
 from tests.client.onenode import OneNode
-from tests.client.rpcnet import RpcNetwork
-
-A, B = "a:8081", "b:8081"
-
-
-class NativeTestCase(SynchronousTestCase):
-    """Two addresses, of which the first leads; both stand before one store."""
-
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.network = RpcNetwork(self.clock)
-        self.node = OneNode()
-        self.node.leader_rpc_addr = A
-        self.network.nodes = {A: self.node, B: self.node}
-        self.clients: list[NativeClient] = []
-        self.client = self.make(A, B)
-        self.addCleanup(self.check_quiet)
-
-    def make(self, *addresses: str, **options: Any) -> NativeClient:
-        client = NativeClient(
-            *addresses,
-            reactor=self.clock,
-            connect=self.network.endpoint,
-            random=FixedRandom(),  # type: ignore[arg-type]
-            entropy=bytes,
-            **options,
-        )
-        self.clients.append(client)
-        return client
-
-    def check_quiet(self) -> None:
-        closing = [client.close() for client in self.clients]
-        self.turns()
-        for closed in closing:
-            self.successResultOf(closed)
-        for wire in self.network.wires:
-            wire.cut()
-        self.turns()
-        self.assertEqual(self.clock.getDelayedCalls(), [])
-
-    def turns(self, count: int = 20) -> None:
-        self.clock.pump([0] * count)
-
-    def run_call(self, call: Deferred[Any]) -> Any:
-        self.turns()
-        return self.successResultOf(call)
-
-    def error_of(self, call: Deferred[Any], kind: type[Exception]) -> Any:
-        self.turns()
-        return self.failureResultOf(call, kind).value
 
 
 class CallTests(NativeTestCase):

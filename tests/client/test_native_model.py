@@ -14,7 +14,6 @@ from raftkv.client import (
     DeleteRange,
     Fence,
     Get,
-    KVClient,
     Put,
     Range,
     Transaction,
@@ -26,11 +25,8 @@ from raftkv.client import (
 from raftkv.client.native import decoding, encoding
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_calls import MAX_LISTED_AT_ONCE
-from tests.client.fakes import FixedRandom
-from tests.client.onenode import OneNode
-from tests.client.test_native import A, NativeTestCase
+from tests.client.native_cases import A, AgreementTestCase, NativeTestCase
 
-FACTS = ("outcome", "mod_revision", "compact_revision", "revision", "token", "name")
 ALL_READS = {
     "everything": {},
     "prefix": {"prefix": "p/"},
@@ -43,43 +39,6 @@ ALL_READS = {
     "stale": {"consistency": "stale", "max_stale": 1.5},
     "lease": {"consistency": "lease"},
 }
-
-
-class AgreementTestCase(NativeTestCase):
-    """A client over RPC and one over HTTP, each with its own node, which get the same calls."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.other = OneNode()
-        self.http = KVClient(
-            "http://127.0.0.1:8080",
-            reactor=self.clock,
-            treq_client=self.other.treq(self.clock),
-            random=FixedRandom(),  # type: ignore[arg-type]
-            entropy=bytes,
-        )
-        self.addCleanup(lambda: self.successResultOf(self.http.close()))
-
-    def both(self, call: Callable[[Any], Deferred[Any]]) -> Any:
-        """Have a call answered by both clients; return what both of them say."""
-        said = [self.outcome_of(call(client)) for client in (self.client, self.http)]
-        self.assertEqual(said[0], said[1])
-        return said[0]
-
-    def outcome_of(self, call: Deferred[Any]) -> Any:
-        """Return the result, or class and facts of the error."""
-        self.clock.pump([0.01] * 20)
-        told: list[Any] = []
-        call.addCallbacks(told.append, lambda failure: told.append(failure.value))
-        self.assertEqual(len(told), 1, "no answer")
-        if not isinstance(told[0], BaseException):
-            return told[0]
-        return (type(told[0]), *[getattr(told[0], fact, None) for fact in FACTS])
-
-    def fill(self) -> None:
-        """Set some keys."""
-        for key in ("a", "p/1", "p/2", "p/x/1", "p/x/2", "p/y/1", "q", "é"):
-            self.both(lambda client, key=key: client.set(key, b"\xff" + key.encode()))  # type: ignore[misc]
 
 
 class AgreementTests(AgreementTestCase):

@@ -11,7 +11,7 @@ from twisted.internet.error import ConnectError
 from raftkv import errors
 from raftkv.client import Event, Fence
 from tests.client.fakes import FakeResponse, Sent
-from tests.client.test_kvclient import ClientTestCase
+from tests.client.http_case import ClientTestCase
 
 
 class KeepingTests(ClientTestCase):

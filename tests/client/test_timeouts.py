@@ -71,7 +71,7 @@ class TimeoutTests(FlavouredTestCase):
         """A lock can be waited for longer than its requests may take otherwise, in one request."""
         holder = self.enter(self.client.lock("l"))
         waiting = self.driver.start(self.client.lock("l", wait=60, timeout=0.3).acquire)
-        self.cluster.wait_for(lambda: self.cluster.contract.store.ticket_count == 2)
+        self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
         time.sleep(0.5)
         self.run_call(holder.release)
         self.run_call(waiting.result(10).release)

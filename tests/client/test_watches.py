@@ -1,4 +1,4 @@
-"""Watches, in every flavour of the client against the contract: every event once, in order, whatever breaks."""
+"""Watches, in every flavour of the client: every event once, in order, whatever breaks."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ class BrokenWatchTests(WatchingTestCase):
         for value in ("1", "2", "3"):
             self.put("k", value)
         self.assertEqual(self.keys(watch, 3)[-1], ("k", 3))
-        self.cluster.do(lambda contract: contract.__init__(wrote=contract.wrote))
+        self.cluster.replace_store()
         self.cluster.break_streams()
         self.assertEqual(self.fails(errors.FutureRevision, self.step(watch)).revision, 0)
         elected = self.driver.start(self.step(leaders))
@@ -198,7 +198,7 @@ class BrokenWatchTests(WatchingTestCase):
         """A permanent error is raised at once."""
         self.run_call(lambda: self.client.set("k", "v"))
         watch = self.client.watch(from_revision=2**63 - 1)
-        self.cluster.contract._watch = lambda request: self.fail_with_bad_request()  # type: ignore[method-assign]
+        self.cluster.before["GET /v1/watch"] = lambda _: self.fail_with_bad_request()
         self.fails(errors.BadRequest, self.step(watch))
 
     def fail_with_bad_request(self) -> Any:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 from raftkv.client import operations
 from raftkv.client.model import Event
-from raftkv.client.process import this_process
+from raftkv.client.process import Process, this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
@@ -93,6 +93,7 @@ class CacheProgram:
 
     :param max_stale: the maximum age of what is read, in seconds; ``None``: no limit.
     :param timeout: for each request that fills it, in seconds; ``None``: the client's.
+    :ivar run_blocking: runs a coroutine of the client to its end, if the flavour can do that during a read.
     """
 
     def __init__(
@@ -109,6 +110,9 @@ class CacheProgram:
         self._timeout = timeout
         self._copy: _Copy | None = None
         self._process = this_process()
+        self.run_blocking: Callable[[Callable[[], Awaitable[None]]], None] | None = None
+        self._opened_in: Process | None = None  # the process that started it last, until it is closed
+        self._reopening: tuple[Process, Flag] | None = None
         self._callbacks: dict[object, OnChange] = {}
         self._moved = Flag()  # set, and replaced, when the revision changes or the cache ends
         self._stop = Flag()
@@ -161,9 +165,16 @@ class CacheProgram:
 
     def _current(self) -> _Copy:
         copy = self._copy
-        if copy is None or self._process is not this_process():
+        if copy is not None and self._process is this_process():
+            return copy
+        if self.run_blocking is None or not self._is_inherited:
             raise Conflict("the cache is not filled in this process; use 'with', or start() first")
-        return copy
+        self.run_blocking(self._start_if_inherited)
+        return self._current()
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._opened_in not in (None, this_process())
 
     def _fresh(self) -> _Copy:
         copy = self._current()
@@ -189,8 +200,21 @@ class CacheProgram:
                         raise
             self._engine.spawn(self._run(self._stop, self._over))
         except BaseException:
-            self.stop()
+            self._end()
             raise
+        self._opened_in = None if self._stop.is_set else self._process
+
+    async def _start_if_inherited(self) -> None:
+        """Start a cache that was running before a fork. Concurrent readers wait for one attempt, then try their own."""
+        while self._reopening is not None and self._reopening[0] is this_process():
+            await self._engine.runtime.wait(self._reopening[1], math.inf)
+        if self._is_inherited:
+            self._reopening = _, ended = this_process(), Flag()
+            try:
+                await self.start()
+            finally:
+                self._reopening = None
+                ended.set()
 
     async def wait_for(self, revision: int, *, timeout: float | None = None) -> int:
         """Wait until the cache has all changes up to a revision; return the revision that it has.
@@ -202,6 +226,7 @@ class CacheProgram:
         if timeout is None:
             timeout = self._engine.core.policy.timeout_seconds
         check_wait(timeout)
+        await self._start_if_inherited()
         now = self._engine.runtime.now
         until = now() + timeout
         while True:
@@ -228,6 +253,10 @@ class CacheProgram:
 
     def stop(self) -> None:
         """End the cache without waiting, from any thread."""
+        self._opened_in = None
+        self._end()
+
+    def _end(self) -> None:
         copy, self._copy = self._copy, None
         self._stop.set()
         self._moved.set()

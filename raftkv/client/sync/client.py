@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from functools import partial
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
@@ -104,8 +105,13 @@ class Watch(WatchHandle, _Iterator[Event]):
 class Cache(CacheHandle):
     """A local copy of all keys with a prefix, which is kept current during a ``with`` block.
 
-    It also ends with :meth:`close`, or when it is garbage collected.
+    It also ends with :meth:`close`, or when it is garbage collected. In the child of a fork, the first read fills it
+    again, and so can wait and fail like :meth:`start`.
     """
+
+    def __init__(self, engine: Any, program: CacheProgram) -> None:
+        super().__init__(engine, program)
+        program.run_blocking = partial(run, engine)
 
     start = blocking_self(CacheProgram.start)
     close = blocking(CacheProgram.close)

@@ -1,0 +1,49 @@
+"""Interrupts a function at a chosen moment, as a signal handler could."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Any
+
+
+class Interrupt(BaseException):
+    """The exception of a signal handler."""
+
+
+def at_moment(moment: int, act: Callable[[], object], work: Callable[[], Any], *, after: str = "") -> Any:
+    """Do some work, and let something happen at one moment of it, in the same thread.
+
+    :param moment: how many moments pass before.
+    :param after: the name of a function; only the moments after it count.
+    """
+    left = moment
+    is_test = getattr(work, "__name__", "") == "<lambda>"  # whose own moments do not count
+
+    def profile(frame: FrameType, event: str, function: object) -> None:
+        nonlocal left
+        if frame.f_code.co_filename in (__file__, work.__code__.co_filename if is_test else "") or event not in (
+            "call",
+            "c_return",
+        ):
+            return
+        if not after or getattr(function, "__name__", "") == after:
+            left -= 1
+            if left == -1:
+                sys.setprofile(None)
+                act()
+
+    gc.disable()  # Python ignores exceptions during a collection
+    sys.setprofile(profile)
+    try:
+        return work()
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+
+
+def interrupt() -> None:
+    """Raise an exception, like a signal handler that ends a task."""
+    raise Interrupt
