@@ -29,6 +29,7 @@ from raftkv.cli.argument_parsing import Duration
 from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
+from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
@@ -38,9 +39,6 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 
-#: The default address of a node, and those of the other two nodes in ``conf/``.
-DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
-DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
@@ -61,17 +59,14 @@ def node_urls(addresses: Sequence[str], scheme: str = "http") -> tuple[str, ...]
     for address in (part.strip() for text in addresses for part in text.split(",")):
         if not address:
             continue
-        if re.match(r"unix:(?!\d*$)", address):  # with a port, it is the name of a host
-            urls.append("unix:" + address.removeprefix("unix:").removeprefix("//"))
+        url = node_url(address, scheme)
+        if url.startswith("unix:"):
+            urls.append(url)
             continue
         if "@" in address:  # not repeated, since it may have a password
             raise click.UsageError("An address cannot have a user or password; use 'raftkv login'.")
         if "/ns/" in address:
             raise click.UsageError(f"{address!r}: give the namespace with --namespace, or in RAFTKV_NAMESPACE.")
-        url = address.rstrip("/")
-        if "://" not in address:
-            has_port = re.search(r":\d+$", url) and (url.count(":") == 1 or "]:" in url)
-            url = f"{scheme}://{url}" if has_port else f"{scheme}://{url}:{DEFAULT_PORT}"
         if not _URL.fullmatch(url):
             from raftkv.client.addresses import parse_addresses
 

@@ -23,13 +23,14 @@ from typing import Any
 
 import click
 
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES, json_option
+from raftkv.cli.client_calls import json_option
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.local_configs import local_configs, with_tls
 from raftkv.cli.printing import json_line
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError
+from raftkv.node_urls import DEFAULT_ADDRESSES
 
 _EXAMPLES = ("conf/node1.yaml", "conf/node2.yaml", "conf/node3.yaml")
 _DATA_DIR = "raftkv-data"

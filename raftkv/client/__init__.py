@@ -17,6 +17,7 @@ responses. ``native`` is the native client.
 Twisted is imported only when :class:`KVClient` or :class:`NativeClient` is used.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from raftkv.client.discovered_route import Discovery
@@ -168,14 +169,18 @@ __all__ = [
 ]
 
 
+_FOR_TWISTED = {
+    "KVClient": ("deferred", "install raftkv-client[twisted], or use raftkv.client.sync or raftkv.client.aio"),
+    "NativeClient": ("native", "install the distribution raftkv"),
+}
+
+
 def __getattr__(name: str) -> object:
     """Import the clients for Twisted on first use."""
-    if name == "KVClient":
-        from raftkv.client.deferred import KVClient
-
-        return KVClient
-    if name == "NativeClient":
-        from raftkv.client.native import NativeClient
-
-        return NativeClient
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    if name not in _FOR_TWISTED:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    module, advice = _FOR_TWISTED[name]
+    try:
+        return getattr(import_module(f"{__name__}.{module}"), name)
+    except ModuleNotFoundError as error:
+        raise ImportError(f"{__name__}.{name} is for Twisted, and needs {error.name}; {advice}") from error

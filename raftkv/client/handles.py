@@ -14,11 +14,12 @@ import ssl
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from functools import partial, update_wrapper
 from random import Random
-from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
 from raftkv.client.discovered_route import ClientSource, Discovery, client_source
+from raftkv.client.environment import client_keywords
 from raftkv.client.http_call import Core
 from raftkv.client.model import Fence
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
@@ -262,6 +263,14 @@ class ElectionHandle(Handle[ElectionProgram]):
 
 class CallsHandle(Handle[Calls]):
     """The part of a client that does not wait."""
+
+    @classmethod
+    def from_env(cls, **keywords: Any) -> Self:
+        """Make a client from the variables of the ``raftkv`` command, such as ``RAFTKV_ADDRESSES``.
+
+        :param keywords: of the constructor. They have priority over the variables.
+        """
+        return cls(**client_keywords(os.environ, keywords))
 
     @property
     def counters(self) -> ClientCounters:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import atexit
 import sys
-import warnings
 from typing import Any
+from warnings import warn
 
 from raftkv.client.process import on_fork
 
@@ -41,7 +41,7 @@ def expect_running(reactor: Any) -> None:
 
 
 def _warn() -> None:
-    warnings.warn(
+    warn(
         "the calls of raftkv's client for Twisted were never sent, because the reactor did not run; use "
         "raftkv.client.sync.KVClient in a script, or raftkv.client.aio.KVClient with asyncio",
         RuntimeWarning,

@@ -1,0 +1,40 @@
+"""The keywords of a client, from the environment variables of the ``raftkv`` command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from raftkv.client.discovered_route import Discovery
+from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
+
+# A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
+_GROUPS = (("addresses", "discover"), ("token", "user", "password"))
+_FILES = ("ca", "cert", "key")
+
+
+def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keywords of ``KVClient``. An empty variable counts as missing.
+
+    :param given: the caller's keywords, which have priority.
+    """
+
+    def variable(name: str) -> str | None:
+        return variables.get(f"RAFTKV_{name.upper()}", "").strip() or None
+
+    found: dict[str, Any] = {name: variable(name) for name in ("token", "namespace")}
+    if not given.get("tls"):
+        found |= {name: variable(name) for name in _FILES}
+    if token_file := variable("token_file"):
+        found["token"] = partial(Path(token_file).absolute().read_text, "utf-8")  # read again after a refusal
+    scheme = "https" if any({**found, **given}.get(name) for name in ("tls", "ca", "cert")) else "http"
+    addresses = (variable("addresses") or "").replace(",", " ").split()
+    if not addresses and (source := variable("discover")):
+        found["discover"] = Discovery(source, token_file=variable("discover_token_file"))
+    else:
+        addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
+        found["addresses"] = [node_url(address, scheme) for address in addresses]
+    replaced = {name for group in _GROUPS if not given.keys().isdisjoint(group) for name in group}
+    return {name: value for name, value in found.items() if value is not None and name not in replaced} | dict(given)

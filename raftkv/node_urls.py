@@ -1,0 +1,27 @@
+"""The addresses of nodes as people type them, for the command and for ``KVClient.from_env``.
+
+It is not part of the client, which takes the command too long to import.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+#: The default address of a node, and those of the other two nodes in ``conf/``.
+DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
+DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
+
+
+def node_url(address: str, scheme: str) -> str:
+    """Return the URL for ``host[:port]``, a URL or ``unix:PATH``, without checking it.
+
+    :param scheme: for an address without one.
+    """
+    if re.match(r"unix:(?!\d*$)", address):  # with a port, it is the name of a host
+        return "unix:" + address.removeprefix("unix:").removeprefix("//")
+    url = address.rstrip("/")
+    if "://" in address:
+        return url
+    has_port = re.search(r":\d+$", url) and (url.count(":") == 1 or "]:" in url)
+    return f"{scheme}://{url}" if has_port else f"{scheme}://{url}:{DEFAULT_PORT}"

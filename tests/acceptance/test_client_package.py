@@ -1,0 +1,164 @@
+"""The distribution ``raftkv-client`` in environments of its own, and the manual's examples for frameworks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import runpy
+import shutil
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+from urllib.request import ProxyHandler, build_opener
+
+from raftkv import __version__
+from raftkv.client.sync import KVClient
+from tests.functional.processes import ROOT, FunctionalTestCase, free_port
+
+EXAMPLES = ROOT / "docs" / "examples"
+CLIENT = "deploy/raftkv-client"
+PROGRAM = """
+import asyncio, raftkv.client.aio, raftkv.client.sync
+raftkv.client.sync.KVClient.from_env().set("k", "v")
+print(asyncio.run(raftkv.client.aio.KVClient.from_env().get("k")))
+"""
+TWISTED_PROGRAM = """
+from twisted.internet.task import react
+from raftkv.client import KVClient
+import raftkv.discovery.dns_source
+react(lambda _: KVClient.from_env().get("k").addCallback(print))
+"""
+
+
+class ClientPackageTests(FunctionalTestCase):
+    """A copy of the source, and an empty environment outside it."""
+
+    timeout = 900
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.source = self.folder / "source"
+        unwanted = shutil.ignore_patterns(".*", "_trial_temp*", "data", "*.egg-info", "build", "tests", "__pycache__")
+        shutil.copytree(ROOT, self.source, ignore=unwanted)
+        self.addCleanup(shutil.rmtree, self.folder / "venv")
+        self.python = str(self.folder / "venv" / "bin" / "python")
+        self.variables = {**os.environ, "PYTHONPATH": ""}
+        self.call(sys.executable, "-m", "venv", "venv")
+
+    def call(self, *command: str, status: int = 0) -> str:
+        """Run a command; return its output, or its errors if it is expected to fail."""
+        done = subprocess.run(command, cwd=self.folder, env=self.variables, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, status, done.stdout[-5000:] + done.stderr[-5000:])
+        return done.stderr if status else done.stdout
+
+    def pip(self, *arguments: str) -> str:
+        return self.call(self.python, "-m", "pip", *arguments)
+
+    def start(self, size: int) -> None:
+        nodes = self.make_cluster(size)
+        for node in nodes:
+            node.start()
+        self.wait_ready(*nodes)
+        self.variables["RAFTKV_ADDRESSES"] = " ".join(f"127.0.0.1:{node.http_port}" for node in nodes)
+
+    def test_wheel(self) -> None:
+        """The wheel needs two packages. Extras add Twisted and DNS, and what is missing is named."""
+        self.start(1)
+        self.pip("wheel", "--no-deps", "--wheel-dir=wheels", str(self.source / CLIENT))
+        (wheel,) = (self.folder / "wheels").iterdir()
+        self.pip("install", str(wheel))
+        installed = [line.partition("==")[0].split()[0] for line in self.pip("freeze").splitlines()]
+        self.assertEqual(installed, ["h11", "orjson", "raftkv-client"])
+        self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
+        for name, advice in (("KVClient", "raftkv-client[twisted]"), ("NativeClient", "the distribution raftkv")):
+            self.assertIn(advice, self.call(self.python, "-c", f"from raftkv.client import {name}", status=1))
+        self.pip("install", f"{wheel}[twisted,dns]")
+        self.assertEqual(self.call(self.python, "-c", TWISTED_PROGRAM), "v\n")
+
+    def test_beside_raftkv(self) -> None:
+        """Both install from a git URL and work together. Different versions are an error at the import."""
+        git = ("git", "-C", str(self.source), "-c", "user.name=test", "-c", "user.email=test@example.org")
+        for step in (("init",), ("add", "."), ("commit", "-m", "All")):
+            self.call(*git, *step)
+        self.pip("install", f"git+file://{self.source}")
+        self.pip("install", f"git+file://{self.source}#subdirectory={CLIENT}")
+        program = "from raftkv.testing import MemoryStore; print(MemoryStore().client().increment('n').value)"
+        self.assertEqual(self.call(self.python, "-c", program), "1\n")
+        package = self.source / "raftkv" / "__init__.py"
+        package.write_text(package.read_text().replace(f'"{__version__}"', '"99.0"'))
+        self.pip("install", str(self.source / CLIENT))
+        error = self.call(self.python, "-c", "import raftkv.client.sync", status=1)
+        self.assertIn(f"raftkv {__version__} and raftkv-client 99.0 are installed", error)
+
+    def test_django(self) -> None:
+        """Under gunicorn with gevent, no update under a lock is lost or doubled while the leader is killed."""
+        self.start(3)
+        self.pip("install", str(self.source / CLIENT), "django", "gunicorn", "gevent")
+        port = free_port()
+        options = ("--preload", "-k", "gevent", "--workers=2", f"--bind=127.0.0.1:{port}", f"--pythonpath={EXAMPLES}")
+        with open(self.folder / "gunicorn.out", "wb") as log:
+            server = subprocess.Popen(
+                [self.python, "-m", "gunicorn", *options, "django_counter:application"],
+                cwd=self.folder,
+                env={**self.variables, "XDG_RUNTIME_DIR": str(self.folder)},
+                stderr=log,
+            )
+        self.addCleanup(server.wait, 60)
+        self.addCleanup(server.terminate)
+
+        def listens() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        def next_invoice(place: int) -> int:
+            if place == 100:
+                self.leader(self.nodes).kill()
+            with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/invoices", timeout=120) as response:
+                return int(response.read())
+
+        self.wait_until(listens, "gunicorn to listen")
+        with ThreadPoolExecutor(10) as users:
+            self.assertEqual(sorted(users.map(next_invoice, range(300))), list(range(1, 301)))
+        self.assertEqual([node.get("invoices/last") for node in self.nodes if node.is_running], ["300", "300"])
+
+
+class ExampleTests(FunctionalTestCase):
+    """The other examples, beside a node."""
+
+    def test_fastapi_and_celery(self) -> None:
+        """The application shows its flag, and the task writes under its lock."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        self.enterContext(mock.patch.dict(os.environ, {"RAFTKV_ADDRESSES": node.url}))
+        client = self.enterContext(KVClient.from_env())
+        client.set("flags/dark", "on")
+        web, queue = (runpy.run_path(str(EXAMPLES / name)) for name in ("fastapi_flags.py", "celery_report.py"))
+        self.addCleanup(queue["client"].close)
+
+        async def theme() -> str:
+            async with web["app"].router.lifespan_context(web["app"]):
+                return str(await web["theme"]())
+
+        self.assertEqual(asyncio.run(theme()), "dark")
+        queue["make_report"].apply(["monday"], throw=True)
+        self.assertEqual(client.get("reports/last"), "monday")
+
+
+class PlatformTests(FunctionalTestCase):
+    """The source of the distribution."""
+
+    timeout = 900
+
+    def test_types(self) -> None:
+        """mypy finds no call that Windows or macOS lack."""
+        modules = [f"raftkv/client/{name}" for name in ("sync", "aio", "deferred")] + ["raftkv/discovery"]
+        for platform in ("win32", "darwin"):
+            command = [sys.executable, "-m", "mypy", f"--platform={platform}", f"--cache-dir={self.folder}", *modules]
+            done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+            self.assertIn("source files", done.stdout, done.stderr)
+            # The package's types also refer to the native client, which imports parts of the server.
+            own = ("raftkv/client/", "raftkv/discovery/")
+            self.assertEqual([line for line in done.stdout.splitlines() if line.startswith(own)], [], platform)

@@ -1,0 +1,76 @@
+"""``KVClient.from_env``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.cli.connection_settings import ConnectionSettings
+from raftkv.client import Discovery, Unauthenticated, sync
+from raftkv.client.environment import client_keywords
+from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+
+
+def keywords(given: dict[str, Any] | None = None, **variables: str) -> dict[str, Any]:
+    return client_keywords({f"RAFTKV_{name.upper()}": value for name, value in variables.items()}, given or {})
+
+
+class KeywordTests(SynchronousTestCase):
+    """The keywords for variables."""
+
+    def test_spellings(self) -> None:
+        """Addresses are separated by commas or spaces, and need no scheme or port; a CA selects TLS."""
+        self.assertEqual(
+            keywords(addresses=" a, b:1  [::1]:2,http://c/ unix:/d")["addresses"],
+            ["http://a:8080", "http://b:1", "http://[::1]:2", "http://c", "unix:/d"],
+        )
+        self.assertEqual(keywords(addresses="a", ca="f"), {"addresses": ["https://a:8080"], "ca": "f"})
+        self.assertEqual(keywords(addresses="")["addresses"][0], "http://127.0.0.1:8080")
+
+    def test_child_of_the_command(self) -> None:
+        """The variables that the command sets for a child give the command's settings."""
+        settings = ConnectionSettings(ca="/ca", cert="/cert", key="/key", token="rkv_a", namespace="shop")
+        found = client_keywords({"RAFTKV_ADDRESSES": "a", **settings.variables()}, {})
+        self.assertEqual(found, {"addresses": ["https://a:8080"], **settings._asdict()})
+
+    def test_priorities(self) -> None:
+        """Addresses count before a source, and the caller's keywords before the variables that they contradict."""
+        self.assertEqual(keywords(discover="dns:a.test"), {"discover": Discovery("dns:a.test")})
+        self.assertEqual(keywords(discover="dns:a.test", addresses="b"), {"addresses": ["http://b:8080"]})
+        given = {"discover": "dns:a.test", "user": "ann", "password": "secret", "tls": object()}
+        self.assertEqual(keywords(given, addresses="b", token="rkv_a", ca="f"), given)
+
+    def test_invalid(self) -> None:
+        """An invalid address is refused, without its password."""
+        with mock.patch.dict(os.environ, {"RAFTKV_ADDRESSES": "ann:secret@a"}, clear=True):
+            self.assertNotIn("secret", str(self.assertRaises(ValueError, sync.KVClient.from_env)))
+
+
+class ClientTests(FlavouredTestCase):
+    """The flavours."""
+
+    def test_token_file(self) -> None:
+        """The client uses the addresses and the token of a file, which it reads again after a refusal."""
+        path = Path(self.mktemp())
+        path.write_text("rkv_old\n")
+        addresses = " ".join(address.removeprefix("http://") for address in self.cluster.addresses)
+        options = {"reactor": self.driver.reactor} if hasattr(self.driver, "reactor") else {}
+        with mock.patch.dict(os.environ, {"RAFTKV_ADDRESSES": addresses, "RAFTKV_TOKEN_FILE": str(path)}, clear=True):
+            client = type(self.client).from_env(**options)
+        self.addCleanup(self.run_call, client.close)
+
+        def refuse(_: object) -> None:
+            path.write_text("rkv_new\n")
+            raise Unauthenticated
+
+        self.cluster.before["GET /v1/kv/k"] = refuse
+        self.fails(Unauthenticated, lambda: client.get("k"))
+        tokens = [seen.request.headers["authorization"] for seen in self.cluster.seen]
+        self.assertEqual(tokens, ["Bearer rkv_old", "Bearer rkv_new"])
+
+
+in_all_flavours(globals(), ClientTests)
