@@ -260,7 +260,7 @@ class _NativeCalls(KeyCalls):
     def _put_many(
         self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
     ) -> Deferred[list[Written]]:
-        slices = slices_of_commands([encoding.put_command(key, value, lease) for key, value in pairs])
+        slices = slices_of_commands(encoding.put_commands(pairs, lease))
         return self._sender.submit_many(slices, None, decoding.written, None, timeout, progress)
 
 

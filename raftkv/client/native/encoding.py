@@ -5,9 +5,10 @@ Its arguments have been checked. It only refuses what exceeds the size of a mess
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import starmap
 from typing import Any, Final, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -64,11 +65,19 @@ def put(
     return _write(_sendable(command, len(key) + len(value), fence), decode)
 
 
-def put_command(key: bytes, value: bytes, lease: int | None = None) -> Command:
-    """Return the command for a put without a condition, in few steps."""
-    command = commands.plain_put(key, value) if lease is None else commands.put(key, value, lease=lease)
-    size_bytes = len(key) + len(value)
-    return command if size_bytes <= _MAX_COMMAND_BYTES else _sendable(command, size_bytes, None)
+def put_command(key: bytes, value: bytes) -> Command:
+    """Return the command for a put without options, in few steps."""
+    if len(key) + len(value) > _MAX_COMMAND_BYTES:  # checked here too, because the call itself takes time
+        _check_size(len(key) + len(value))
+    return commands.plain_put(key, value)
+
+
+def put_commands(pairs: Iterable[Pair], lease: int | None) -> list[Command]:
+    """Return a command for each put of a bulk write."""
+    make = commands.plain_put if lease is None else partial(commands.put, lease=lease)
+    made = list(starmap(make, pairs))
+    _check_size(max([len(command[2]) + len(command[3]) for command in made], default=0))
+    return made
 
 
 def put_together(pairs: Sequence[Pair], fence: CheckedFence) -> Request[list[Written]]:
@@ -134,14 +143,15 @@ def _write(command: Command, decode: Decode[T]) -> Request[T]:
 
 
 def _sendable(command: Command, size_bytes: int, fence: CheckedFence) -> Command:
-    """Add the fence to a command.
+    """Check the size of a command's keys and values, and add its fence."""
+    _check_size(size_bytes)
+    return command if fence is None else commands.fenced(*fence, command)
 
-    :param size_bytes: of its keys and values.
-    :raises TooLarge: it exceeds the size of a message. A server would close the connection, with all its requests.
-    """
+
+def _check_size(size_bytes: int) -> None:
+    """Refuse what exceeds the size of a message. A server would close the connection, with all its requests."""
     if size_bytes > _MAX_COMMAND_BYTES:
         raise TooLarge(f"the write has {size_bytes} bytes of keys and values, at most {_MAX_COMMAND_BYTES} can be sent")
-    return command if fence is None else commands.fenced(*fence, command)
 
 
 def _expectation(condition: Condition) -> int:
