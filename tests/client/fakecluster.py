@@ -87,8 +87,8 @@ class FakeCluster:
     def __init__(self, nodes: int = 3) -> None:
         self.changed = threading.Condition()
         self.before: dict[str, Callable[[Request], object]] = {}
-        self._memory: MemoryStore | None = None  # made when it is needed
         self._seconds = 0.0
+        self.replace_store()
         self.seen: list[Seen] = []
         self.streams = 0
         self._planned: deque[Planned] = deque()
@@ -113,24 +113,18 @@ class FakeCluster:
             self._planned.clear()
 
     @property
-    def memory(self) -> MemoryStore:
-        with self.changed:
-            return self._memory or self.replace_store()
-
-    @property
     def store(self) -> Store:
         return self.memory._replica.state()
 
-    def replace_store(self, cluster_id: str | None = None) -> MemoryStore:
+    def replace_store(self, cluster_id: str | None = None) -> None:
         """Continue with an empty store, as after a restore. Open streams stay with the old one."""
         with self.changed:
-            self._memory = memory = MemoryStore()
-            replica = memory._replica
+            self.memory = MemoryStore()
+            replica = self.memory._replica
             replica.identity = replace(replica.identity, cluster_id=cluster_id or replica.identity.cluster_id)
             cluster_clock = replica._parts.proposals._cluster_clock
             cluster_clock._monotonic = lambda: self._seconds
             cluster_clock.stand_still()
-            return memory
 
     def apply(self, *written: commands.Command) -> None:
         """Write to the store, beside the clients."""

@@ -84,6 +84,7 @@ class WaitTests(FlavouredTestCase):
 
     def watch(self, **options: Any) -> Any:
         watch = self.client.watch(**options)
+        self.run_call(lambda: watch.ready(timeout=20))
         self.enter(watch)
         self.addCleanup(lambda: self.leave(watch))
         return watch
