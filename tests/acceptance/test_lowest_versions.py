@@ -24,6 +24,7 @@ SUITE = (
     "tests.transport",
     "tests.access.test_logins",
     "tests.web.test_etcd_gateway",
+    "tests.etcd.test_etcd_services",
     "tests.discovery",
     "tests.web.test_cluster_routes",
     "tests.web.test_http_connection",

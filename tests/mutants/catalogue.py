@@ -6,6 +6,7 @@ from tests.mutants import (
     admitted_requests,
     authorized_writes,
     backups,
+    clients,
     command_table,
     damaged_logs,
     disaster_recovery,
@@ -83,6 +84,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Watches": watch.MUTANTS,
     "State digests": state_digests.MUTANTS,
     "Services": services.MUTANTS,
+    "The Python clients": clients.MUTANTS,
 }
 
 MUTANTS: tuple[Mutant, ...] = tuple(mutant for chapter in CHAPTERS.values() for mutant in chapter)
