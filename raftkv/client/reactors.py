@@ -41,12 +41,11 @@ def expect_running(reactor: Any) -> None:
 
 
 def _warn() -> None:
-    warn(
+    message = (
         "the calls of raftkv's client for Twisted were never sent, because the reactor did not run; use "
-        "raftkv.client.sync.KVClient in a script, or raftkv.client.aio.KVClient with asyncio",
-        RuntimeWarning,
-        stacklevel=1,
+        "raftkv.client.sync.KVClient in a script, or raftkv.client.aio.KVClient with asyncio"
     )
+    warn(message, RuntimeWarning, stacklevel=1)
 
 
 def without_global(given: Any) -> Any:
