@@ -99,6 +99,12 @@ class RuntimeTests(SynchronousTestCase):
         self.assertTrue(runtime.run(wait))
         telling.join()
 
+    def test_call_while_the_worker_starts(self) -> None:
+        """The thread that made a client is not taken for the worker that another thread is just starting."""
+        worker = self.blocking()._worker
+        with worker._running:
+            self.assertFalse(worker.is_caller)
+
     def test_flavours_are_not_mixed(self) -> None:
         """The runtime of one flavour refuses the objects of another."""
         client = aio.KVClient(A)

@@ -14,6 +14,7 @@ import time
 from _queue import Empty, SimpleQueue  # gevent replaces queue.SimpleQueue
 from collections import deque
 from collections.abc import Callable
+from types import BuiltinFunctionType
 from typing import Any, Final, Protocol
 
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
@@ -53,6 +54,8 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
 
     :param is_worker_here: returns whether the worker is a green thread in the current native thread.
     """
+    if type(time.sleep) is type(_thread.allocate_lock) is BuiltinFunctionType:  # in fewer steps
+        return SimpleQueue()
     return _GreenMailbox(is_worker_here) if is_green(time.sleep) or is_green(_thread.allocate_lock) else SimpleQueue()
 
 

@@ -70,7 +70,8 @@ class Worker:
         for end in (self._alarm, self._bell):
             end.setblocking(False)
             self._process.owns(end)
-        self._take_over()
+        self._thread = 0  # that runs the jobs, as `_identify` returns it
+        self._identify = _thread.get_ident
         _workers.add(self)
 
     def __del__(self) -> None:
@@ -94,9 +95,7 @@ class Worker:
         if not self._running.locked():
             self._host = _thread.get_native_id() if is_green(_thread.start_new_thread) else None
             try:
-                _thread.start_new_thread(
-                    self._run, ()
-                )  # if another caller does the same, one of both threads ends at once
+                _thread.start_new_thread(self._run, ())  # if two callers do this, one of both threads ends at once
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 return False
         return not self._is_in_caller
@@ -111,17 +110,16 @@ class Worker:
     def run_until(self, told: Mailbox) -> None:
         """Run the jobs in the calling thread until there is an item in the queue."""
         while told.empty():
-            if sys.is_finalizing():
-                self._take_over()  # the thread that has stopped may have been using the other one
-            elif not self._running.acquire(timeout=_TAKE_OVER_SECONDS):
+            if not sys.is_finalizing() and not self._running.acquire(timeout=_TAKE_OVER_SECONDS):
                 continue
+            self._take_over()
             self._is_in_caller = True
             try:
                 while told.empty():
                     if not self._turn():
                         raise RuntimeError("this is the child of a fork, and the call is the parent's")
             finally:
-                self._is_in_caller = False
+                self._is_in_caller, self._thread = False, 0
                 with suppress(RuntimeError):  # not locked
                     self._running.release()
 
@@ -170,7 +168,7 @@ class Worker:
 
     def _run(self) -> None:
         while self._running.acquire(False):
-            self._take_over()  # a green one belongs to its native thread
+            self._take_over()
             try:
                 # A green thread is cheap to start, and the native thread that has it may never switch to it again.
                 while self.unfinished or self._ready or not (self._is_ending or self._host is not None):
@@ -178,6 +176,7 @@ class Worker:
                         return
                 self._is_ending = False
             finally:
+                self._thread = 0
                 self._running.release()
             if not self._ready:  # otherwise a caller has relied on this thread
                 return
@@ -186,7 +185,7 @@ class Worker:
         """Prepare the calling thread to run the jobs, with the functions that the standard library has now."""
         self._select, self._identify = select.select, _thread.get_ident
         self._thread = self._identify()
-        self._poll = make_poll()
+        self._poll = make_poll()  # a green one belongs to its native thread, and a stopped thread may be using the last
         self._poll.register(self._alarm.fileno(), READABLE)
         for descriptor, (_, event) in self._sockets.items():
             self._poll.register(descriptor, event)
