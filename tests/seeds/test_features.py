@@ -58,7 +58,7 @@ class RunTests(SynchronousTestCase):
     def test_late_cancellation(self) -> None:
         """A node that releases the lock of an abandoned request without a condition is detected."""
         self.patch(_Request, "is_repeatable", False)
-        self.assertIn("lock lost", self.first_failure("locks", range(30)))
+        self.assertIn("lock lost", self.first_failure("locks", range(5, 45)))
 
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""

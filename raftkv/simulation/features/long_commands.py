@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _KEYS: Final = 48
 _STEP_KEYS: Final = 12  # more than the other clients' commands usually visit
 _STEP_SECONDS: Final = 0.2
-_SLOW_STEP_SECONDS: Final = 0.6  # at the end, so that each delete outlasts a lease
+_SLOW_STEP_SECONDS: Final = 0.7  # at the end, so that each delete outlasts a lease
 _RESPONSE_SECONDS: Final = 0.02
 _TTL_MS: Final = 2000
 _RENEW_SECONDS: Final = 0.5
@@ -98,8 +98,9 @@ class LongCommands(Feature):
         )
         live.require(lambda: live.is_in_sync() and not self._store().lease_count, "the leases of the clients expire")
         forgotten, renewed = self._grant(), self._grant()
-        for name in self._members:
-            run_in(cluster, name, lambda replica: setattr(replica.state_machine, "step_seconds", _SLOW_STEP_SECONDS))
+        cluster.settings = replace(
+            cluster.settings, step_seconds=_SLOW_STEP_SECONDS
+        )  # the faults apply it to each step
         self._is_renewing = True
         # Beside another command, a keepalive cannot be answered early.
         self._renew([commands.keepalive(renewed), *rng.choice(((), (), (commands.delete(b"g"),)))])

@@ -18,12 +18,12 @@ from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 
 from raftkv.client_ports import ClientPorts, PortEnvironment, client_ports
-from raftkv.errors import OutcomeUnknown
+from raftkv.errors import OutcomeUnknown, Unauthenticated
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.http2 import http2_frames as frames
 from raftkv.http2.header_compression import encode_fields
 from raftkv.interfaces import Command
-from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED
+from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED, REFUSALS
 from raftkv.protocols.framing import TERMINATOR, pack
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port import rpc_messages
@@ -73,6 +73,8 @@ class Ports(Feature):
         request, parse = _EXCHANGES[kind](operation, command)
 
         def responded(outcome: Any) -> None:
+            if operation.kind == "write" and "accounts" in self.simulation.features and _is_refusal(outcome):
+                outcome = Unauthenticated()  # the client has tried the lease of a user
             is_error = isinstance(outcome, Exception)
             self.counts[f"{'errors' if is_error else 'results'}_through_{kind}"] += 1
             if is_error or not operation.is_read:
@@ -105,6 +107,10 @@ class Ports(Feature):
             )
             self._ports[process].authorizer.startService()
         return self._ports[process]
+
+
+def _is_refusal(outcome: Any) -> bool:
+    return isinstance(outcome, tuple) and outcome[0] in REFUSALS
 
 
 def _ports_for(operation: ClientOperation) -> tuple[str, ...]:
