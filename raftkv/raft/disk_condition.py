@@ -153,6 +153,14 @@ class DiskRoom:
         """Whether more was used than was measured last."""
         return self._budget is not None and self._budget.is_exceeded
 
+    @property
+    def left_bytes(self) -> int:
+        """The least that is left of the measured space for further segments; 0 without a limit."""
+        budget = self._budget
+        if budget is not None and self._counted_from > self._measured_at:
+            budget = budget.without_uncounted(self._taken_bytes - self._measured_at)
+        return 0 if budget is None else budget.more_bytes
+
     def lacks(self, budget: LogRoom) -> bool:
         """Return whether the refused entry does not fit into ``budget``, if nothing was appended since then."""
         has_gone_on = self._unseen is not None and (self._unseen or self._taken_bytes > self._looked_at)

@@ -411,6 +411,11 @@ class RaftNode:
         """
         return self._leading().propose_configuration(configuration)
 
+    @property
+    def room_left_bytes(self) -> int:
+        """The least that is left of the disk space that was measured for further segments of the log."""
+        return self._state.room.left_bytes
+
     def begin_look(self) -> None:
         """Note that a measurement of our disk space begins; :meth:`note_room` reports its result.
 

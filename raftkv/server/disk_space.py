@@ -147,7 +147,7 @@ class DiskSpaceMonitor:
         """Check at the first tick and then at each election timeout, unless a check is still running."""
         if self._counts_free and self._snapshot_in_progress():
             if not self._has_plenty:  # the check may have to wait for the snapshot
-                self._take_at_once()
+                self._take_at_once(free_bytes=self._unused_bytes)
             self._begin_to_look()
         elif self._ticks % self._election_ticks == 0:
             self._begin_to_look()
@@ -160,17 +160,22 @@ class DiskSpaceMonitor:
         """Whether there is enough for all that the log and other files can take until the next check returns."""
         return self._free_bytes >= _PLENTY * _OTHERS_BYTES and not self._node.wants_look
 
+    @property
+    def _unused_bytes(self) -> int:
+        """The free space of the last check that the log has not used since; the log may be allocating a segment."""
+        return max(0, self._node.room_left_bytes - self._reserve.log_bytes - self._segment_bytes)
+
     def _begin_to_look(self) -> None:
         if not self._looking:
             self._looking = True
             self._node.begin_look()
             self._calls.run(self._look).addCallbacks(self._found, self._failed)
 
-    def _take_at_once(self) -> None:
-        """Report the space that is known without a check: the segment and the reserve, but no free space."""
+    def _take_at_once(self, *, free_bytes: int = 0) -> None:
+        """Report the space that is known without a check: the segment, the reserve, and the given free space."""
         self._is_stale = self._looking
         self._node.begin_look()
-        found = self._at_once()
+        found = replace(self._at_once(), free_bytes=free_bytes)
         self._take(found, self._level if found.is_whole else Room.NONE)
 
     def _at_once(self) -> DiskSpace:

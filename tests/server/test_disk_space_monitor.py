@@ -34,6 +34,10 @@ class StandInNode:
     def has_overdrawn(self) -> bool:
         return self.room.is_exceeded
 
+    @property
+    def room_left_bytes(self) -> int:
+        return self.room.left_bytes
+
     def begin_look(self) -> None:
         self.looks_begun += 1
         self.room.begin_look([])
@@ -192,7 +196,7 @@ class SpaceWatchTests(SynchronousTestCase):
 
     def test_others_write_on_a_large_disk(self) -> None:
         """B50: if far more is free than others can write, a starting snapshot does not reduce the log's budget, however
-        long the next measurement takes; it does if half of that space is used up by then."""
+        long the next measurement takes; it does if half of that space is used up by then. The log keeps the rest."""
         for free, is_half_used, is_cut in (
             (4 * GIB, False, False),
             (4 * GIB - 1, False, True),
@@ -208,12 +212,24 @@ class SpaceWatchTests(SynchronousTestCase):
             self.watch.tick()
             self.watch.tick()
             self.assertGreater(self.node.looks_begun, looks_begun, "it looks at once")
-            self.assertEqual(self.node.told[1:], [(Room.AMPLE, LogRoom(20, 320, 160, 40))] if is_cut else [], f"{free}")
+            cuts = [(free - budget.more_bytes) // MIB for _, budget in self.node.told[1:]]
+            self.assertEqual(cuts, [GIB // MIB] if is_cut else [], f"{free}")
             self.assertEqual(self.node.told[:1], told)
             self.worker.resume()
             self.pump()
             self.pump()
             self.assertEqual(self.last(), (Room.AMPLE, -10, 320 + free - GIB))
+
+    def test_snapshot_begins_during_a_burst(self) -> None:
+        """Until the check that waits for a starting snapshot returns, the log has the space of the last check, without
+        what it has used since and what the snapshot may need."""
+        self.found, self.snapshot_bytes = DiskSpace(100 * MIB, True, 0, 320), 10 * MIB
+        self.tick(1)
+        self.node.append(30 * MIB)
+        self.worker.stall()
+        self.snapshot_in_progress = True
+        self.watch.tick()
+        self.assertIn(self.last()[2], range(49 * MIB, 50 * MIB))
 
     def test_half_used_up(self) -> None:
         """B50: when the log has used half of the measured space, it is measured again in the same turn; not on a full
