@@ -77,9 +77,7 @@ class Simulation:
     :param keep_trace: whether the outcome has a line for each event.
     :param reduction: the parts that are left out of the run.
     :raises ValueError: the features cannot be combined.
-    :ivar features: by name.
-    :ivar keyring: opens the files that the nodes write.
-    :ivar others_keep_states: whether a node that loses its state can rely on those of the others.
+    :ivar features: by name; :class:`~raftkv.simulation.features.feature.Run` describes the attributes that they use.
     """
 
     def __init__(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
@@ -22,12 +22,9 @@ from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
 
 _USERS: Final = ("u1", "u2")  # each has the role with its name
 _NAMESPACES: Final = ("default", "a", "b")
@@ -229,7 +226,7 @@ class Accounts(Feature):
 
     SHARE = 0.3
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._accounts = AccountWorkload(self.cluster, random.Random(f"accounts {simulation.seed}"))
         self.counts = self._accounts.counts

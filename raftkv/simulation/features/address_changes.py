@@ -9,7 +9,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from raftkv.config import NodeConfig
 from raftkv.interfaces import Identity
@@ -22,13 +21,10 @@ from raftkv.server.environment import Environment
 from raftkv.server.node_identity import has_begun
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.network import SimulatedNetwork
 from raftkv.testing.streams import StreamNetwork
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
 
 
 class WatchedPeerService(PeerService):
@@ -181,7 +177,7 @@ class Moves(Feature):
 
     SHARE = 0.15
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         rng = random.Random(f"raftkv moves {simulation.seed}")
         self._changes = AddressChanges(self.cluster, random=rng, without=simulation.without)

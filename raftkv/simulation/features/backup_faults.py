@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from twisted.python.failure import Failure
 
@@ -31,15 +31,12 @@ from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import ClusterObserver, ClusterSettings
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.network import NetworkSettings
 from raftkv.testing.worker import ClockWorker
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
 
 MARGIN: Final = 1000  #: number of revisions that a restored cluster skips
 _PIECE_BYTES: Final = 700
@@ -383,7 +380,7 @@ class Backups(Feature):
 
     SHARE = 0.3
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv backups {simulation.seed}")
         rng = random.Random(self._rng.getrandbits(64))

@@ -5,16 +5,12 @@ from __future__ import annotations
 import random
 from collections.abc import Container
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from raftkv.config import NodeConfig
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.fault_schedule import FaultSchedule
-from raftkv.simulation.features.feature import Feature
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
+from raftkv.simulation.features.feature import Feature, Run
 
 
 class EngineFaults(FaultSchedule):
@@ -81,7 +77,7 @@ class Engines(Feature):
 
     SHARE = 0.4
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         rng = random.Random(f"raftkv engines {simulation.seed}")
         may_damage = simulation.others_keep_states

@@ -3,11 +3,42 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar, Protocol
 
-if TYPE_CHECKING:
-    from raftkv.simulation.fault_schedule import FaultSchedule
-    from raftkv.simulation.simulation import Simulation
+from raftkv.persistence.file_cipher import Keyring
+from raftkv.simulation.checked_cluster import CheckedCluster
+from raftkv.simulation.corruption import Corruption
+from raftkv.simulation.fault_schedule import FaultSchedule
+from raftkv.simulation.final_checks import LoggedFailures
+from raftkv.simulation.liveness import Liveness
+from raftkv.simulation.workload import Workload
+from raftkv.testing.cluster import Composition
+
+
+class Run(Protocol):
+    """The parts of a :class:`~raftkv.simulation.simulation.Simulation` that its features use and change.
+
+    :ivar without: numbers of the faults that are left out.
+    :ivar compose: assembles a node.
+    :ivar keyring: opens the files that the nodes write.
+    :ivar others_keep_states: whether a node that loses its state can rely on those of the others.
+    :ivar survivor: the role of the node that remains alone in the end; empty if all remain.
+    :ivar is_downgraded: whether the cluster is downgraded in the end.
+    """
+
+    seed: int
+    without: frozenset[int]
+    fault_seconds: float
+    cluster: CheckedCluster
+    compose: Composition
+    keyring: Keyring
+    workload: Workload
+    corruption: Corruption
+    liveness: Liveness
+    logged: LoggedFailures
+    others_keep_states: bool
+    survivor: str
+    is_downgraded: bool
 
 
 class Feature:
@@ -23,7 +54,7 @@ class Feature:
 
     SHARE: ClassVar[float]
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         self.simulation = simulation
         self.cluster = simulation.cluster
         self.schedules: list[FaultSchedule] = []

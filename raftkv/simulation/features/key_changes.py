@@ -9,7 +9,7 @@ import random
 from collections.abc import Container
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 from raftkv.errors import ConfigurationError, KeyUnavailable, RaftKVError
 from raftkv.persistence.data_directory import ENCRYPTED_FORMAT_VERSION, FORMAT_VERSION, load_existing_meta
@@ -18,12 +18,9 @@ from raftkv.persistence.key_file import KEY_BYTES, NO_KEY, MasterKeys
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.liveness import Liveness
 from raftkv.simulation.program_changes import run_in
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
 
 _IDS: Final = ("k1", "k2", "k3")
 _WEIGHTS: Final = {"use_key": 4.0, "remove_key": 3.0, "finish_rotation": 2.0, "start_with_wrong_keys": 1.0}
@@ -139,7 +136,7 @@ class Encryption(Feature):
 
     SHARE = 0.3
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         rng = random.Random(f"raftkv keys {simulation.seed}")
         self._changes = KeyChanges(self.cluster, random=rng, without=simulation.without)

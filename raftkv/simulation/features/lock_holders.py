@@ -10,7 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
@@ -23,13 +23,10 @@ from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.kvstore.commands import GRANT, KEEPALIVE, OK, REVOKE
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.network import ProcessConnections
 from raftkv.testing.transport import RemoteCall
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
 
 _CLIENTS: Final = 3
 _NAME: Final = b"held"
@@ -42,7 +39,7 @@ class Locks(Feature, ClusterObserver):
 
     SHARE = 0.5
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv locks {simulation.seed}")
         self._numbers = count(1)

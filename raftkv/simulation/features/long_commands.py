@@ -5,20 +5,17 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store, commands
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.kvstore.commands import OK
+from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.program_changes import run_in
-
-if TYPE_CHECKING:
-    from raftkv.simulation.checked_cluster import CheckedCluster
-    from raftkv.simulation.simulation import Simulation
 
 _KEYS: Final = 48
 _STEP_KEYS: Final = 12  # more than the other clients' commands usually visit
@@ -73,7 +70,7 @@ class LongCommands(Feature):
 
     SHARE = 0.3
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv long commands {simulation.seed}")
         self._deletes = LongDeletes(self.cluster, random=random.Random(self._rng.random()), without=simulation.without)
@@ -98,9 +95,7 @@ class LongCommands(Feature):
         )
         live.require(lambda: live.is_in_sync() and not self._store().lease_count, "the leases of the clients expire")
         forgotten, renewed = self._grant(), self._grant()
-        cluster.settings = replace(
-            cluster.settings, step_seconds=_SLOW_STEP_SECONDS
-        )  # the faults apply it to each step
+        cluster.settings = replace(cluster.settings, step_seconds=_SLOW_STEP_SECONDS)  # read at each step
         self._is_renewing = True
         # Beside another command, a keepalive cannot be answered early.
         self._renew([commands.keepalive(renewed), *rng.choice(((), (), (commands.delete(b"g"),)))])

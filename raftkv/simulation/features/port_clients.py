@@ -10,7 +10,7 @@ import json
 import random
 from base64 import b64decode
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 from twisted.internet.address import IPv4Address
@@ -32,12 +32,9 @@ from raftkv.server.replica import Replica
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.client_requests import Served
-from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.history import ClientOperation
 from raftkv.testing.network import ProcessConnections
-
-if TYPE_CHECKING:
-    from raftkv.simulation.simulation import Simulation
 
 _LOOPBACK: Final = IPv4Address("TCP", "127.0.0.1", 0)
 _INCOMPLETE: Final = object()
@@ -52,7 +49,7 @@ class Ports(Feature):
 
     SHARE = 0.6
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv ports {simulation.seed}")
         self._clients = {f"c{number}" for number in range(0, len(simulation.workload.clients), 2)}
@@ -73,8 +70,8 @@ class Ports(Feature):
         request, parse = _EXCHANGES[kind](operation, command)
 
         def responded(outcome: Any) -> None:
-            if operation.kind == "write" and "accounts" in self.simulation.features and _is_refusal(outcome):
-                outcome = Unauthenticated()  # the client has tried the lease of a user
+            if operation.kind == "write" and not self.cluster.starts_empty and _is_refusal(outcome):
+                outcome = Unauthenticated()  # the run has accounts, and the client has tried the lease of a user
             is_error = isinstance(outcome, Exception)
             self.counts[f"{'errors' if is_error else 'results'}_through_{kind}"] += 1
             if is_error or not operation.is_read:
