@@ -27,9 +27,8 @@ from raftkv.kvstore.commands import (
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
-STORAGE_LEVEL: Final = 4  #: the first one that revision ad3ab6f does not support
-HIGHEST_LEVEL: Final = 4  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 4  #: the highest level that nodes announce: one that is complete
+HIGHEST_LEVEL: Final = 3  #: the highest level that this program implements
+ANNOUNCED_LEVEL: Final = 3  #: the highest level that nodes announce: one that is complete
 
 
 def level_of(command: Command) -> int:
