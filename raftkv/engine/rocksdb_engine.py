@@ -38,6 +38,7 @@ _WASTE: Final = "waste"  # a note with the dead bytes by file
 _COMPACTED: Final = "compacted"  # a folder in that of an incomplete table
 _SHARED_SUFFIX: Final = ".sst"  # these files never change
 _SKIPPED_KEYS: Final = 4096  # an iterator passes so many deleted keys in about a millisecond
+_UNCACHED_BYTES: Final = 16 * 1024  # of a value
 _BATCH_BYTES: Final = _MIB
 _JOB_CACHE_BYTES: Final = 32 * _MIB
 _COMPACTION_SECONDS: Final = 1.0  # later compactions are left to the next commit, since the overlay grows meanwhile
@@ -70,14 +71,21 @@ class RocksTable:
 
     def __init__(self, database: Any, path: str) -> None:
         self._database = database
-        self._get: Callable[[bytes], bytes | None] = database.get_column_family("default").get
+        self._get: Callable[..., bytes | None] = database.get_column_family("default").get
         self._path = path
+        # Large values would push all else out of the cache. Their size is not known in advance, but they come in runs.
+        self._was_large = False
+        self._uncached: Any = rocksdict.ReadOptions()
+        self._uncached.fill_cache(False)
 
     def get(self, key: bytes) -> bytes | None:
         try:
-            return self._get(key)
+            value = self._get(key, None, self._uncached) if self._was_large else self._get(key)
         except Exception as error:
             raise engine_error("read", self._path, error) from None
+        if value is not None:
+            self._was_large = len(value) >= _UNCACHED_BYTES
+        return value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         try:
@@ -87,7 +95,7 @@ class RocksTable:
 
     def items(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         try:
-            cursor = self._database.iter()
+            cursor = self._database.iter(self._uncached if self._was_large else None)
             if not reverse:
                 cursor.seek(start)
             elif end is None:
@@ -98,7 +106,9 @@ class RocksTable:
                     cursor.prev()
             step = cursor.prev if reverse else cursor.next
             while (key := cursor.key()) is not None and key >= start and (end is None or key < end):
-                yield key, cursor.value()
+                value = cursor.value()
+                self._was_large = len(value) >= _UNCACHED_BYTES
+                yield key, value
                 step()
             cursor.status()  # a damaged block looks like the end of the keys
         except Exception as error:
