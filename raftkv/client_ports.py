@@ -95,7 +95,14 @@ def client_ports(
         random_bytes=environment.random.randbytes,
         append=environment.append,
     )
-    etcd = EtcdApi(authorizer=authorizer, node=node, limits=config.limits, clock=clock, random=environment.random)
+    etcd = EtcdApi(
+        authorizer=authorizer,
+        node=node,
+        backups=node.backups,
+        limits=config.limits,
+        clock=clock,
+        random=environment.random,
+    )
     hosts = HostCheck(lambda: live.current, is_open=lambda: authorizer.is_open, seconds=clock.seconds)
     api = Api(
         authorizer=authorizer,

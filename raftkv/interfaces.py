@@ -584,6 +584,9 @@ class IBackups(Interface):
     def compact() -> Deferred[dict[str, Any]]:
         """Like a linearizable :meth:`take`, and remove older snapshots and all entries that were committed before."""
 
+    def defragment() -> Deferred[None]:
+        """Return this node's unused disk space to the file system; needs no leader. A failure names missing space."""
+
     def progress() -> Deferred[dict[str, Any]]:
         """Fire with figures that change while a snapshot is being written."""
 

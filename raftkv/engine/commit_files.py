@@ -15,7 +15,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain, islice, takewhile
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
@@ -98,7 +98,13 @@ def open_base(name: str, chunks: list[bytes], engine: StorageEngine) -> TableBas
 
 
 def write_commit(
-    name: str, previous: EngineCommit | None, head: SnapshotHead, chunks: list[bytes], engine: StorageEngine
+    name: str,
+    previous: EngineCommit | None,
+    head: SnapshotHead,
+    chunks: list[bytes],
+    engine: StorageEngine,
+    *,
+    defragment: bool = False,
 ) -> tuple[SnapshotInfo, list[bytes]]:
     """Write the next table and its commit; return the commit, and the chunks for :func:`open_base`.
 
@@ -126,10 +132,16 @@ def write_commit(
                 elif leased:
                     leased.pop(key, None)
     value_of = _values_of(previous, engine) if previous else EmptyBase().value  # before LMDB's file changes
-    engine.write(name, previous.table if previous else "", ((key, changes[key]) for key in sorted(changes)))
+    ordered = ((key, changes[key]) for key in sorted(changes))
+    engine.write(name, previous.table if previous else "", ordered, defragment=defragment)
     blocks = _read_blocks(earlier) if previous else BlockMaker().blocks
     blocks = changed_blocks(blocks, mappings[SIGNS], changes, engine.open(name))
     return _write_commit_file(engine, name, head, chunks, value_of, blocks, leased)
+
+
+def write_defragmented_commit(*arguments: Any) -> tuple[SnapshotInfo, list[bytes]]:
+    """Like :func:`write_commit`, and write all records again."""
+    return write_commit(*arguments, defragment=True)
 
 
 def _values_of(commit: EngineCommit, engine: StorageEngine) -> Callable[[bytes, int], bytes]:

@@ -22,7 +22,14 @@ from typing import Any, Final, TypeVar
 
 import msgpack
 
-from raftkv.engine.commit_files import EngineCommit, check_table, export_snapshot, ingest_snapshot, write_commit
+from raftkv.engine.commit_files import (
+    EngineCommit,
+    check_table,
+    export_snapshot,
+    ingest_snapshot,
+    write_commit,
+    write_defragmented_commit,
+)
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import CorruptData, InvariantViolation, NoRoom, SnapshotFailed, StorageError
 from raftkv.raft.configuration import Configuration
@@ -49,6 +56,7 @@ _JOBS: Final[tuple[Callable[..., Any], ...]] = (
     export_snapshot,
     check_table,
     write_probes,
+    write_defragmented_commit,
 )
 _VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
 

@@ -207,6 +207,7 @@ class LmdbEngine(TableFolders):
             if before:
                 with database.begin(write=True) as transaction:  # waits for the child of a killed node
                     steps = count_steps(transaction)
+                self._check_room(path, database, before, changes := list(changes))
                 replaced = steps != before.steps  # by a commit that did not count, or a later one
                 if replaced or before.hidden:
                     changes = _restoring(database, before, changes)
@@ -226,6 +227,15 @@ class LmdbEngine(TableFolders):
             write_note(self.disk, f"{ENGINE_FOLDER}/{name}/{_NOTE}", note)
             self.disk.sync_folder(ENGINE_FOLDER)
         return None
+
+    def _check_room(self, path: str, database: Any, before: _Note, changes: list[Change]) -> None:
+        """Refuse changes that cannot fit. A failed attempt would keep the space that later deletes need."""
+        tree_bytes = _tree_bytes(database)
+        written_bytes = max(tree_bytes - before.space.live_bytes, 0)  # by an earlier attempt, at most
+        needed_bytes = sum(len(key) + len(value) for key, value in changes if value is not None) - written_bytes
+        room_bytes = self.disk.free_bytes() + max(allocated_bytes(os.stat(f"{path}/{_DATA}")) - tree_bytes, 0)
+        if needed_bytes > max(room_bytes - min(room_bytes // 8, STEP_BYTES), _MIN_STEP_BYTES):
+            raise NoRoom("write", path, f"the changes need {needed_bytes} bytes, and {room_bytes} are free")
 
     def _write_steps(self, name: str, database: Any, steps: int, changes: Iterator[Change]) -> tuple[int, KeyRanges]:
         """Write changes after so many steps; return the steps and the hidden ranges of the new table."""

@@ -73,7 +73,8 @@ async def alarm(call: EtcdCall, request: Request) -> Response:
 
 
 async def defragment(call: EtcdCall, request: Request) -> Response:
-    """Do nothing: the state is in memory, and snapshots have no free pages."""
+    """Return this node's unused disk space. The work continues if the client does not wait for it."""
+    await result_of(call.member.backups.defragment())
     return {"header": call.header()}
 
 

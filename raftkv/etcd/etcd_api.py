@@ -29,7 +29,7 @@ from raftkv.etcd.etcd_calls import (
 )
 from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
 from raftkv.etcd.etcd_streams import EtcdStream
-from raftkv.interfaces import INode
+from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 
@@ -98,10 +98,19 @@ class EtcdApi:
     """
 
     def __init__(
-        self, *, authorizer: Authorizer, node: INode, limits: Limits, clock: IReactorTime, random: Random
+        self,
+        *,
+        authorizer: Authorizer,
+        node: INode,
+        backups: IBackups,
+        limits: Limits,
+        clock: IReactorTime,
+        random: Random,
     ) -> None:
         self._authorizer = authorizer
-        self._member = EtcdMember(authorizer=authorizer, node=node, limits=limits, clock=clock, random=random)
+        self._member = EtcdMember(
+            authorizer=authorizer, node=node, backups=backups, limits=limits, clock=clock, random=random
+        )
         self._batches = CallBatches(self._member, self._start_batch)
 
     def at_turn_end(self, call: Callable[[], None]) -> bool:

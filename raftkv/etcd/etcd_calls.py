@@ -24,7 +24,7 @@ from raftkv.access.caller_access import Access
 from raftkv.config import Limits
 from raftkv.errors import InvariantViolation, RaftKVError, StorageError, Unauthenticated
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
-from raftkv.interfaces import Command, Consistency, INode, Result
+from raftkv.interfaces import Command, Consistency, IBackups, INode, Result
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
 from raftkv.reading.turn_budget import TurnBudget
@@ -102,10 +102,18 @@ class EtcdMember:
     """
 
     def __init__(
-        self, *, authorizer: Authorizer, node: INode, limits: Limits, clock: IReactorTime, random: Random
+        self,
+        *,
+        authorizer: Authorizer,
+        node: INode,
+        backups: IBackups,
+        limits: Limits,
+        clock: IReactorTime,
+        random: Random,
     ) -> None:
         self.authorizer = authorizer
         self.node = node
+        self.backups = backups
         self.limits = limits
         self.clock = clock
         self.random = random

@@ -53,7 +53,7 @@ class History:
 
     __slots__ = (
         *("_firsts", "_replaced", "_segments", "_shared", "_sizes"),
-        *("_tail", "_tail_bytes", "_tail_first", "note", "removed"),
+        *("_tail", "_tail_bytes", "_tail_first", "forgotten_bytes", "note", "removed"),
     )
 
     def __init__(self) -> None:
@@ -64,6 +64,7 @@ class History:
         self._tail: list[Any] = []
         self._tail_first = 1
         self._tail_bytes = 0
+        self.forgotten_bytes = 0  # the total by which replaced_bytes has fallen
         self.removed: deque[tuple[int, list[Any]]] = deque()  # with the first revision of each
         self._shared: set[int] = set()  # ids of segments that a snapshot is reading, which keeps them alive
         self.note: Callable[[Any], None] = self._tail.extend
@@ -196,6 +197,7 @@ class History:
 
     def compact(self, revision: int) -> None:
         """Remove the slots before a revision, which must not be after the next one."""
+        self.forgotten_bytes += self.replaced_bytes
         while self._segments and (self._firsts[1] if len(self._firsts) > 1 else self._tail_first) <= revision:
             self.removed.append((self._firsts.pop(0), self._segments.popleft()))
             self._sizes.popleft()
@@ -216,6 +218,7 @@ class History:
             self.removed.append((first, tail[:cut]))
             self._begin_tail(revision, tail[cut:])
             self._tail_bytes = left_bytes
+        self.forgotten_bytes -= self.replaced_bytes
 
     def forget_previous(self, budget: WorkBudget) -> Steps[None]:
         """Make the previous records of the first revision blank, if they have more than ``KEPT_PREVIOUS_BYTES``."""
@@ -223,6 +226,7 @@ class History:
         size_bytes = replaced_bytes(segment[:_STRIDE])
         if size_bytes <= KEPT_PREVIOUS_BYTES:
             return
+        self.forgotten_bytes += size_bytes
         if self._segments:
             segment = self._segments[0] = segment.copy()  # a snapshot may be reading the original
             self._replaced[0] -= size_bytes

@@ -420,6 +420,11 @@ class Store:
         """Size of the values that these revisions have deleted or overwritten, in memory or on disk."""
         return self._records.history.replaced_bytes
 
+    @property
+    def forgotten_bytes(self) -> int:
+        """Size of such values that compactions have removed from this object. It is not part of the state."""
+        return self._records.history.forgotten_bytes
+
     def first_within(self, size_bytes: int) -> int:
         """Return the oldest revision after which the log entries have a total size of about ``size_bytes`` or less."""
         return max(min(self._records.history.first_within(size_bytes), self._records.revision) - 1, 0)

@@ -74,6 +74,7 @@ from raftkv.server.snapshots.log_archiver import Archiver, ArchiveSettings
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink, SnapshotSource
 from raftkv.server.snapshots.snapshotter import SnapshotSettings, Snapshotter
+from raftkv.server.snapshots.space_reclaimer import SpaceReclaimer
 from raftkv.server.snapshots.state_store import FileStateStore
 from raftkv.server.state.encryption_level import EncryptionLevel
 from raftkv.server.state.initial_accounts import InitialAccounts
@@ -664,7 +665,18 @@ def _complete_parts(
         clock=context.clock,
         limits=context.config.limits,
     )
+    reclaimer = SpaceReclaimer(
+        node=context.raft,
+        store=context.store,
+        snapshotter=state.snapshotter,
+        engine=state.engine,
+        storage=data.storage,
+        disk=data.disk,
+        calls=data.calls,
+        seconds=context.clock.seconds,
+    )
     backups = Backups(
+        reclaimer=reclaimer,
         node=context.raft,
         store=context.store,
         barrier=lambda consistency, done: context.replica().barrier(consistency, done),
@@ -701,7 +713,7 @@ def _complete_parts(
             *(requests.proposals, requests.reads, requests.lock_waiters, requests.catch_up_check),
             *(requests.reachability, *members, checks.space, checks.quarantine, checks.resync),
             *_create_leader_tasks(context, requests),
-            state.snapshotter,
+            *(state.snapshotter, reclaimer),
             *([checks.upkeep] if checks.upkeep else []),
         ),
         entries=LogEntriesSource(

@@ -267,6 +267,12 @@ class SnapshotDirectory:
         self._read_back = ""  # by the next call, the verification is too old
         return removed
 
+    def remove_before(self, index: int) -> None:
+        """Remove the snapshots that end before an index, even the newest one; pinned files stay."""
+        for name in self._names():
+            if name < snapshot_name(index, 0) and name not in self._pinned:
+                discard(self._disk, f"{self._folder}/{name}")
+
     def keep_only(self, meta: SnapshotMeta) -> None:
         """Remove all other snapshots, because their state cannot be trusted.
 

@@ -54,6 +54,7 @@ class LmdbTableTests(SynchronousTestCase):
         """The same holds while deleted buckets are hidden, removed later, and their pages become holes."""
         self.patch(self.engine.disk, "free_bytes", lambda: self.random.choice((0, 1000, 50_000)))
         self.patch(lmdb_engine, "_MIN_STEP_BYTES", 300)
+        self.patch(self.engine, "_check_room", lambda *arguments: None)
         self.patch(table_folders, "_MIN_WASTE_BYTES", 0)
         self.write_random_tables()
 
@@ -86,10 +87,18 @@ class LmdbTableTests(SynchronousTestCase):
         self.patch(self.engine.disk, "free_bytes", lambda: 0)
         self.engine.write("b", "", [(key, bytes(1000)) for key in (b"1", b"2", b"3")])
         self.patch(lmdb_engine, "_MIN_STEP_BYTES", 1)
+        self.patch(self.engine, "_check_room", lambda *arguments: None)
         self.engine.write("c", "b", [(b"1", None), (b"2", None)])
         self.engine.write("d", "b", [(b"1", None), (b"15", b"new"), (b"2", None), (b"3", None), (b"4", b"new")])
         self.assert_table("c", {b"3": bytes(1000)})
         self.assert_table("d", {b"15": b"new", b"4": b"new"})
+
+    def test_changes_that_cannot_fit(self) -> None:
+        """A commit for which the disk is too small takes none of its space."""
+        self.patch(self.engine.disk, "free_bytes", lambda: 500_000)
+        size_bytes = self.engine.size_bytes()
+        self.assertRaises(NoRoom, self.engine.write, "b", "a", [(key, bytes(10_000)) for key in self.values])
+        self.assertEqual(self.engine.size_bytes(), size_bytes)
 
     def test_holes_spare_readers(self) -> None:
         """Pages stay while an open table can read them, even if that table has been removed."""

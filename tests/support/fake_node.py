@@ -340,6 +340,9 @@ class FakeBackups:
     def compact(self) -> Deferred[dict[str, Any]]:
         return self._answer(("compact",), self.backup.facts)
 
+    def defragment(self) -> Deferred[None]:
+        return self._answer(("defragment",), None)
+
     def progress(self) -> Deferred[dict[str, Any]]:
         return self._answer(("progress",), {"index": 0, "written_bytes": 5, "previous_bytes": None})
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeVar
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from raftkv.engine import commit_files
 from raftkv.engine.commit_files import EngineCommit, temporary_file
 from raftkv.engine.engine_directory import SavedStates
-from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.engine_interface import StorageEngine, TableSpace
 from raftkv.engine.table_base import TableBase
 from raftkv.errors import CorruptData, NoRoom, ShuttingDown, SnapshotFailed, StorageError
 from raftkv.interfaces import IBatchWorker
@@ -67,6 +67,7 @@ class EngineJobs:
     :param disk_failed: called if unused files cannot be removed.
     :ivar current: the commit that is the base of the state, if any; its table is never removed.
     :ivar disk_bytes: size of all tables, as of the last job.
+    :ivar space: of the newest table.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class EngineJobs:
     ) -> None:
         self.current: EngineCommit | None = None
         self.disk_bytes = 0
+        self.space = TableSpace(live_bytes=0, is_wasteful=False)
         self._engine = environment.engine
         self._commit_calls = BlockingCalls(environment.commit_worker)
         self._export_calls = BlockingCalls(environment.export_worker)
@@ -89,7 +91,7 @@ class EngineJobs:
         self._clock = clock
         self._make_id = make_id
         self._disk_failed = disk_failed
-        self._is_exporting = False
+        self._is_exporting = self._defragments = False
         self._jobs: list[_Job] = []
 
     def start(self) -> None:
@@ -123,6 +125,10 @@ class EngineJobs:
                 # After an error, the state machine repeats the read and reports it.
                 self._export_calls.run(read).addErrback(Failure.trap, StorageError, ShuttingDown)
 
+    def defragment_next(self) -> None:
+        """Let the next commit write all records again."""
+        self._defragments = True
+
     async def commit(
         self, view: CommitView, head: SnapshotHead, share: Callable[[], float] = float
     ) -> tuple[EngineCommit, TableBase]:
@@ -131,6 +137,8 @@ class EngineJobs:
         :param share: returns the least part of a busy reactor's time for packing the view.
         """
         previous, chunks = self.current, []
+        function = commit_files.write_defragmented_commit if self._defragments else commit_files.write_commit
+        self._defragments = False
         with self._job(head.meta.index, previous) as job:
             with closing(view):
                 end = self._clock.seconds() + _SLICE_SECONDS
@@ -141,12 +149,14 @@ class EngineJobs:
                         job.check()
                         now = self._clock.seconds()
                         end = now + max(_SLICE_SECONDS, SliceSettings().earned_seconds(now - paused, share()))
-            write = partial(commit_files.write_commit, job.name, previous, head, chunks)
+            write = partial(function, job.name, previous, head, chunks)
             info, of_base = await self._run(job, self._commit_calls, write)
             base = await self._call(
                 job, self._commit_calls, partial(commit_files.open_base, job.name, of_base, self._engine)
             )
-            return await self._install_commit(job, info), base
+            space = await self._call(job, self._commit_calls, partial(self._engine.space, job.name))
+            commit, self.space = await self._install_commit(job, info), space
+            return commit, base
 
     async def ingest(self, snapshot: SnapshotInfo) -> SnapshotInfo:
         """Write a commit with the state of a snapshot."""
@@ -159,7 +169,9 @@ class EngineJobs:
 
         def read() -> tuple[EngineCommit, Store, TableBase]:
             commit = commit_files.read_commit(self._engine.disk, info)
-            return (commit, *commit_files.open_store(commit, self._engine))
+            store, base = commit_files.open_store(commit, self._engine)
+            self.space = self._engine.space(commit.table)
+            return commit, store, base
 
         return await self._calls.run(read)
 
@@ -215,7 +227,7 @@ class EngineJobs:
         finally:
             self._jobs.remove(job)
 
-    def remove_unused(self) -> None:
+    def remove_unused(self) -> Deferred[object]:
         """Remove the tables that neither a commit, a job nor the state uses."""
 
         def remove(names: list[str]) -> None:
@@ -229,4 +241,4 @@ class EngineJobs:
             used.add(self.current.table if self.current else "")
             return self._calls.run(partial(remove, [name for name in names if name not in used]))
 
-        self._calls.run(self._saved.unused_tables).addCallback(found).addErrback(self._disk_failed)
+        return self._calls.run(self._saved.unused_tables).addCallback(found).addErrback(self._disk_failed)

@@ -135,6 +135,11 @@ class EngineStateStore:
         # A compaction or an export may write all records again.
         return None if self._loading or self._commit_bytes is None else self._commit_bytes + self.jobs.disk_bytes
 
+    @property
+    def copy_bytes(self) -> int:
+        """Approximate size of a commit with a defragmented table."""
+        return self.jobs.space.live_bytes + (self._commit_bytes or 0)
+
     def is_quick(self, store: Store) -> bool:
         return True
 
@@ -174,11 +179,24 @@ class EngineStateStore:
             self._calls.run(partial(self._saved.snapshots.prune, 1)).addErrback(self.disk_failed)
         self.jobs.remove_unused()
 
+    async def keep_newest(self) -> None:
+        """Remove the earlier commits with their tables, and the earlier snapshots; the log stays."""
+        if not self.is_replacing:
+            for folder in (self.states, self._saved.snapshots):
+                await self._calls.run(partial(folder.prune, 1)).addErrback(self.disk_failed)
+        await self.jobs.remove_unused()
+
     # -- snapshot files ------------------------------------------------------------------------------------------
 
     @property
     def fallback_index(self) -> int:
         return self.snapshot.meta.index if self.snapshot else 0
+
+    def remove_snapshots_before(self, index: int) -> Deferred[None]:
+        """Remove the snapshot files that end before an index."""
+        if self.snapshot is not None and self.snapshot.meta.index < index:
+            self.snapshot = None
+        return self._calls.run(partial(self._saved.snapshots.remove_before, index)).addErrback(self.disk_failed)
 
     def _note_snapshots(self) -> None:
         def found(snapshots: Sequence[SnapshotInfo]) -> None:

@@ -31,6 +31,7 @@ from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.node import RaftNode
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshotter import Snapshotter
+from raftkv.server.snapshots.space_reclaimer import SpaceReclaimer
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader
 
@@ -116,7 +117,9 @@ class Backups:
         may_give: Callable[[], bool],
         times_quarantined: Callable[[], int] = lambda: 0,
         archiver: Archiver | None = None,
+        reclaimer: SpaceReclaimer,
     ) -> None:
+        self._reclaimer = reclaimer
         self._archiver = archiver
         self._node = node
         self._store = store
@@ -133,6 +136,9 @@ class Backups:
 
     def compact(self) -> Deferred[dict[str, Any]]:
         return ensureDeferred(self._compact()).addCallback(describe).addErrback(_refusal)
+
+    def defragment(self) -> Deferred[None]:
+        return self._reclaimer.defragment().addErrback(_refusal) if self._may_give() else fail(Fenced())
 
     def progress(self) -> Deferred[dict[str, Any]]:
         def measure() -> dict[str, Any]:
@@ -266,6 +272,9 @@ class NoBackups:
         return fail(self._refusal())
 
     def compact(self) -> Deferred[dict[str, Any]]:
+        return fail(self._refusal())
+
+    def defragment(self) -> Deferred[None]:
         return fail(self._refusal())
 
     def progress(self) -> Deferred[dict[str, Any]]:

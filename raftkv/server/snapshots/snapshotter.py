@@ -107,6 +107,7 @@ class Snapshotter(Service):
         self.has_given_up = False
         self._state_bytes = 0  # of the newest snapshot, before compression
         self._covered_apply_seconds = 0.0  # time that it took to apply the entries in the newest snapshot
+        self._covered_forgotten_bytes = 0  # of the store, when that snapshot was captured
         self._lacked_room = False  # for the last snapshot
         self._is_lean = False  # only one snapshot and the log after it are left
         self._relief_seconds = 0.0  # earliest time of the next snapshot because of a full disk
@@ -290,6 +291,16 @@ class Snapshotter(Service):
         """Whether the last snapshot failed for lack of space."""
         return self._lacked_room
 
+    @property
+    def settings(self) -> SnapshotSettings:
+        """When snapshots are taken."""
+        return self._settings
+
+    @property
+    def forgotten_bytes(self) -> int:
+        """Size of the values that the history has lost since the newest snapshot."""
+        return self._state_machine().store.forgotten_bytes - self._covered_forgotten_bytes
+
     def when_idle(self) -> Deferred[None]:
         """Fire when no snapshot is being taken, whatever its result."""
         idle: Deferred[None] = Deferred()
@@ -346,7 +357,7 @@ class Snapshotter(Service):
         Entries may be applied before they are on our disk, and a slow disk may never catch up completely. So the state
         is captured now, and written once the log on disk has reached it: a snapshot is never ahead of the log.
 
-        :param renews: whether it may replace the newest snapshot, because that is damaged.
+        :param renews: whether it may replace the newest snapshot by one of the same state.
         :return: fires with its description when it is complete on disk; fails with :exc:`raftkv.errors.Conflict` if a
             snapshot is being taken or restored, or nothing has changed since the last one.
         """
@@ -385,7 +396,7 @@ class Snapshotter(Service):
             return failure
 
         taking: Deferred[SnapshotInfo] = self._when_stable(index).addCallbacks(write, give_up)
-        taking.addCallback(self._took, apply_seconds)
+        taking.addCallback(self._took, apply_seconds, store.forgotten_bytes)
         return taking.addErrback(self._not_taken).addBoth(self._ended)
 
     def take_postponed(self) -> None:
@@ -419,8 +430,9 @@ class Snapshotter(Service):
             call.cancel()
             stable.errback(CancelledError("the snapshot was given up"))
 
-    def _took(self, info: SnapshotInfo, apply_seconds: float) -> SnapshotInfo:
+    def _took(self, info: SnapshotInfo, apply_seconds: float, forgotten_bytes: int) -> SnapshotInfo:
         self.taken += 1
+        self._covered_forgotten_bytes = forgotten_bytes
         self._covered_apply_seconds, self._state_bytes = apply_seconds, info.raw_bytes
         index = info.meta.index
         self._log.info(
@@ -488,6 +500,20 @@ class Snapshotter(Service):
         :param index: an applied entry that it must include.
         """
         return self._exporting.run(lambda: ensureDeferred(self._export(index))).addErrback(self._not_exported)
+
+    def save_again(self, before: Callable[[], object] = bool) -> Deferred[SnapshotInfo]:
+        """Take a snapshot even if nothing has changed; fails like :meth:`export`, whose source it would replace.
+
+        :param before: called when no other snapshot is in the way.
+        """
+
+        async def save() -> SnapshotInfo:
+            while self.is_busy:
+                await self.when_idle()
+            before()
+            return await self.take(renews=True)
+
+        return self._exporting.run(lambda: ensureDeferred(save())).addErrback(self._not_exported)
 
     async def _export(self, index: int) -> SnapshotInfo:
         index = max(index, self.min_snapshot_index, self._min_sent_index)
@@ -667,7 +693,7 @@ class Snapshotter(Service):
         """Read a snapshot into a new store; can be cancelled."""
         # A running snapshot is older than the installed one, and would keep the old state in memory.
         self.cancel()
-        self._min_sent_index = 0
+        self._min_sent_index = self._covered_forgotten_bytes = 0
         is_first = self._state_machine().store.applied_index == 0
         return self.states.load(meta, is_first=is_first, attempted=self._load_attempted)
 

@@ -1,0 +1,154 @@
+"""Returns the disk space of deleted and overwritten values, once the history has forgotten them.
+
+Deletes and compactions are small entries, so the length of the log never makes a snapshot due for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raftkv.errors import SnapshotFailed
+from raftkv.interfaces import IDisk, IStorage
+from raftkv.kvstore import Store
+from raftkv.persistence.worker import BlockingCalls
+from raftkv.raft.node import RaftNode
+from raftkv.server.snapshots.engine_state_store import EngineStateStore
+from raftkv.server.snapshots.snapshotter import Snapshotter
+
+_IDLE_COMMITS: Final = 4  # in a row that free nothing; LMDB frees pages only with the third one
+_SPARE_SHARE: Final = 8  # of the records' size, for the error of the estimate
+
+
+class SpaceReclaimer:
+    """A participant of the driver that saves a state again if it has become much smaller.
+
+    :param engine: ``None`` without one.
+    :param calls: runs blocking functions on the disk.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        *,
+        node: RaftNode,
+        store: Callable[[], Store],
+        snapshotter: Snapshotter,
+        engine: EngineStateStore | None,
+        storage: IStorage,
+        disk: IDisk,
+        calls: BlockingCalls,
+        seconds: Callable[[], float],
+    ) -> None:
+        self._node = node
+        self._store = store
+        self._snapshotter = snapshotter
+        self._settings = snapshotter.settings
+        self._engine = engine
+        self._storage = storage
+        self._disk = disk
+        self._calls = calls
+        self._seconds = seconds
+        self._working = DeferredLock()
+        self._next_seconds = 0.0
+        self._seen_count = 0  # of saved states
+        self._finished_count = -1  # the same, when no more could be freed
+
+    def soft_state_changed(self, state: object) -> None:
+        """Nothing to do."""
+
+    def tick(self) -> None:
+        """Free space if that is worthwhile. Unless the disk is full, wait for a pause between the usual snapshots."""
+        snapshotter, now = self._snapshotter, self._seconds()
+        if snapshotter.taken != self._seen_count and not self._node.disk_is_full:
+            self._next_seconds = now + self._settings.retry_seconds
+        self._seen_count = snapshotter.taken
+        if now < self._next_seconds or self._working.locked or not snapshotter.can_take:
+            return
+        if self._has_shrunk() or (self._is_wasteful() and snapshotter.taken != self._finished_count):
+            self._working.run(lambda: ensureDeferred(self._reclaim())).addErrback(self._not_reclaimed)
+
+    def _has_shrunk(self) -> bool:
+        forgotten_bytes, relief_bytes = self._snapshotter.forgotten_bytes, self._settings.relief_bytes
+        if self._node.disk_is_full or self._snapshotter.lacked_room:
+            return forgotten_bytes > relief_bytes // 8
+        least_bytes = max(2 * relief_bytes, (self._snapshotter.states.size_bytes or 0) // 4)
+        return forgotten_bytes - self._storage.log_bytes() > least_bytes
+
+    def _is_wasteful(self) -> bool:
+        return self._engine is not None and self._engine.jobs.space.is_wasteful
+
+    def _not_reclaimed(self, failure: Failure) -> None:
+        # A lack of space has been logged, and a disk error stops the node.
+        self._log.debug("no space was freed: {reason}", reason=failure.value)
+
+    async def _reclaim(self) -> None:
+        try:
+            await self._save_until_lean()
+            self._finished_count = self._snapshotter.taken
+            await self._replace_export()
+        finally:
+            self._next_seconds = self._seconds() + self._settings.retry_seconds
+
+    async def _save_until_lean(self) -> None:
+        """Save the state. An engine frees space in several commits, and only after the earlier ones are removed."""
+        if self._store().applied_index > self._node.snapshot_index or self._snapshotter.forgotten_bytes:
+            await self._snapshotter.save_again()
+        if (engine := self._engine) is None:
+            return
+        idle_count, least_bytes = 0, engine.jobs.disk_bytes
+        while True:
+            await engine.keep_newest()
+            idle_count = 0 if engine.jobs.disk_bytes < least_bytes else idle_count + 1
+            least_bytes = min(least_bytes, engine.jobs.disk_bytes)
+            if not self._is_wasteful() or idle_count >= _IDLE_COMMITS:
+                return
+            await self._snapshotter.save_again()
+
+    async def _replace_export(self) -> None:
+        """An engine's snapshot file still has the forgotten values. Only the only voter needs a new one."""
+        if self._engine is None:
+            return
+        if self._snapshotter.is_only_voter:
+            await self._snapshotter.export(self._node.snapshot_index)
+        else:
+            await self._engine.remove_snapshots_before(self._node.snapshot_index)
+
+    def defragment(self) -> Deferred[None]:
+        """Leave one saved state without unused space, and the log after it.
+
+        :return: fails with :exc:`raftkv.errors.SnapshotFailed`, which names the missing bytes, or as a snapshot does.
+        """
+        return self._working.run(lambda: ensureDeferred(self._defragment()))
+
+    async def _defragment(self) -> None:
+        snapshotter, engine = self._snapshotter, self._engine
+        try:
+            await snapshotter.keep_newest()  # the next steps may need this space
+            await self._save_until_lean()
+            if engine is not None:
+                await snapshotter.keep_newest()
+                await self._replace_export()
+                await snapshotter.keep_newest()
+                if await self._missing_bytes(engine.copy_bytes) > 0:
+                    raise SnapshotFailed("no space for a copy of the engine's records")
+                await snapshotter.save_again(before=engine.jobs.defragment_next)
+                await engine.keep_newest()
+            await snapshotter.keep_newest()
+        except SnapshotFailed as error:
+            store = self._store()
+            state_bytes = sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
+            needed_bytes = max(state_bytes + store.replaced_bytes, engine.copy_bytes if engine else 0)
+            if (missing_bytes := await self._missing_bytes(needed_bytes)) <= 0:
+                raise
+            raise SnapshotFailed(
+                f"defragmenting writes the state again, and needs about {missing_bytes} more bytes of free disk space"
+            ) from error
+
+    async def _missing_bytes(self, size_bytes: int) -> int:
+        return size_bytes + size_bytes // _SPARE_SHARE - await self._calls.run(self._disk.free_bytes)
