@@ -54,7 +54,7 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
 
     :param is_worker_here: returns whether the worker is a green thread in the current native thread.
     """
-    if type(time.sleep) is type(_thread.allocate_lock) is BuiltinFunctionType:  # in fewer steps
+    if isinstance(time.sleep, BuiltinFunctionType) and isinstance(_thread.allocate_lock, BuiltinFunctionType):
         return SimpleQueue()
     return _GreenMailbox(is_worker_here) if is_green(time.sleep) or is_green(_thread.allocate_lock) else SimpleQueue()
 
