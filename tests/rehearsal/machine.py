@@ -1,4 +1,4 @@
-"""Measures how long the machine withheld the processor from the rehearsal, and the memory of processes.
+"""Measures how long the machine withheld the processor from the rehearsal, and what its processes use.
 
 A time-out proves nothing about a node that could not run. The kernel reports how long each process was runnable without
 running, and that time is the only excuse for being late.
@@ -32,6 +32,15 @@ def memory_bytes(pid: int) -> int:
     """Return the resident memory of a process without mapped files; 0 if it has ended."""
     found = re.search(r"RssAnon:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text())
     return int(found[1]) * 1024 if found else 0
+
+
+def processor_seconds() -> float:
+    """Return the processor time of this process and its descendants, including those that have ended."""
+    ticks = 0
+    for pid in family(os.getpid()):
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+            ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 class Stalls:

@@ -21,11 +21,12 @@ from tests.rehearsal.cluster_setup import MIB, Setup
 from tests.rehearsal.connections import CALL_SECONDS
 from tests.rehearsal.journal import Fault, Journal, counted
 from tests.rehearsal.ledger import Batch
-from tests.rehearsal.machine import Stalls
+from tests.rehearsal.machine import Stalls, processor_seconds
 from tests.rehearsal.scenario import ACTIONS, BACKGROUND, Rehearsal, Step
 
 RESULT_FILE = "result.json"
-_PAUSE_SECONDS = 3  # before each action
+_PAUSE_SECONDS = (2, 12)  # before each action: the longer one while the rehearsal has used more than its share
+_CORE_SHARE = 0.35
 
 _FEATURES = {name: counted(f"cluster with {name}") for name in Setup.draw(0).features()}
 
@@ -56,7 +57,7 @@ def _perform(run: Rehearsal, name: str, step: Step) -> bool:
 
 
 def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, chosen: Sequence[str]) -> None:
-    end = time.monotonic() + seconds
+    began = time.monotonic()
     cluster.found()
     run = Rehearsal(
         cluster=cluster,
@@ -71,7 +72,8 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
         actions.load(run, run.base)
         checks.note_levels(run)
         for name in chosen or drawn_actions(cluster.setup, Random(f"actions {seed}")):
-            if not run.pause(_PAUSE_SECONDS) or (time.monotonic() > end and not chosen):
+            is_costly = not chosen and processor_seconds() > _CORE_SHARE * (time.monotonic() - began)
+            if not run.pause(_PAUSE_SECONDS[is_costly]) or (time.monotonic() > began + seconds and not chosen):
                 break
             journal.count(f"action: {name}", _perform(run, name, ACTIONS[name][0]))
         if not run.ending.is_set():
@@ -101,7 +103,7 @@ def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequenc
             )
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
     journal.say(
-        f"{'FAILED' if journal.faults else 'no fault'}; {sum(os.times()[:4]):.0f} s of processor time; "
+        f"{'FAILED' if journal.faults else 'no fault'}; {processor_seconds():.0f} s of processor time; "
         f"the machine stalled for {journal.stalls.since(began):.0f} s"
     )
     (folder / RESULT_FILE).write_text(json.dumps({"counts": journal.counts, "faults": journal.faults}, indent=1))
