@@ -21,7 +21,7 @@ import msgpack
 
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.past_values import PLACES, PastValues, ValueIndex, write_past
-from raftkv.engine.table_base import UNMEASURED, BlockMaker, Blocks, TableBase, changed_blocks
+from raftkv.engine.table_base import UNMEASURED, BlockMaker, Blocks, TableBase, changed_blocks, large_records
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import SnapshotError, Store
@@ -109,7 +109,8 @@ def write_commit(
     """Write the next table and its commit; return the commit, and the chunks for :func:`open_base`.
 
     :param name: of the table; never used before.
-    :param chunks: of a :class:`~raftkv.kvstore.commit_chunks.CommitView`, without the empty ones.
+    :param chunks: of a :class:`~raftkv.kvstore.commit_chunks.CommitView`, without the empty ones. The list is emptied,
+        so that no value is in memory twice.
     """
     mappings: dict[int, dict[bytes, int]] = {LEASED: {}, SIGNS: {}}
     earlier = (
@@ -117,7 +118,9 @@ def write_commit(
     )
     changes: dict[bytes, bytes | None] = {}
     leased, pack = mappings[LEASED], msgpack.Packer().pack
-    for chunk in chain(earlier, chunks):
+    state = [chunk for chunk in chunks if chunk_kind(chunk) not in (CHANGES, SIGNS)]
+    chunks.reverse()
+    for chunk in chain(earlier, (chunks.pop() for _ in range(len(chunks)))):
         if chunk_kind(chunk) == SIGNS:
             for key, sign in zip(*msgpack.unpackb(chunk)[1:], strict=True):
                 if mappings[SIGNS].setdefault(key, sign) != sign:
@@ -131,12 +134,23 @@ def write_commit(
                     leased[key] = record[4]
                 elif leased:
                     leased.pop(key, None)
-    value_of = _values_of(previous, engine) if previous else EmptyBase().value  # before LMDB's file changes
-    ordered = ((key, changes[key]) for key in sorted(changes))
+    large = large_records(changes)
+    earlier_value = _values_of(previous, engine) if previous else EmptyBase().value  # before LMDB's file changes
+    ordered = ((key, changes.pop(key)) for key in sorted(changes))
     engine.write(name, previous.table if previous else "", ordered, defragment=defragment)
     blocks = _read_blocks(earlier) if previous else BlockMaker().blocks
-    blocks = changed_blocks(blocks, mappings[SIGNS], changes, engine.open(name))
-    return _write_commit_file(engine, name, head, chunks, value_of, blocks, leased)
+    table = engine.open(name)
+    blocks = changed_blocks(blocks, mappings[SIGNS], large, table)
+
+    def value_of(key: bytes, revision: int) -> bytes:
+        if previous and revision <= previous.info.revision:
+            return earlier_value(key, revision)
+        record = msgpack.unpackb(packed) if (packed := table.get(key)) else None
+        if record is None or record[2] != revision:
+            raise CorruptData(f"{engine.disk.root}/{ENGINE_FOLDER}/{name}", 0, "a record that was written is missing")
+        return bytes(record[0])
+
+    return _write_commit_file(engine, name, head, state, value_of, blocks, leased)
 
 
 def write_defragmented_commit(*arguments: Any) -> tuple[SnapshotInfo, list[bytes]]:

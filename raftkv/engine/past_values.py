@@ -153,7 +153,7 @@ def write_past(
     :param value_of: returns a value that the chunk lacks, by key and mod revision.
     """
     flat = _parts(chunk)
-    if all(value_bytes(part) < index.large_bytes for part in flat if type(part) is tuple):
+    if all(type(part[0]) is bytes and len(part[0]) < index.large_bytes for part in flat if type(part) is tuple):
         writer.write(chunk)
         return
     parts: list[Any] = []

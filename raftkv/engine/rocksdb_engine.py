@@ -75,8 +75,8 @@ class RocksTable:
         self._path = path
         # Large values would push all else out of the cache. Their size is not known in advance, but they come in runs.
         self._was_large = False
-        self._uncached: Any = rocksdict.ReadOptions()
-        self._uncached.fill_cache(False)
+        self._uncached = rocksdict.ReadOptions()
+        self._uncached.fill_cache(False)  # type: ignore[call-arg]  # the stub lacks the argument
 
     def get(self, key: bytes) -> bytes | None:
         try:

@@ -186,23 +186,25 @@ class BlockMaker:
             self._largest[self._first] = largest
 
 
-def changed_blocks(
-    blocks: Blocks, signs: dict[bytes, int], changes: dict[bytes, bytes | None], table: EngineTable
-) -> Blocks:
+def large_records(changes: dict[bytes, bytes | None]) -> dict[bytes, int]:
+    """Return the sizes of the packed records that may make a block exceed ``BLOCK_BYTES``."""
+    small_bytes = BLOCK_BYTES // BLOCK_KEYS
+    return {key: len(packed) for key, packed in changes.items() if packed and len(packed) > small_bytes}
+
+
+def changed_blocks(blocks: Blocks, signs: dict[bytes, int], large: dict[bytes, int], table: EngineTable) -> Blocks:
     """Return the blocks after changes. Large blocks are split, and small ones joined.
 
     :param signs: 1 for each created key, and -1 for each deleted one.
-    :param changes: the packed records by key.
+    :param large: :func:`large_records` of the changes.
     :param table: has these changes.
     """
     firsts, sizes, largest = list(blocks.sizes), list(blocks.sizes.values()), dict(blocks.largest)
     for key in sorted(signs):
         sizes[bisect_right(firsts, key) - 1] += signs[key]
-    small_bytes = BLOCK_BYTES // BLOCK_KEYS
-    for key, packed in changes.items():
-        if packed and len(packed) > small_bytes:
-            first = firsts[bisect_right(firsts, key) - 1]
-            largest[first] = max(largest.get(first, 0), len(packed))
+    for key, size_bytes in large.items():
+        first = firsts[bisect_right(firsts, key) - 1]
+        largest[first] = max(largest.get(first, 0), size_bytes)
     maker, bytes_left = BlockMaker(), _MEASURED_BYTES
     for first, size in zip(firsts, sizes, strict=True):
         bound = largest.get(first, 0)

@@ -26,7 +26,7 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage
-from raftkv.kvstore.overlay import EmptyBase, Overlay, RecordBase
+from raftkv.kvstore.overlay import EmptyBase, Overlay, OverlayLayer, RecordBase
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.revision_slots import (
     Slot,
@@ -165,7 +165,8 @@ class CommitView:
         yield next(others)
         while self.overlay.merge_frozen(CHUNK_RECORDS):
             yield b""
-        for frozen in self.overlay.frozen_layers():
+        layers, large_bytes = self.overlay.frozen_layers(), min(self._records.large_bytes, BYTES_AS_KEY)
+        for frozen in layers:
             for parts in _portions(chain.from_iterable(frozen.items()), 2, CHUNK_RECORDS):
                 yield pack((CHANGES, parts[::2], parts[1::2]))
             yield from mapping_chunks(SIGNS, frozen.signs)
@@ -174,7 +175,14 @@ class CommitView:
             _, segment = self._segments.popleft()  # freeing all compacted ones at the end would be a pause
             is_flat = set(map(type, segment[::3])) == {bytes}
             for parts in _portions(segment if is_flat else _flattened(segment), 3, SEGMENT_REVISIONS):
-                yield pack((PAST, parts))
+                chunk = pack((PAST, parts))
+                if 3 * len(chunk) >= large_bytes * len(parts):  # the job would hold these values twice
+                    parts[1::3] = [
+                        without_value(new, large_bytes) if _last_change(layers, key) is new else new
+                        for key, new, _ in slots_in(parts)
+                    ]
+                    chunk = pack((PAST, parts))
+                yield chunk
         yield from others
 
     def renew(self, base: RecordBase) -> list[Callable[[int], bool]]:
@@ -195,6 +203,10 @@ class CommitView:
         """Release the captured state; closing twice is allowed. The overlay stays frozen."""
         self._segments.clear()
         self._others.close()
+
+
+def _last_change(layers: list[OverlayLayer], key: bytes) -> Record | None:
+    return next((layer[key] for layer in reversed(layers) if key in layer), None)
 
 
 def mapping_chunks(kind: int, numbers: dict[bytes, int]) -> Iterator[bytes]:
