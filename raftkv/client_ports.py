@@ -20,7 +20,6 @@ from raftkv.access.authorizer import Authorizer
 from raftkv.access.passwords import RunBlocking
 from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
-from raftkv.descriptors import ConnectionQuota
 from raftkv.errors import ConfigurationError
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.protocols.rpc_port.command_rules import CommandRules
@@ -30,6 +29,7 @@ from raftkv.protocols.rpc_port.rpc_service import RpcService
 from raftkv.server.replica import Replica
 from raftkv.server.startup_log import logged_reload
 from raftkv.server.unavailable_node import UnavailableNode
+from raftkv.transport.descriptors import ConnectionQuota
 from raftkv.web import Api, ApiSite
 from raftkv.web.host_check import HostCheck
 

@@ -34,7 +34,6 @@ from raftkv.daemon.node_process import (
 )
 from raftkv.daemon.service_user import FileOwner, make_data_directory, refuse_foreign_files, starting_user
 from raftkv.daemon.systemd_notifier import SystemdNotifier
-from raftkv.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
 from raftkv.engine.engine_directory import check_host, load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.interfaces import Identity, INode, IPeerTransport
@@ -78,6 +77,7 @@ from raftkv.server.startup_log import (
 )
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.transport.control_socket import ControlSocket
+from raftkv.transport.descriptors import ConnectionQuota, descriptors_for, peer_connections, raise_limit
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
 from raftkv.web import HttpService

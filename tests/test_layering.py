@@ -63,15 +63,11 @@ class LayeringTests(SynchronousTestCase):
         "__init__": set(),
         "errors": set(),
         "alarms": set(),
-        "sending": set(),
-        "wrongport": set(),
         "checksums": set(),
         "node_urls": set(),
-        "descriptors": set(),
-        "bufferlimit": set(),
         "discovery": set(),
         "config": {"errors", "discovery"},
-        "transport": {"errors", "config", "sending", "wrongport"},
+        "transport": {"errors", "config"},
         "raft": {"errors"},
         "kvstore": {"errors", "checksums"},
         "interfaces": {"errors", "raft"},
@@ -81,8 +77,8 @@ class LayeringTests(SynchronousTestCase):
         "reading": {"errors", "interfaces", "kvstore"},
         "access": {"errors", "interfaces", "config", "transport", "kvstore", "reading", "watches"},
         "protocols": {
-            *("errors", "interfaces", "config", "raft", "kvstore", "reading", "sending", "descriptors", "wrongport"),
-            *("bufferlimit", "transport", "access"),
+            *("errors", "interfaces", "config", "raft", "kvstore", "reading"),
+            *("transport", "access"),
         },
         "membership": {"discovery", "errors", "interfaces", "raft", "protocols", "config"},
         "offline": {
@@ -109,19 +105,19 @@ class LayeringTests(SynchronousTestCase):
         "web": {
             "http2",
             "etcd",
-            *("errors", "interfaces", "kvstore", "reading", "sending", "descriptors", "watches", "wrongport"),
-            *("alarms", "bufferlimit", "config", "transport", "access", "__version__"),
+            *("errors", "interfaces", "kvstore", "reading", "watches"),
+            *("alarms", "config", "transport", "access", "__version__"),
         },
         "client": {"discovery", "errors", "protocols", "kvstore", "reading", "transport", "node_urls", "__version__"},
         "bench": {"errors", "protocols", "kvstore", "client"},
         "mirror": {"etcd"},
         "cli": {
             *("access", "discovery", "mirror", "node_urls", "reading"),
-            *("errors", "alarms", "bench", "client", "config", "descriptors", "persistence", "offline", "__version__"),
+            *("errors", "alarms", "bench", "client", "config", "persistence", "offline", "__version__"),
             "transport",
         },
         "workers": {
-            *("errors", "interfaces", "config", "kvstore", "sending", "descriptors", "transport", "access"),
+            *("errors", "interfaces", "config", "kvstore", "transport", "access"),
             *("protocols", "web", "daemon", "__version__"),
         },
         "daemon": {"errors", "config", "interfaces"},
@@ -147,6 +143,24 @@ class LayeringTests(SynchronousTestCase):
                 set(),
                 f"the table does not allow {path.relative_to(PACKAGE)} to import these",
             )
+
+    def test_layers_of_the_manual(self) -> None:
+        """The diagram of the architecture page has every part, and no part may import one of a higher layer."""
+        page = PACKAGE.parent / "docs" / "architecture.md"
+        if not page.is_file():
+            self.skipTest("the package is installed without its repository")
+        layers = re.split(r"^\+.*\n", page.read_text().split("```")[1], flags=re.M)[1:-1]
+        depth = {
+            name: number for number, layer in enumerate(layers) for name in re.findall(r"  ?(\w+)(?= [ |])", layer)
+        }
+        self.assertEqual({*self.PARTS, *self.TOP} - {"__init__", *depth}, set())
+        upward = {
+            (part, used)
+            for part, allowed in self.PARTS.items()
+            for used in allowed & depth.keys()
+            if depth[used] < depth[part]
+        }
+        self.assertEqual(upward, {("interfaces", "raft")})
 
     def test_commands_are_vocabulary(self) -> None:
         """Clients and servers use the formats of commands and results, and not the state machine."""

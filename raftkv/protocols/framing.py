@@ -25,7 +25,7 @@ from zope.interface import implementer
 from raftkv.errors import ProtocolViolation, brief
 from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.sending import receive_at_once, send_at_once, set_up_socket
+from raftkv.transport.sending import receive_at_once, send_at_once, set_up_socket
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB

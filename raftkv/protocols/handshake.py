@@ -20,7 +20,7 @@ from raftkv.interfaces import Identity
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.transport.connection_facts import facts_of
-from raftkv.wrongport import LONGEST_SIGN, recognise
+from raftkv.transport.wrongport import LONGEST_SIGN, recognise
 
 MAGIC: Final = "raftkv"
 MIN_VERSION: Final = 1  #: oldest supported protocol version of the messages after the handshake

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from raftkv.wrongport import SeldomLog
+from raftkv.transport.wrongport import SeldomLog
 
 
 class RateLimitedLog:

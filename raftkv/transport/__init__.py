@@ -1,1 +1,1 @@
-"""What lies between a socket and a protocol: TLS, certificates, and the control socket."""
+"""What lies between a socket and a protocol: TLS, the control socket, immediate sends, and limits of connections."""

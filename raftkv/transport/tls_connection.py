@@ -16,7 +16,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.sending import send_at_once
+from raftkv.transport.sending import send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
 _SLICE_BYTES: Final = 4 * _RECORD_BYTES  # encrypted at once, since a memory BIO keeps its largest size

@@ -25,10 +25,10 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv import wrongport
-from raftkv.sending import send_at_once, set_up_socket
+from raftkv.transport import wrongport
 from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
+from raftkv.transport.sending import send_at_once, set_up_socket
 from raftkv.transport.tls_connection import TlsBatch, TlsConnection, TlsRefusal
 
 PortKind = Literal["raft", "rpc", "http"]

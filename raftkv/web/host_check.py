@@ -14,8 +14,8 @@ from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
 from raftkv.errors import Forbidden
+from raftkv.transport.wrongport import SeldomLog
 from raftkv.web.http.request_parser import shown
-from raftkv.wrongport import SeldomLog
 
 _PORT: Final = re.compile(rb"\.?(:[0-9]*)?\Z")
 _NOT_FROM_DNS: Final = re.compile(rb"localhost|[0-9]{1,3}(\.[0-9]{1,3}){3}|\[[0-9a-f:.]+\]")

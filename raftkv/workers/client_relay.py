@@ -18,8 +18,8 @@ from zope.interface import implementer
 from raftkv import __version__
 from raftkv.config import Limits, NodeConfig
 from raftkv.errors import ConfigurationError
-from raftkv.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.http.exchange import JSON, STATUS_LINES, header_lines
 from raftkv.workers.key_requests import KeyRequest, KeyRequestParser
 from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, LinkEnd

@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from raftkv.interfaces import Consistency
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, pack
-from raftkv.sending import send_at_once
+from raftkv.transport.sending import send_at_once
 
 INPUT_WINDOW_BYTES: Final = 64 * 1024  #: of one client, that a worker relays before the node has to confirm them
 

@@ -14,8 +14,8 @@ from twisted.python.failure import Failure
 from raftkv.config import NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived, tune_collector
 from raftkv.daemon.node_process import use_monotonic_clock
-from raftkv.descriptors import descriptors_for, raise_limit
 from raftkv.errors import ConfigurationError
+from raftkv.transport.descriptors import descriptors_for, raise_limit
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import CallingFactory, TlsListener
 from raftkv.workers.client_relay import ClientRelay, LinkToNode

@@ -11,7 +11,6 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
 from raftkv import errors
-from raftkv.descriptors import ConnectionQuota
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import IForwarder, IKeyValue
 from raftkv.kvstore.command_checks import CommandLimits
@@ -46,6 +45,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     WRITE,
     pack_results,
 )
+from raftkv.transport.descriptors import ConnectionQuota
 from tests.protocols.peer_test_case import RawDialer
 from tests.protocols.rpc_test_case import SETTINGS, TIMEOUT, RpcTestCase
 

@@ -7,13 +7,13 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from raftkv import errors
-from raftkv.bufferlimit import BufferLimit
 from raftkv.config import Limits
 from raftkv.kvstore.commands import get, put, transaction
 from raftkv.protocols.framing import KIB, UNCOUNTED_BYTES, pack
 from raftkv.protocols.handshake import Purpose
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, ERROR, GET, RESULT, WRITE
+from raftkv.transport.bufferlimit import BufferLimit
 from tests.protocols.peer_test_case import RawDialer
 from tests.protocols.rpc_test_case import RpcTestCase
 

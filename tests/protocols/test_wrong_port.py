@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import REFUSAL, Hello, Purpose, client_identity, encode_hello
-from raftkv.wrongport import SeldomLog, recognise, refusal
+from raftkv.transport.wrongport import SeldomLog, recognise, refusal
 from tests.protocols.peer_test_case import PeerTestCase, members
 from tests.protocols.rpc_test_case import RpcTestCase
 

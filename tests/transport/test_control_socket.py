@@ -15,9 +15,9 @@ from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SkipTest, TestCase
 
-from raftkv.sending import limit_silence, set_up_socket
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.control_socket import ControlSocket
+from raftkv.transport.sending import limit_silence, set_up_socket
 
 
 class Greeting(Protocol):

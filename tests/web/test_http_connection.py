@@ -8,7 +8,7 @@ import msgpack
 from twisted.internet.defer import Deferred
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from raftkv.descriptors import ConnectionQuota
+from raftkv.transport.descriptors import ConnectionQuota
 from raftkv.web.http.http_connection import MAX_PIPELINED_BYTES
 from raftkv.web.http.http_server import MAX_REFUSED_CONNECTIONS, SWEEP_SECONDS, ApiSite
 from tests.web.api_test_case import HOST, ApiServer, ApiTestCase, parse_responses, request

@@ -70,8 +70,8 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     pack_results,
     request_id_of,
 )
-from raftkv.sending import limit_silence
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.sending import limit_silence
 
 _WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple))
 _GET_TYPES: Final = (int, int, tuple, int)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from raftkv.bufferlimit import BufferLimit
 from raftkv.config import Limits
-from raftkv.descriptors import ConnectionQuota
 from raftkv.errors import Overloaded
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
+from raftkv.transport.bufferlimit import BufferLimit
+from raftkv.transport.descriptors import ConnectionQuota
 
 # The names of the limits in the configuration, for messages.
 PARTIAL_SETTING: Final = "limits.maxBufferedBodyBytes"

@@ -12,7 +12,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.access.authorizer import Authorizer
-from raftkv.descriptors import ConnectionQuota
 from raftkv.interfaces import Identity
 from raftkv.protocols.connecting import ListeningPort
 from raftkv.protocols.framing import MessageLineReceiver
@@ -20,6 +19,7 @@ from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import Call, StoreCalls
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
+from raftkv.transport.descriptors import ConnectionQuota
 
 _NOT_CLIENTS: Final = 64  # connections of other nodes, and those before the handshake
 

@@ -29,8 +29,8 @@ from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code, Http2Error
 from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session, Http2Stream
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
-from raftkv.sending import limit_silence, send_at_once
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.sending import limit_silence, send_at_once
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 

@@ -23,14 +23,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv import wrongport
-from raftkv.bufferlimit import BufferLimit
 from raftkv.config import LIMIT_KEYS
 from raftkv.errors import BadRequest, Overloaded, RaftKVError, TooLarge
 from raftkv.etcd.etcd_errors import etcd_error
 from raftkv.http2.http2_frames import PREFACE
-from raftkv.sending import limit_silence, send_at_once, set_up_socket
+from raftkv.transport import wrongport
+from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
+from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.etcd_gateway import GATEWAY_PREFIX, gateway_error
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
 from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch

@@ -18,15 +18,15 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.bufferlimit import BufferLimit
 from raftkv.config import LIMIT_KEYS
-from raftkv.descriptors import ConnectionQuota
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.transport.bufferlimit import BufferLimit
+from raftkv.transport.descriptors import ConnectionQuota
+from raftkv.transport.wrongport import Protocol, SeldomLog
 from raftkv.web.http.connection_batch import ConnectionBatch
 from raftkv.web.http.grpc_connection import GrpcConnection
 from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection, SiteConnection
 from raftkv.web.http_api import Api
-from raftkv.wrongport import Protocol, SeldomLog
 
 SWEEP_SECONDS: Final = 1.0  #: interval of the one timer that checks the deadlines of all connections
 MAX_REFUSED_CONNECTIONS: Final = 64  #: over the limit that get a response; further ones are closed without one

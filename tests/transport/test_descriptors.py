@@ -6,8 +6,8 @@ import resource
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv import descriptors
-from raftkv.descriptors import ConnectionQuota, descriptors_for, raise_limit
+from raftkv.transport import descriptors
+from raftkv.transport.descriptors import ConnectionQuota, descriptors_for, raise_limit
 
 
 class LimitTests(SynchronousTestCase):

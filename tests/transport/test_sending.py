@@ -16,7 +16,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, MessageLineReceiver, pack_lines
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.sending import send_at_once
+from raftkv.transport.sending import send_at_once
 from tests.protocols.support import Recorder
 
 
