@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 from twisted.logger import globalLogPublisher
 
@@ -12,6 +13,7 @@ from raftkv.errors import SnapshotFailed
 from raftkv.kvstore.commands import delete_range, put, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.offline.archive_replay import ReplayTarget, rebuild_state
+from raftkv.server.snapshots import snapshotter
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
@@ -149,7 +151,7 @@ class HeldLogTests(PaceTestCase):
         self.until_ready(follower)
 
 
-class TrailingTests(ReplicaTestCase):
+class LargeValueTests(ReplicaTestCase):
     config = replace(ReplicaTestCase.config, max_snapshots=1)
 
     def test_large_entries(self):
@@ -160,6 +162,17 @@ class TrailingTests(ReplicaTestCase):
         self.run_for(3)
         status = self.replica.status()
         self.assertIn(status["snapshot_index"] + 1 - status["first_index"], (1, 2))
+
+    def test_large_records(self):
+        """A replaced store with large records is freed in smaller steps."""
+        self.patch(snapshotter, "_DISCARDED_BYTES", 1_000_000)
+        self.run_for(3)
+        for key in (b"a", b"b"):
+            self.write(put(key, bytes(400_000)))
+        self.run_for(3)
+        limits = []
+        self.replica.snapshotter.discard(SimpleNamespace(key_count=2, discard=limits.append))
+        self.assertEqual(limits, [3])
 
 
 class ProgressTests(ReplicaTestCase):

@@ -37,6 +37,7 @@ from raftkv.snapshot.snapshot_policy import (
 )
 
 DISCARDED_AT_ONCE = 5_000  # records of a replaced store that are freed in one turn: a few milliseconds of work
+_DISCARDED_BYTES = 64 * 1024 * 1024  # likewise, for large records
 _STABLE_LOOK_SECONDS = 0.005  # between two checks whether the log on disk has reached a snapshot's index
 _FORGOTTEN_AT_ONCE = 10_000  # entries of the log in memory that are freed in one turn
 _LAST_SNAPSHOT_SECONDS = 5.0  # maximum time for a snapshot during a stop: some supervisors kill a process after 10 s
@@ -705,4 +706,5 @@ class Snapshotter(Service):
 
     def discard(self, store: Store) -> None:
         """Free a replaced store in steps: a million records at once would block the reactor."""
-        self._background_work.add(partial(store.discard, DISCARDED_AT_ONCE))
+        records = _DISCARDED_BYTES * max(store.key_count, 1) // max(self._state_bytes, 1)
+        self._background_work.add(partial(store.discard, min(records + 1, DISCARDED_AT_ONCE)))
