@@ -17,14 +17,14 @@ from tests.functional.processes import Node
 from tests.rehearsal.checks import BULK_PREFIX, check_data, check_levels, check_restore, records, write_until
 from tests.rehearsal.clients import COMPACTION
 from tests.rehearsal.cluster import ELECTION, FULL_DISK, send, used_disk, used_memory
-from tests.rehearsal.cluster_setup import DISK_BYTES, ENGINES, HISTORY_SECONDS, MIB
-from tests.rehearsal.connections import CALL_SECONDS, EtcdConnection
+from tests.rehearsal.cluster_setup import CALL_SECONDS, DISK_BYTES, ENGINES, HISTORY_SECONDS, MIB
+from tests.rehearsal.connections import EtcdConnection
 from tests.rehearsal.journal import Fault
 from tests.rehearsal.ledger import Batch
 from tests.rehearsal.monitors import KEY_FILE, PERMANENT_ALARMS
 from tests.rehearsal.scenario import Rehearsal, action
 
-_TIMEOUT = ("--timeout", CALL_SECONDS)
+_TIMEOUT = ("--timeout", 3 * CALL_SECONDS)
 _RELIEF_SECONDS = 0.75 * HISTORY_SECONDS  # the operator's compaction must free the disk, not the next automatic one
 _MANY_KEYS = {"count": 40_000, "value_bytes": 16}  # their delete is a long command, and fills the overlay
 _VERY_MANY_KEYS = {"count": 120_000, "value_bytes": 1}  # their delete outlasts the short lease

@@ -12,7 +12,6 @@ from tests.functional.processes import Node
 from tests.rehearsal.clients import PREFIX
 from tests.rehearsal.cluster import kill, used_disk, used_memory
 from tests.rehearsal.cluster_setup import ENGINES, MIB
-from tests.rehearsal.connections import CALL_SECONDS
 from tests.rehearsal.journal import Fault, counted
 from tests.rehearsal.ledger import Batch, Stored
 from tests.rehearsal.scenario import Rehearsal
@@ -43,11 +42,8 @@ def _problems(run: Rehearsal, client: KVClient, revision: int, bulk: Batch | Non
 
 def check_data(run: Rehearsal, *nodes: Node) -> None:
     """Each of these nodes has all acknowledged writes."""
-    cluster = run.cluster
     for node in nodes:
-        with KVClient(
-            node.url, follow_leader=False, timeout=CALL_SECONDS, ca=cluster.ca, token=cluster.token
-        ) as client:
+        with run.cluster.client(node, follow_leader=False) as client:
             for problem in _problems(run, client, run.ledger.revision, run.bulk):
                 run.journal.fault("an acknowledged write is lost", f"{node.name}: {problem}")
 
@@ -65,7 +61,7 @@ def check_restore(run: Rehearsal, *arguments: object, revision: int, bulk: Batch
             raise Fault(f"the restored state has revision {restored}, expected at least {revision}")
         node.start()
         cluster.wait_ready(node)
-        with KVClient(node.url, timeout=CALL_SECONDS, token=cluster.token) as client:
+        with cluster.client(node) as client:
             for problem in _problems(run, client, restored, bulk):
                 run.journal.fault("a restored cluster is wrong", problem)
         run.journal.count(_RESTORED)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import ssl
@@ -15,12 +16,13 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from raftkv.client.sync import KVClient
 from raftkv.transport.certificate_authority import CertificateFolder
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import Node, Response, free_port, is_ready
 from tests.functional.smalldisk import SmallDisk
-from tests.rehearsal.cluster_setup import CERTIFICATE_SECONDS, DISK_BYTES, MEMORY_BYTES, Setup
-from tests.rehearsal.journal import Fault, Journal
+from tests.rehearsal.cluster_setup import CALL_SECONDS, CERTIFICATE_SECONDS, DISK_BYTES, MEMORY_BYTES, Setup
+from tests.rehearsal.journal import Fault, Journal, TimedOut
 from tests.rehearsal.machine import family, memory_bytes
 
 USER = "app"
@@ -128,7 +130,8 @@ class Cluster:
         )
         if done.returncode:
             line, error = " ".join(map(str, arguments)), done.stderr.decode(errors="replace").strip()
-            raise Fault(f"raftkv {line} ended with status {done.returncode}: {error[-1000:]}")
+            kind = TimedOut if re.search("in time|timed out", error) else Fault
+            raise kind(f"raftkv {line} ended with status {done.returncode}: {error[-1000:]}")
         return done.stdout
 
     def ask(self, *arguments: object, at: Node | None = None) -> Any:
@@ -139,6 +142,12 @@ class Cluster:
         """Return the JSON response to a request, which must succeed."""
         response = node.request(method, path, body, headers=headers, limit=120)
         return _document(response, f"{node.name}: {method} {path}")
+
+    def client(self, *nodes: Node, **options: Any) -> KVClient:
+        """Return a client with all rights, which gives a large response enough time."""
+        limits = {"timeout": CALL_SECONDS, "attempt_timeout": CALL_SECONDS / 2}
+        ca = self.ca if nodes[0].tls else None
+        return KVClient([node.url for node in nodes], ca=ca, token=self.token, **limits, **options)
 
     def leader(self) -> Node:
         """Wait for a leader, and return it."""

@@ -14,6 +14,7 @@ _STORAGES = ("encryption", "rocksdb", "lmdb", "mixed engines", "memory")
 DISK_BYTES = 512 * MIB
 MEMORY_BYTES = 640 * MIB  #: the data segment of each process, which includes the stacks of its threads
 ELECTION_SECONDS = 3
+CALL_SECONDS = 60  #: for a call of a client with all its attempts
 LOCK_SECONDS = 20
 LOGIN_SECONDS = 20
 CERTIFICATE_SECONDS = 45

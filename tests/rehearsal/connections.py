@@ -21,11 +21,10 @@ from raftkv.etcd.etcd_messages import METHODS
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import Node
 from tests.rehearsal.cluster import USER, Cluster
-from tests.rehearsal.cluster_setup import LOCK_SECONDS
+from tests.rehearsal.cluster_setup import CALL_SECONDS, LOCK_SECONDS
 from tests.rehearsal.journal import Journal, counted
 from tests.rehearsal.ledger import Stored
 
-CALL_SECONDS = 60  #: for a call with all its attempts
 #: Whether a token of etcd's Authenticate may end while it is used, as the manual says. The client then logs in again.
 ETCD_TOKENS_END_IN_USE = True
 _WAIT_SECONDS = 5  # for a lock

@@ -28,6 +28,10 @@ class Fault(Exception):
     """A broken promise after which the present action cannot continue."""
 
 
+class TimedOut(Fault):
+    """The same, decided by a time limit that does not allow for stalls."""
+
+
 class Journal:
     """The record of one seed; any thread may write to it.
 

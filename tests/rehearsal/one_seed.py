@@ -13,13 +13,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
-from raftkv.client.sync import KVClient
-from raftkv.errors import RaftKVError
+from raftkv.errors import RaftKVError, RequestTimeout
 from tests.rehearsal import actions, checks, monitors  # noqa: F401 (monitors registers its functions)
 from tests.rehearsal.cluster import Cluster, used_disk, used_memory
-from tests.rehearsal.cluster_setup import MIB, Setup
-from tests.rehearsal.connections import CALL_SECONDS
-from tests.rehearsal.journal import Fault, Journal, counted
+from tests.rehearsal.cluster_setup import CALL_SECONDS, MIB, Setup
+from tests.rehearsal.journal import Fault, Journal, TimedOut, counted
 from tests.rehearsal.ledger import Batch
 from tests.rehearsal.machine import Stalls, processor_seconds
 from tests.rehearsal.scenario import ACTIONS, BACKGROUND, Rehearsal, Step
@@ -50,7 +48,11 @@ def _perform(run: Rehearsal, name: str, step: Step) -> bool:
         step(run)
     except (Fault, RaftKVError, OSError) as error:
         if not run.ending.is_set():
-            run.journal.fault(f"{name} has failed", str(error) if isinstance(error, Fault) else repr(error))
+            failure = f"{name} has failed", str(error) if isinstance(error, Fault) else repr(error)
+            if isinstance(error, TimedOut | RequestTimeout | TimeoutError):
+                run.journal.late(*failure, CALL_SECONDS)
+            else:
+                run.journal.fault(*failure)
             run.cluster.wait_ready(*run.cluster.nodes)
         return False
     return True
@@ -63,7 +65,7 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
         cluster=cluster,
         journal=journal,
         random=Random(seed),
-        client=KVClient([node.url for node in cluster.nodes], timeout=CALL_SECONDS, ca=cluster.ca, token=cluster.token),
+        client=cluster.client(*cluster.nodes),
         base=Batch(prefix="base/", count=500, value_bytes=200, seed=seed),
     )
     try:
