@@ -46,6 +46,13 @@ MUTANTS = (
         hints=LMDB_TABLES,
     ),
     Mutant(
+        name="engine-keeps-forgotten-values",
+        rule="A state that has become much smaller is saved without further writes.",
+        reference="B112",
+        edits=(Edit("raftkv/server/snapshots/space_reclaimer.py", "if self._has_shrunk() or (", "if ("),),
+        hints=("tests.engine.test_space_reclaimer",),
+    ),
+    Mutant(
         name="engine-hides-keys",
         rule="A key is missing only if the bucket of its range lacks it.",
         reference="B113",
