@@ -55,10 +55,13 @@ class Node:
         if number := self._connected.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             return os.strerror(number)
         if self.url.startswith("https:"):
-            context = self._settings.tls_context()
+            from raftkv.discovery.certificate_names import certificate_name
+
+            context, parts = self._settings.tls_context(), urlsplit(self.url)
+            name = certificate_name(parts.hostname or "", parts.port or 443)
             self._connected.settimeout(_CONNECT_SECONDS)
             try:
-                self._connected = context.wrap_socket(self._connected, server_hostname=urlsplit(self.url).hostname)
+                self._connected = context.wrap_socket(self._connected, server_hostname=name)
             except TimeoutError:
                 return "no response"
             except OSError as error:

@@ -13,6 +13,7 @@ from typing import Final, Literal
 from raftkv.client.client_credentials import FilePath
 from raftkv.client.retry import Route
 from raftkv.discovery import open_source
+from raftkv.discovery.certificate_names import use_names
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
 
 #: How often a client without any address checks for the result of the lookup. The thread calls nothing in the client,
@@ -65,7 +66,14 @@ class ClientSource:
         """Return a blocking function that returns URLs, or RPC addresses, or raises ``SourceFailed``."""
         source = open_source(SourceName.parse(self.text), self.access)
         scheme = "" if port == "rpc" else "https://" if self.uses_tls else "http://"
-        return lambda: [scheme + address for address in source.addresses(port, _DEFAULT_PORTS[port])]
+
+        def look_up() -> list[str]:
+            addresses = source.addresses(port, _DEFAULT_PORTS[port])
+            if self.uses_tls and self.access.ca_file:
+                use_names(getattr(source, "names", {}), self.access.ca_file)
+            return [scheme + address for address in addresses]
+
+        return look_up
 
     def with_tls(self) -> ClientSource:
         """Return the source for a client that uses TLS, if necessary with the system's authorities."""

@@ -25,6 +25,7 @@ NODE_ID_PATTERN: Final = r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}"
 DEFAULT_NODE_NAME: Final = "raftkv:node:{id}"  #: of ``tls.nodeName``
 NO_SOCKET: Final = "none"  #: as ``controlSocket``
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9_])?\.?")
+_IPV4 = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}")
 _IPV6 = re.compile(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?")
 _WILDCARDS: Final = frozenset({"", "0.0.0.0", "::"})
 
@@ -42,7 +43,7 @@ class Address:
 
     @classmethod
     def parse(cls, text: str) -> Address:
-        """Parse ``host:port``, ``:port`` or ``[ipv6]:port``.
+        """Parse ``host:port``, ``:port`` or ``[ip]:port``.
 
         :raises ValueError: the text has another format.
         """
@@ -51,8 +52,8 @@ class Address:
             raise ValueError(f"{text!r} does not end in a colon and a port between 1 and 65535")
         if host.startswith("[") and host.endswith("]"):
             host = host[1:-1]
-            if not _IPV6.fullmatch(host):
-                raise ValueError(f"{text!r} has no IPv6 address between its brackets")
+            if not (_IPV6.fullmatch(host) or _IPV4.fullmatch(host)):  # so that one file serves both
+                raise ValueError(f"{text!r} has no IP address between its brackets")
         elif host and not _HOST.fullmatch(host):
             raise ValueError(f"{text!r} has no host name or IP address before its port")
         return cls(host, int(port))

@@ -277,7 +277,12 @@ class ListenAddress:
         try:
             return Address.parse(_written(node))
         except ValueError:
-            raise InvalidValue(node, self.expected) from None
+            raise _invalid_address(node, self.expected) from None
+
+
+def _invalid_address(node: yaml.Node, expected: str) -> InvalidValue:
+    lacks_brackets = isinstance(node.value, str) and node.value.count(":") > 2 and "[" not in node.value
+    return InvalidValue(node, f"{expected}; an IPv6 address needs brackets" if lacks_brackets else expected)
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,7 +296,7 @@ class ReachableAddress:
         try:
             address = Address.parse(_written(node))
         except ValueError:
-            raise InvalidValue(node, self.expected) from None
+            raise _invalid_address(node, self.expected) from None
         if address.is_wildcard:
             raise InvalidValue(node, self.expected)
         return str(address)

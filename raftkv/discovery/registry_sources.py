@@ -64,7 +64,12 @@ class EtcdSource:
         token = ""
         if credentials := read_credentials(self._access.token_file, "etcd"):
             user, _, password = credentials.partition(":")
-            token = self._token = str(self._send("auth/authenticate", {"name": user, "password": password})["token"])
+            try:
+                login = self._send("auth/authenticate", {"name": user, "password": password})
+                token = self._token = str(login["token"])
+            except SourceRefused as refusal:
+                if "authentication is not enabled" not in str(refusal):  # the file may be set before etcd is closed
+                    raise
         return self._send(method, document, token)
 
     def _send(self, method: str, document: object, token: str = "") -> Any:
@@ -101,6 +106,11 @@ class ConsulSource:
             host = service.get("Address") or instance["Node"]["Address"]
             number = (port == "http" and service.get("Port")) or default_port
             found.append((service.get("Meta") or {}).get(port) or join_address(host, number))
+        if not found:  # Consul filters its answer instead of refusing it
+            raise SourceFailed(
+                f"it lists no nodes; with ACLs, the token needs read on the service {self._name.name}, and "
+                'node_prefix "" {policy = "read"}'
+            )
         return usable_addresses(found)
 
     def register(self, entry: NodeEntry) -> None:

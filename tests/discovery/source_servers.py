@@ -39,12 +39,17 @@ class NameServer:
 
     :ivar records: by name and type, such as ``"kv.test. A"``.
     :ivar garbage: sent instead of each answer, if set.
+    :ivar failing: questions that get SERVFAIL.
+    :ivar without_edns: the most records of an answer to such a query, as with Consul.
     :ivar source: ``kv.test`` at this server.
     """
 
     def __init__(self, test: SynchronousTestCase) -> None:
         self.records: dict[str, list[str]] = {}
         self.garbage = b""
+        self.failing: set[str] = set()
+        self.without_edns: int | None = None
+        self.knows_edns = True
         self.queries = 0
         self.port = _serve(test, socketserver.UDPServer, self._answer)
         self.source = f"dns://127.0.0.1:{self.port}/kv.test"
@@ -58,9 +63,15 @@ class NameServer:
 
     def _answer(self, request: tuple[bytes, socket.socket], client: Any) -> None:
         self.queries += 1
-        response = dns.message.make_response(dns.message.from_wire(request[0]))
+        query = dns.message.from_wire(request[0])
+        response = dns.message.make_response(query)
         [question] = response.question
-        if texts := self.records.get(f"{question.name} {question.rdtype.name}"):
+        asked = f"{question.name} {question.rdtype.name}"
+        if query.edns >= 0 and not self.knows_edns:
+            response.set_rcode(dns.rcode.FORMERR)
+        elif asked in self.failing:
+            response.set_rcode(dns.rcode.SERVFAIL)
+        elif texts := self.records.get(asked, [])[: None if query.edns >= 0 else self.without_edns]:
             response.answer.append(dns.rrset.from_text_list(question.name, 0, "IN", question.rdtype, texts))
         else:
             response.set_rcode(dns.rcode.NXDOMAIN)

@@ -15,9 +15,11 @@ import dns.name
 import dns.resolver
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.config import Address, load_config
 from raftkv.discovery import open_source
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
 from raftkv.discovery.source_requests import read_credentials
+from raftkv.errors import ConfigurationError
 from tests.discovery.source_servers import NameServer, serve_tcp
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
@@ -52,6 +54,13 @@ class NameTests(SynchronousTestCase):
             *("etcd:http://u:p@e/a", "etcd:http://e:99999/a", "consul:http://c/a/b", "consul:http://c/a?x"),
         ):
             self.assertRaises(ValueError, SourceName.parse, text)
+
+    def test_address_of_a_pod(self) -> None:
+        """One configuration serves IPv4 and IPv6, and a missing bracket is named."""
+        self.assertEqual([str(Address.parse(f"[{ip}]:1")) for ip in ("10.0.0.1", "::1")], ["10.0.0.1:1", "[::1]:1"])
+        path = Path(self.mktemp())
+        path.write_text('raft: {nodeID: a, dataDir: d, bindAddr: "::1:8082"}')
+        self.assertRaisesRegex(ConfigurationError, "needs brackets", load_config, str(path))
 
     def test_token_file(self) -> None:
         """A file from Windows works, and an error does not quote the content."""
@@ -96,6 +105,46 @@ class DnsTests(SynchronousTestCase):
         targets.append("0 0 1 a.kv.test.")
         self.assertEqual(look_up("dns:kv", stays_in_domain=True), ("a.kv.test:1",))
 
+    def test_all_records(self) -> None:
+        """A server that cuts plain answers gives all records, and one without EDNS still works."""
+        self.server.publish(raft=range(1, 6))
+        self.server.without_edns = 3
+        self.assertEqual(len(look_up(self.server.source)), 5)
+        self.server.knows_edns = False
+        self.assertEqual(len(look_up(self.server.source)), 3)
+
+    def test_ports_of_instances(self) -> None:
+        """HTTP has the ports in the SRV records of the name itself, unless they are all ports of a pod."""
+        source = open_source(SourceName.parse(self.server.source), SourceAccess())
+        records = {"host.kv.test. A": ["127.0.0.1"], "kv.test. A": ["127.0.0.1"]}
+        self.server.records = {**records, "kv.test. SRV": ["1 1 81 host.kv.test.", "1 1 82 host.kv.test."]}
+        self.assertEqual(source.addresses("http", 7), ("127.0.0.1:81", "127.0.0.1:82"))
+        self.assertEqual(source.addresses("http", 81), ("127.0.0.1:81",))
+        self.assertEqual(source.addresses("raft", 7), ("127.0.0.1:7",))
+
+    def test_failing_queries(self) -> None:
+        """A failure for one type or one target does not hide the other addresses."""
+        self.server.publish(raft=[1])
+        self.server.records["_raft._tcp.kv.test. SRV"].append("0 0 2 broken.kv.test.")
+        self.server.failing = {"host.kv.test. AAAA", "broken.kv.test. A"}
+        self.assertEqual(look_up(self.server.source), ("127.0.0.1:1",))
+        self.server.failing.add("host.kv.test. A")
+        self.assertRaisesRegex(SourceFailed, "SERVFAIL", look_up, self.server.source)
+
+    def test_silent_server(self) -> None:
+        """The second name server is asked in time, whatever the system's timeout and search domains are."""
+
+        def configure(resolver: dns.resolver.Resolver, path: str) -> None:
+            resolver.nameserver_ports = {"127.0.0.2": silent.getsockname()[1], "127.0.0.1": self.server.port}
+            resolver.nameservers, resolver.timeout, resolver.ndots = ["127.0.0.2", "127.0.0.1"], 5, 5
+            resolver.search = [dns.name.from_text(name) for name in ("a", "b", "test")]
+
+        self.patch(dns.resolver.Resolver, "read_resolv_conf", configure)
+        self.server.publish(raft=[1])
+        with socket.socket(type=socket.SOCK_DGRAM) as silent:
+            silent.bind(("127.0.0.2", 0))
+            self.assertEqual(look_up("dns:kv", timeout_seconds=1.5), ("host.kv.test:1",))
+
     def test_bad_answers(self) -> None:
         """B72: empty, oversized and malformed answers are errors."""
         self.assertRaisesRegex(SourceFailed, "no nodes", look_up, self.server.source)
@@ -134,6 +183,23 @@ class HttpTests(SynchronousTestCase):
             for kind in ("etcd", "consul"):
                 self.assertTrue(str(self.assertRaises(SourceFailed, look_up, f"{kind}:{url}")).isprintable())
         self.assertFalse(os.path.exists(folder))
+
+    def test_filtered_by_consul(self) -> None:
+        """An empty answer of Consul names the right without which it is always empty."""
+        self.assertRaisesRegex(SourceFailed, "node_prefix", look_up, f"consul:{self.serve(OK + b'[]')}")
+
+    def test_open_etcd(self) -> None:
+        """A token file can be set before etcd has authentication."""
+
+        def respond(connection: socket.socket) -> None:
+            refusal = b'HTTP/1.1 412 \r\n\r\n{"error":"etcdserver: authentication is not enabled"}'
+            found = OK + json.dumps({"kvs": [{"value": b64encode(b'{"raft":"a:1"}').decode()}]}).encode()
+            connection.sendall(refusal if b"authenticate" in connection.recv(65536) else found)
+
+        path = Path(self.mktemp())
+        path.write_text("kv:password")
+        source = f"etcd:http://127.0.0.1:{serve_tcp(self, respond)}/kv"
+        self.assertEqual(look_up(source, token_file=str(path)), ("a:1",))
 
     def test_endless(self) -> None:
         """B72: the connection of an endless response is closed, whether it is fast or slow."""

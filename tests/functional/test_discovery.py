@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
 
-from raftkv.client import KVClient, NativeClient, RequestTimeout, sync
+from twisted.internet.threads import deferToThread
+
+from raftkv.client import KVClient, NativeClient, RequestTimeout, aio, sync
 from raftkv.client.discovered_route import client_source
 from tests.discovery.source_servers import serve_tcp
 from tests.functional.discovering import DiscoveryTestCase
+from tests.functional.processes import free_port
 
 
 class SourceTests(DiscoveryTestCase):
@@ -64,6 +68,30 @@ class ClientTests(DiscoveryTestCase):
         self.call(f"get k --discover {self.names.source} --ca {self.certs.authority_path}", status=1)
         self.wait_for_reason(node, "TLS")
         self.assertEqual([first - {b""} for first in received.values()], [{b"\x16"}] * 3)
+
+    async def test_host_name_in_certificate(self) -> None:
+        """Clients and the command dial the address from the source's name server, and verify the host name."""
+        self.certs.create_authority()
+        self.certs.add_node("n1", ["host.kv.test"])
+        node = self.make_node(
+            tls=True, httpAddr=f"127.0.0.2:{(http := free_port())}", rpcAddr=f"127.0.0.2:{(rpc := free_port())}"
+        )
+        node.start()
+        self.wait_until(lambda: "has caught up" in node.log(), "the node")
+        self.names.publish(http=[http], rpc=[rpc])
+        self.names.records["host.kv.test. A"] = ["127.0.0.2"]
+        settings = {"discover": self.names.source, "ca": self.certs.authority_path}
+        self.call(f"set k v --discover {self.names.source} --ca {self.certs.authority_path}")
+        for kind in (KVClient, NativeClient):
+            client = kind(**settings)
+            self.addCleanup(client.close)
+            self.assertEqual(await client.get("k"), "v")
+
+        async def with_asyncio() -> str | None:
+            async with aio.KVClient(**settings) as client:
+                return await client.get("k")
+
+        self.assertEqual(await deferToThread(asyncio.run, with_asyncio()), "v")
 
     def test_prefix_for_tls(self) -> None:
         """B83: ``https+``, or a given address with TLS, gives URLs with TLS and with names of the domain."""

@@ -18,6 +18,7 @@ from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.process import this_process
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, monotonic_clock, set_tcp_options
+from raftkv.discovery.certificate_names import certificate_name
 
 T = TypeVar("T")
 
@@ -134,7 +135,13 @@ class AsyncioRuntime:
                     if sys.platform == "win32":
                         raise OSError("this system has no UNIX sockets")
                     return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
-                reader, writer = await asyncio.open_connection(origin.host, origin.port, ssl=tls, limit=_READ_BYTES)
+                reader, writer = await asyncio.open_connection(
+                    origin.host,
+                    origin.port,
+                    ssl=tls,
+                    server_hostname=tls and certificate_name(origin.host, origin.port),
+                    limit=_READ_BYTES,
+                )
         except TimeoutError:
             raise OSError(f"no connection within {self._connect_timeout_seconds:g} s") from None
         set_tcp_options(writer.get_extra_info("socket"))

@@ -16,6 +16,7 @@ from raftkv.client.http_connections import Origin, Pipe
 from raftkv.client.reactors import expect_running
 from raftkv.client.runtime import set_tcp_options
 from raftkv.client.tls_pipe import TlsPipe
+from raftkv.discovery.certificate_names import certificate_name
 
 _HELD_BYTES: Final = 256 * 1024  # unread, before a connection is paused
 
@@ -63,7 +64,7 @@ class Dialer:
             return pipe
         try:
             self._tls = self._tls or ssl.create_default_context()
-            encrypted = TlsPipe(pipe, self._tls, origin.host)
+            encrypted = TlsPipe(pipe, self._tls, certificate_name(origin.host, origin.port))
             await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(self._timeout_seconds, self._reactor)
         except Exception:
             pipe.close()

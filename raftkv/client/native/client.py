@@ -50,6 +50,7 @@ from raftkv.client.retry import RetryPolicy, Route, time_limit
 from raftkv.client.runtime import Flag, Runtime, reactor_clock
 from raftkv.client.session import SESSION_WINDOW, ClientSession
 from raftkv.client.validation import Pair, Reading, checked_fence
+from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 
@@ -296,7 +297,8 @@ def _make_pipeline(
         plain = connect(address) if connect else HostnameEndpoint(reactor, host, int(port), connect_timeout_seconds)
         if not context:
             return plain
-        return TLSEndpoint(plain, context, host, timeout_seconds=connect_timeout_seconds, clock=reactor)
+        name = certificate_name(host, int(port)) if port.isdigit() else host
+        return TLSEndpoint(plain, context, name, timeout_seconds=connect_timeout_seconds, clock=reactor)
 
     def make_connector(
         ready: Callable[[RpcClientProtocol], None], unreachable: Callable[[RaftKVError], None]

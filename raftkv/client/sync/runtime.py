@@ -30,6 +30,7 @@ from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
+from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
 
 T = TypeVar("T")
@@ -238,7 +239,7 @@ class BlockingRuntime:
                 if origin.scheme != "https":
                     return pipe
                 self._tls = self._tls or ssl.create_default_context()
-                encrypted = TlsPipe(pipe, self._tls, origin.host)
+                encrypted = TlsPipe(pipe, self._tls, certificate_name(origin.host, origin.port))
                 pipe.deadline = deadline
                 await encrypted.handshake()
                 pipe.deadline = math.inf
