@@ -88,6 +88,16 @@ class Run:
             if self.call("GET", f"/v1/kv/{key}?revision={revision}")["value"] != self.value_of(key):
                 raise RuntimeError(f"{key} has another value at revision {revision}")
 
+    def hold(self, revision: int) -> None:
+        """Keep a revision from being compacted on a slow machine, as a client does that reads it page by page."""
+
+        def read() -> None:
+            while True:
+                http_get(f"{self._url}/v1/kv?prefix=big/&revision={revision}&limit=1&keys_only=true", None, 10)
+                time.sleep(10)
+
+        threading.Thread(target=read, daemon=True).start()
+
     def watch(self, revision: int) -> None:
         """Read the changes after a revision, with their previous values."""
         url = f"{self._url}/v1/watch?prefix=big/&from_revision={revision + 1}"
@@ -133,6 +143,7 @@ def measure(run: Run, by: str) -> None:
         for key in run.keys if by != "prefix" else ():
             run.call(*(("DELETE", f"/v1/kv/{key}") if by == "deletes" else ("PUT", f"/v1/kv/{key}", "small")))
         run.check(revision)
+    run.hold(revision)
     for name in ("kill -9, start from the log", "commit and snapshot", "kill -9, start from the commit"):
         with run.step(name):
             if name.startswith("kill"):

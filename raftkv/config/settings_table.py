@@ -389,8 +389,9 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="history_max_bytes",
         kind=Size(0, 2**40),
         unit="bytes",
-        doc="Approximate size of the history that can be read and watched; older revisions are compacted. Up "
-        "to four times as much is kept while a range is read page by page. 0: unlimited.",
+        doc="Approximate size of the history that can be read and watched; older revisions are compacted. Deleted "
+        "and overwritten values count after five minutes. Up to four times as much is kept while a range is read "
+        "page by page. 0: unlimited.",
     ),
     Setting(
         key="history.maxAge",
