@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, Final, Generic, TypeVar
@@ -203,6 +204,13 @@ class _Call(Generic[T]):
 
     def report(self) -> None:
         if self.failure is not None:
+            # The traceback and this call refer to each other. Until the next full collection, they would keep the
+            # arguments and their copies: tens of megabytes for each snapshot that fails on a full disk.
+            del self.function
+            error = self.failure.value
+            while error is not None:
+                traceback.clear_frames(error.__traceback__)
+                error = error.__context__
             self.done.errback(self.failure)
         else:
             self.done.callback(self.result)  # type: ignore[arg-type]  # set by run()

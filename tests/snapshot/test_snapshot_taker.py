@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
@@ -244,6 +245,30 @@ class TakingTests(SliceTestCase):
         self.turns(20)
         self.failureResultOf(taken, SnapshotFailed)
         self.assertEqual(self.disk.names("snapshots"), [])
+
+    def test_chunks_of_a_failed_snapshot(self) -> None:
+        """Chunks that could not be written are freed at once: a full disk repeats this far more often than the garbage
+        collector looks for cycles."""
+        freed = []
+
+        class Chunk(bytes):
+            def __del__(self) -> None:
+                freed.append(len(self))
+
+        class ObservedView(View):
+            def __iter__(self) -> Iterator[bytes]:
+                return map(Chunk, super().__iter__())
+
+        gc.disable()
+        self.addCleanup(gc.enable)
+        view = ObservedView(self.clock, 20)
+        taken = self.taker.take(view, meta_at(7), 70)
+        self.turns(1)
+        self.disk.fail_next("write", "snapshots", code=errno.ENOSPC)
+        self.turns(20)
+        self.failureResultOf(taken, SnapshotFailed)
+        self.assertGreater(view.made, 2)
+        self.assertEqual(len(freed), view.made)
 
     def test_view_error(self) -> None:
         """An error of the state ends the snapshot with that error and leaves nothing."""
