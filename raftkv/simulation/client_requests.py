@@ -11,9 +11,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from raftkv.errors import Fenced, Outcome, RaftKVError
+from raftkv.errors import Fenced, Outcome, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command
-from raftkv.kvstore.commands import ABSENT, OK, PRECONDITION_FAILED, SEQUENCE_REUSED, SEQUENCE_TOO_OLD
+from raftkv.kvstore.callers import Caller
+from raftkv.kvstore.command_table import leases_of
+from raftkv.kvstore.commands import ABSENT, OK, PRECONDITION_FAILED, REFUSALS, SEQUENCE_REUSED, SEQUENCE_TOO_OLD
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationHistory
@@ -33,6 +35,8 @@ class Sender(Protocol):
         its name, its index and the query (``None`` for a plain key).
     :ivar send_to_port: may send an operation through a port of a process, and returns whether it does; given the
         command of a write, and a function for the response.
+    :ivar caller: of the other writes.
+    :ivar has_foreign_leases: whether a write may name the lease of a user, and be refused.
     """
 
     network: SimulatedNetwork
@@ -43,6 +47,8 @@ class Sender(Protocol):
     served_by_fenced: list[str]
     is_excused: Callable[[str, int, Query | None], bool]
     send_to_port: SendToPort
+    caller: Caller
+    has_foreign_leases: bool
 
     @property
     def patience_seconds(self) -> float:
@@ -204,11 +210,13 @@ class SimulatedWrite(SimulatedRequest):
     def _ask(self, process: ProcessConnections, answer: Callable[[Any], None]) -> None:
         is_sent = self._workload.send_to_port(process, self._operation, self._command, answer)
         if not is_sent and process.key_value is not None:
-            process.key_value.write([self._command], answer)
+            process.key_value.write([self._command], answer, caller=self._workload.caller)
 
     def _handle(self, attempt: int, answer: Any) -> None:
         if self._ended:
             return
+        if answer is not None and not isinstance(answer, RaftKVError) and self._is_refused(answer[0]):
+            answer = Unauthenticated()
         if answer is not None and not isinstance(answer, RaftKVError):
             self._answered(answer[0])
         elif attempt in self._open:
@@ -216,6 +224,10 @@ class SimulatedWrite(SimulatedRequest):
             if answer is None or answer.outcome == "unknown":
                 self._may_be_applied = True
             self._try_again()
+
+    def _is_refused(self, result: tuple[Any, ...]) -> bool:
+        """Return whether the leader has kept the write out of the log, as it may for the lease of a user."""
+        return self._workload.has_foreign_leases and result[0] in REFUSALS and bool(leases_of(self._command))
 
     def _answered(self, result: tuple[Any, ...]) -> None:
         workload, operation = self._workload, self._operation

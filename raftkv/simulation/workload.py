@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from raftkv.interfaces import Command, Consistency
+from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, in_session
 from raftkv.simulation.client_operations import Operations, SharedKnowledge
 from raftkv.simulation.client_requests import SendToPort, SimulatedRead, SimulatedWrite
@@ -82,6 +83,8 @@ class Workload:
         self.served_by_fenced: list[str] = []
         self.is_excused: Callable[[str, int, Query | None], bool] = lambda name, index, query: False
         self.send_to_port: SendToPort = lambda process, operation, command, answer: False
+        self.caller = NODE
+        self.has_foreign_leases = False
         self.is_stopped = False
         self.clients = [Client(self, f"c{number}") for number in range(settings.clients)]
         self._burst_client = Client(self, "hasty")

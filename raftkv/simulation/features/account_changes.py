@@ -233,6 +233,7 @@ class Accounts(Feature):
 
     def prepare(self) -> None:
         self.cluster.starts_empty = False
+        self.simulation.workload.has_foreign_leases = True
         self.simulation.corruption.end()
 
     def start(self) -> None:

@@ -18,12 +18,13 @@ from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 
 from raftkv.client_ports import ClientPorts, PortEnvironment, client_ports
-from raftkv.errors import OutcomeUnknown, Unauthenticated
+from raftkv.errors import OutcomeUnknown
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.http2 import http2_frames as frames
 from raftkv.http2.header_compression import encode_fields
 from raftkv.interfaces import Command
-from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED, REFUSALS
+from raftkv.kvstore.callers import ANONYMOUS
+from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED
 from raftkv.protocols.framing import TERMINATOR, pack
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port import rpc_messages
@@ -58,6 +59,7 @@ class Ports(Feature):
     def prepare(self) -> None:
         self.simulation.corruption.end()  # a response does not say whether its state was corrupted on purpose
         self.simulation.workload.send_to_port = self._send
+        self.simulation.workload.caller = ANONYMOUS  # all clients share their leases
 
     def _send(
         self, process: ProcessConnections, operation: ClientOperation, command: Command, answer: Callable[[Any], None]
@@ -70,8 +72,6 @@ class Ports(Feature):
         request, parse = _EXCHANGES[kind](operation, command)
 
         def responded(outcome: Any) -> None:
-            if operation.kind == "write" and not self.cluster.starts_empty and _is_refusal(outcome):
-                outcome = Unauthenticated()  # the run has accounts, and the client has tried the lease of a user
             is_error = isinstance(outcome, Exception)
             self.counts[f"{'errors' if is_error else 'results'}_through_{kind}"] += 1
             if is_error or not operation.is_read:
@@ -104,10 +104,6 @@ class Ports(Feature):
             )
             self._ports[process].authorizer.startService()
         return self._ports[process]
-
-
-def _is_refusal(outcome: Any) -> bool:
-    return isinstance(outcome, tuple) and outcome[0] in REFUSALS
 
 
 def _ports_for(operation: ClientOperation) -> tuple[str, ...]:
