@@ -110,6 +110,7 @@ def delete_large_values(run: Rehearsal) -> None:
 def renew_during_delete(run: Rehearsal) -> None:
     """A client that renews in time keeps its lease, also if a delete takes longer than its time to live."""
     _load_bulk(run, _VERY_MANY_KEYS)
+    run.pause(5)  # an engine slows all writes until it has committed the load
     with ThreadPoolExecutor(1) as pool:
         sent = time.monotonic()
         lease = run.client.grant_lease(_SHORT_LEASE_SECONDS)

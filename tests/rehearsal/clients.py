@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from raftkv import errors
-from tests.rehearsal.cluster import ELECTION, FULL_DISK
+from tests.rehearsal.cluster import FULL_DISK
 from tests.rehearsal.cluster_setup import HISTORY_SECONDS, LOCK_SECONDS
 from tests.rehearsal.connections import CONNECTIONS, Held
 from tests.rehearsal.journal import counted
@@ -61,7 +61,6 @@ def _judged(run: Rehearsal, what: str) -> Iterator[None]:
         yield
     except errors.RaftKVError as error:
         message = f"{what}: {type(error).__name__}: {error}"
-        members = (ELECTION, *(node.name for node in run.cluster.nodes))
         if run.ending.is_set():
             return
         if isinstance(error, errors.LockNotHeld | errors.LeaseNotFound):
@@ -72,9 +71,7 @@ def _judged(run: Rehearsal, what: str) -> Iterator[None]:
             error, errors.DiskFull | errors.OutcomeUnknown
         ):
             journal.count("expected: calls refused on a full disk")
-        elif (
-            type(error) is errors.OutcomeUnknown and run.cluster.token and journal.was_disturbed(*members, since=began)
-        ):
+        elif isinstance(error, errors.OutcomeUnknown) and str(errors.Unauthenticated()) in str(error):
             journal.count("expected: writes not repeated with a new login")
         elif isinstance(error, errors.RequestTimeout | errors.OutcomeUnknown):
             journal.late("a call had no result", message, time.monotonic() - began)
