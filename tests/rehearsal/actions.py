@@ -26,10 +26,10 @@ from tests.rehearsal.scenario import Rehearsal, action
 
 _TIMEOUT = ("--timeout", 3 * CALL_SECONDS)
 _RELIEF_SECONDS = 0.75 * HISTORY_SECONDS  # the operator's compaction must free the disk, not the next automatic one
-_MANY_KEYS = {"count": 40_000, "value_bytes": 16}  # their delete is a long command, and fills the overlay
+_MANY_KEYS = {"count": 40_000, "value_bytes": 16}  # their delete is a long command, and starts a commit
 _VERY_MANY_KEYS = {"count": 120_000, "value_bytes": 1}  # their delete outlasts the short lease
 _SHORT_LEASE_SECONDS = 1
-_LARGE_VALUES = {"count": 160, "value_bytes": 250_000}  # several times the overlay and the history
+_LARGE_VALUES = {"count": 160, "value_bytes": 250_000}  # more than twice the overlay and the history
 
 # -- data ------------------------------------------------------------------------------------------------------------
 

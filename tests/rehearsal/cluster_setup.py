@@ -84,7 +84,7 @@ class Setup:
             "raft.snapshotThreshold": "1MiB",
             "raft.maxSnapshots": 2,
             "raft.engineCacheBytes": "2MiB",
-            "raft.engineOverlayBytes": "8MiB",
+            "raft.engineOverlayBytes": "16MiB",  # an import has 4 MiB in flight, which must not outrun a commit
             "raft.logCacheBytes": "2MiB",
             "raft.logSegmentBytes": "2MiB",
             "raft.diskReserve": "8MiB",
