@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError
 
+from raftkv.errors import RequestTimeout
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, OK
@@ -177,6 +178,18 @@ class LeaseTests(TrioTestCase):
         self.delete()
         self.cluster.transfer_leadership(self.follower)
         self.assert_kept(lease, in_time=False)
+
+    def test_node_that_stops_applying(self) -> None:
+        """The repeats end with the response, so a node that applies nothing does not keep a dead client's lease."""
+        lease = self.result(commands.put(b"k", b"", ttl_ms=TTL_MS))[2]
+        self.replica(self.leader).state_machine.throttle = lambda: 0.1
+        self.result(commands.put(b"last", b""))
+        answers = self.write(self.leader, commands.keepalive(lease))
+        self.run_for(0.5)
+        self.cluster.transfer_leadership(self.follower)
+        self.run_for(15)
+        self.assertIsInstance(answers[0], RequestTimeout)
+        self.assertIsNone(self.replica(self.follower).state().lease(lease))
 
     def test_beside_another_command(self) -> None:
         """So is a keepalive that is sent together with another command."""

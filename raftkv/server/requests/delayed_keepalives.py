@@ -115,7 +115,8 @@ class DelayedKeepalives:
 
     def _repeat(self, store: Store, now: float) -> None:
         for (caller, command), delayed in [*self._delayed.items()]:
-            is_answered = delayed.index <= store.applied_index
+            # Also with an error, if this node has stopped applying: the lease of a dead client must still end.
+            is_answered = delayed.index <= store.applied_index or not self._writes_at(delayed.index)
             if is_answered:
                 del self._delayed[caller, command]
             lease = store.lease(innermost(command)[2])
