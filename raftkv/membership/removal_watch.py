@@ -115,10 +115,16 @@ class RemovalWatch:
             return
         if index <= max(self._first_index, self._node.committed_configuration()[1]):
             return  # not newer than what this node knows
-        if any(OTHER_HISTORY in text for text in self._problems().values()):
-            return  # it may be a configuration of the other history, and this node may have the only copy of its own
+        if self._may_be_other_history(configuration):
+            return  # this node may have the only copy of its own
         if not self._names_us(configuration):
             self._is_out(index)
+
+    def _may_be_other_history(self, configuration: Configuration) -> bool:
+        """Return whether members refuse this node for its history, and no data directory proves a common one."""
+        known = {member.incarnation for member in self._node.configuration.members.values() if member.incarnation}
+        is_refused = any(OTHER_HISTORY in text for text in self._problems().values())
+        return is_refused and known.isdisjoint(member.incarnation for member in configuration.members.values())
 
     def _names_us(self, configuration: Configuration) -> bool:
         """Return whether a configuration contains this node, and not one with another data directory in its place."""

@@ -7,6 +7,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.errors import OTHER_HISTORY
 from raftkv.membership import MemberDirectory, RemovalWatch
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.ready import Role
@@ -47,6 +48,7 @@ class RemovalWatchTests(SynchronousTestCase):
         self.node = FollowerOnPaper()
         self.asked: list[Deferred[Any]] = []
         self.stored: list[int] = []
+        self.problems: dict[str, str] = {}
         self.watch = RemovalWatch(
             identity=identity("a"),
             node=self.node,  # type: ignore[arg-type]
@@ -57,6 +59,7 @@ class RemovalWatchTests(SynchronousTestCase):
             removed=lambda: None,
             fatal=self.fail,
             election_ticks=ELECTION_TICKS,
+            problems=lambda: self.problems,
         )
 
     def store(self, index: int) -> Deferred[None]:
@@ -94,6 +97,18 @@ class RemovalWatchTests(SynchronousTestCase):
         another = {**now.members, "a": Member(id="a", incarnation="another")}
         self.answer(Configuration(members=another, voters=now.voters), 9)
         self.assertTrue(self.watch.is_removed)
+
+    def test_other_history(self) -> None:
+        """The members of another history do not remove the node."""
+        self.problems = {"b": f"a and b {OTHER_HISTORY}"}
+        others = {name: Member(id=name, incarnation=f"new {name}") for name in "abc"}
+        self.answer(Configuration(members=others, voters=frozenset(others)), 9)
+        self.assertFalse(self.watch.is_removed)
+
+    def test_last_founder_was_replaced(self) -> None:
+        """The others take it for another history, since they know no founder. But it knows their data directories."""
+        self.problems = {"b": f"a and b {OTHER_HISTORY}"}
+        self.test_another_incarnation()
 
     def test_uncommitted(self) -> None:
         """An uncommitted configuration does not count as a removal (B21); after its commit it does."""
