@@ -52,6 +52,12 @@ components: ## Install programs that some tests need (as root)
 		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul || echo "tests with Consul are skipped"
 
 acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
+	@command -v npm >/dev/null && command -v ip >/dev/null && test -d /usr/lib/postgresql || \
+		DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends npm iproute2 postgresql >/dev/null
+	@for python in python3.11 python3.12 python3.13; do \
+		$$python -V >/dev/null 2>&1 || test -x .components/$$python/bin/python || \
+		micromamba create -qy -p "$(CURDIR)/.components/$$python" -c conda-forge "python=$${python#python}"; \
+	done
 	@$(BIN)/python tests/run.py -j $(JOBS) --acceptance
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")

@@ -74,7 +74,7 @@ def main(tier: str, times_path: str, *options: str) -> None:
     """Run trial, which ends the process."""
     loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
     _TimingReporter.path = times_path
-    disttrial.DistReporter = _TimingReporter
+    disttrial.DistTrialRunner._distReporterFactory = _TimingReporter
     # A module that cannot be imported has its name as id, and so fails again in trial.
     sys.argv = ["trial", *options, *select(tier, (test.id() for test in _tests_in(loaded)), long_names())]
     trial.run()

@@ -56,9 +56,9 @@ def snapshot() -> None:
 )
 @cluster_options
 def save(file: str, consistency: str, **options: Any) -> None:
-    """Save a backup of the cluster's current state to FILE; - is standard output.
+    """Save a backup of the cluster's current state to FILE.
 
-    An existing FILE is replaced only after the backup is complete, verified and synced.
+    An existing FILE is replaced only after the backup is complete, verified and synced. - is standard output.
     """
     try:
         calls = take_calls(options)

@@ -1,4 +1,7 @@
-"""The clients under the other supported Pythons: those on ``PATH`` and in ``RAFTKV_PYTHONS``, with colons between."""
+"""The clients under the other supported Pythons.
+
+They are found in ``RAFTKV_PYTHONS``, with colons between, on ``PATH``, and where ``make acceptance`` installs them.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,9 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any, ClassVar
-from unittest import SkipTest
+from unittest import SkipTest, TestSuite
+
+from twisted.trial.runner import TestLoader
 
 from tests.functional.processes import ROOT, environment
 from tests.functional.test_client_programs import ClientProgramTests
@@ -19,7 +24,8 @@ VERSIONS = ("3.11", "3.12", "3.13")
 def pythons() -> dict[str, str]:
     """Return the interpreters to test with, by version."""
     named = os.environ.get("RAFTKV_PYTHONS", "").split(os.pathsep)
-    found = [shutil.which(name) for name in (*named, *(f"python{version}" for version in VERSIONS)) if name]
+    named += [f"python{version}" for version in VERSIONS] + [*map(str, ROOT.glob(".components/python*/bin/python"))]
+    found = [shutil.which(name) for name in reversed(named) if name]
     return {version: path for path in found if path and (version := version_of(path)) in VERSIONS}
 
 
@@ -38,6 +44,8 @@ class PythonTestCase(ClientProgramTests):
     timeout = 900
 
     def setUp(self) -> None:
+        if not self.interpreter:
+            raise SkipTest(f"Python {self.version} is not installed")
         # One for all tests of a run, beside their folders.
         home = Path(f"python{self.version}").resolve()
         self.python = str(home / "bin" / "python")
@@ -65,20 +73,26 @@ class PythonTestCase(ClientProgramTests):
         )
         self.assertEqual(done.returncode, 0, done.stdout[-10_000:] + done.stderr[-10_000:])
 
-    def test_fork_without_hooks(self) -> None:
-        """The test of the same name, up to Python 3.12."""
-        if self.version > "3.12":
-            raise SkipTest("Python 3.13 itself may crash if a child that was forked without its hooks starts a thread")
-        super().test_fork_without_hooks()
-
     def test_unit_tests(self) -> None:
         """The unit tests of the clients pass."""
         self.call(self.python, "-m", "twisted.trial", f"--temp-directory={self.folder / 'trial'}", "tests.client")
 
 
-for _version, _path in pythons().items():
+def test_suite() -> TestSuite:
+    """Return the tests of all versions; trial calls this."""
+    suite = TestSuite()
+    for case in _CASES:
+        for name in TestLoader().getTestCaseNames(case):
+            # Python 3.13 itself may crash if a child that was forked without its hooks starts a thread.
+            if name != "_fork_without_hooks" or case.version <= "3.12":
+                suite.addTest(case(f"test{name}"))
+    return suite
+
+
+_CASES = []
+for _version, _path in (dict.fromkeys(VERSIONS, "") | pythons()).items():
     if _version != f"{sys.version_info.major}.{sys.version_info.minor}":  # with which all tests run
         _name = f"Python{_version.replace('.', '')}Tests"
         _scope: dict[str, Any] = {"version": _version, "interpreter": _path, "__module__": __name__}
         globals()[_name] = type(_name, (PythonTestCase,), _scope)
-del ClientProgramTests, PythonTestCase
+        _CASES.append(globals()[_name])

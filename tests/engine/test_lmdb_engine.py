@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import tracemalloc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -19,7 +19,6 @@ import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine import lmdb_buckets, lmdb_engine, table_folders
-from raftkv.engine.lmdb_buckets import Change
 from raftkv.engine.lmdb_engine import LmdbEngine, lmdb_error
 from raftkv.errors import CorruptData, NoRoom, StorageError
 
@@ -134,11 +133,17 @@ class LmdbTableTests(SynchronousTestCase):
     def test_killed_writer(self) -> None:
         """B111: the steps of a killed writer appear neither in the previous table nor in the next one."""
 
-        def changes() -> Iterator[Change]:
-            yield from ((key, b"lost") for key in self.values)
-            os.kill(os.getpid(), signal.SIGSTOP)
+        def write() -> None:
+            change = lmdb_buckets.BucketWriter.change
 
-        child = multiprocessing.get_context("fork").Process(target=self.engine.write, args=("b", "a", changes()))
+            def stop_in_second_step(*arguments) -> bool:
+                lmdb_buckets.BucketWriter.change = lambda *_: os.kill(os.getpid(), signal.SIGSTOP)
+                return change(*arguments)
+
+            lmdb_buckets.BucketWriter.change = stop_in_second_step
+            self.engine.write("b", "a", [(key, b"lost") for key in self.values])
+
+        child = multiprocessing.get_context("fork").Process(target=write)
         child.start()
         self.addCleanup(child.kill)
         os.waitpid(child.pid or 0, os.WUNTRACED)
