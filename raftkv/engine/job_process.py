@@ -23,6 +23,7 @@ from typing import Any, Final, TypeVar
 import msgpack
 
 from raftkv.engine.commit_files import (
+    BLOCKS,
     EngineCommit,
     check_table,
     export_snapshot,
@@ -32,6 +33,8 @@ from raftkv.engine.commit_files import (
 )
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import CorruptData, InvariantViolation, NoRoom, SnapshotFailed, StorageError
+from raftkv.kvstore.commands import MAX_BIN_BYTES
+from raftkv.kvstore.commit_chunks import chunk_kind
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_file import SnapshotInfo
@@ -49,14 +52,23 @@ def write_probes(names: list[str], engine: StorageEngine) -> None:
         engine.open(name).get(name.encode())
 
 
-# Only append: after an upgrade in place, the running node starts children of the new program.
+def _write_commit_for_ad3ab6f(*arguments: Any) -> tuple[SnapshotInfo, list[bytes]]:
+    """Like :func:`write_commit`, for a node that sends its history with all values, and expects only blocks."""
+    arguments[-1].large_value_bytes = MAX_BIN_BYTES
+    info, chunks = write_commit(*arguments)
+    return info, [chunk for chunk in chunks if chunk_kind(chunk) == BLOCKS]
+
+
+# If the package is replaced, the running node starts children of another release. So only append, and give a job a new
+# place if its input or result changes: a child that lacks it stops the node before anything is written.
 _JOBS: Final[tuple[Callable[..., Any], ...]] = (
-    write_commit,
+    _write_commit_for_ad3ab6f,
     ingest_snapshot,
     export_snapshot,
     check_table,
     write_probes,
     write_defragmented_commit,
+    write_commit,
 )
 _VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
 
