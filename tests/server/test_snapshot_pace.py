@@ -54,6 +54,20 @@ class OverdueTests(PaceTestCase):
         """The same with commits."""
         self.check_log("lmdb")
 
+    def test_slow_commit(self):
+        """The longer the last commit took, the earlier the next one starts, since a start replays that time too."""
+        self.begin(snapshot_interval_seconds=600, snapshot_threshold_bytes=10**6)
+        replica = self.replica()
+        self.write(1)
+        replica.snapshotter.take()
+        replica.state_machine.apply_seconds += 2
+        for more_seconds, taken in ((0, 1), (2, 1), (0.5, 2)):
+            self.advance(0.5)
+            self.write(1)
+            replica.state_machine.apply_seconds += more_seconds
+            self.advance(0.5)
+            self.assertEqual(replica.snapshotter.taken, taken)
+
 
 class FullOverlayTests(PaceTestCase):
     def test_delete_can_be_undone(self):

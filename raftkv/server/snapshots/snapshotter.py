@@ -108,6 +108,7 @@ class Snapshotter(Service):
         self.has_given_up = False
         self._state_bytes = 0  # of the newest snapshot, before compression
         self._covered_apply_seconds = 0.0  # time that it took to apply the entries in the newest snapshot
+        self._meanwhile_seconds = 0.0  # and those that arrived while it was written
         self._covered_forgotten_bytes = 0  # of the store, when that snapshot was captured
         self._lacked_room = False  # for the last snapshot
         self._is_lean = False  # only one snapshot and the log after it are left
@@ -249,7 +250,8 @@ class Snapshotter(Service):
         return snapshot_is_overdue(
             log_bytes=storage.log_bytes() - storage.log_bytes_behind(state_machine.store.applied_index),
             threshold_bytes=self._settings.threshold_bytes,
-            replay_seconds=state_machine.apply_seconds - self._covered_apply_seconds,
+            # A start also replays what arrives until the next snapshot is complete.
+            replay_seconds=state_machine.apply_seconds - self._covered_apply_seconds + self._meanwhile_seconds,
             state_bytes=self._state_bytes,
             turn=self._schedule.turn(),
         )
@@ -434,6 +436,7 @@ class Snapshotter(Service):
     def _took(self, info: SnapshotInfo, apply_seconds: float, forgotten_bytes: int) -> SnapshotInfo:
         self.taken += 1
         self._covered_forgotten_bytes = forgotten_bytes
+        self._meanwhile_seconds = self._state_machine().apply_seconds - apply_seconds
         self._covered_apply_seconds, self._state_bytes = apply_seconds, info.raw_bytes
         index = info.meta.index
         self._log.info(
