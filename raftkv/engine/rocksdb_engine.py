@@ -165,8 +165,7 @@ class RocksEngine(TableFolders):
                 if wasteful and free_bytes < 2 * _MAX_COMPACTION_BYTES:
                     compact = partial(_compact_in_little_space, ranges, free_bytes)
                 # Without space for the compactions, the table is complete as it is. Its deletes may be the way out.
-                with contextlib.suppress(NoRoom):
-                    self._compact(name, compact)
+                self._compact(name, compact, is_optional=True)
             inventory = self._inventory(name)
             for file in inventory:
                 with contextlib.closing(self.disk.open(f"{folder}/{file}")) as opened:
@@ -195,16 +194,25 @@ class RocksEngine(TableFolders):
         except Exception as error:
             raise engine_error("write", self._path(name), error) from None
 
-    def _compact(self, name: str, compact: Callable[[Any], None]) -> None:
-        """Compact a copy of an incomplete table, and replace its files if that succeeds."""
+    def _compact(self, name: str, compact: Callable[[Any], None], *, is_optional: bool = False) -> None:
+        """Compact a copy of an incomplete table, and replace its files if that succeeds.
+
+        :param is_optional: leave the table as it is if the copy lacks space.
+        """
         copy = f"{name}/{_COMPACTED}"
         with storage_errors("write", self._path(name)):
+            replaced = self.disk.names(f"{ENGINE_FOLDER}/{name}")
             try:
-                replaced = self.disk.names(f"{ENGINE_FOLDER}/{name}")
-                self._share_files(copy, name, self._inventory(name))
-                with self._writable(copy) as database:
-                    compact(database)
-                    database.write(rocksdict.WriteBatch(raw_mode=True))  # raises the error of a compaction
+                try:
+                    with storage_errors("write", self._path(copy)):
+                        self._share_files(copy, name, self._inventory(name))
+                    with self._writable(copy) as database:
+                        compact(database)
+                        database.write(rocksdict.WriteBatch(raw_mode=True))  # raises the error of a compaction
+                except NoRoom:
+                    if is_optional:
+                        return
+                    raise
                 for file in replaced:
                     os.remove(f"{self._path(name)}/{file}")
                 for file in os.listdir(self._path(copy)):

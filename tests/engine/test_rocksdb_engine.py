@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 from functools import partial
 from pathlib import Path
@@ -107,6 +109,20 @@ class TableTests(SynchronousTestCase):
 
         self.patch(rocksdict, "Rdict", fail)
         self.assertRaises(NoRoom, self.engine.open, "a")
+
+    def test_full_disk_after_compaction(self) -> None:
+        """A table fails if its compacted files cannot replace the others, although the compaction is optional."""
+        rename = os.rename
+
+        def fail_for_compacted(source: str, destination: str) -> None:
+            if source.endswith(".sst"):
+                raise OSError(errno.ENOSPC, "No space left on device")
+            rename(source, destination)
+
+        items = [(b"%05d" % number, b"value") for number in range(6000)]
+        self.engine.write("b", "", items)
+        self.patch(os, "rename", fail_for_compacted)
+        self.assertRaises(NoRoom, self.engine.write, "c", "b", [(key, None) for key, _ in items[1:]])
 
     def test_error_texts(self) -> None:
         """The text of an error decides whether the node retries, stops or replaces its state."""
