@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -9,6 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.rehearsal.cluster_setup import Setup
 from tests.rehearsal.journal import Journal
 from tests.rehearsal.ledger import Batch, Ledger, Stored
+from tests.rehearsal.one_seed import drawn_actions, first_actions
+from tests.rehearsal.scenario import ACTIONS
 
 
 class LedgerTests(SynchronousTestCase):
@@ -57,6 +60,11 @@ class JournalTests(SynchronousTestCase):
 
 class SetupTests(SynchronousTestCase):
     """What seeds draw."""
+
+    def test_all_actions(self) -> None:
+        """The seeds 1 to 10 begin with different actions, and together with all of them."""
+        names = [name for seed in range(1, 11) for name in islice(drawn_actions(seed), len(first_actions(seed)))]
+        self.assertEqual(sorted(names), sorted(ACTIONS))
 
     def test_ten_seeds(self) -> None:
         """Any ten consecutive seeds have clusters with and without each feature."""

@@ -29,12 +29,28 @@ _CORE_SHARE = 0.35
 _FEATURES = {name: counted(f"cluster with {name}") for name in Setup.draw(0).features()}
 
 
-def drawn_actions(setup: Setup, random: Random) -> Iterator[str]:
-    """Yield actions forever. None is repeated before all have run, and those of few clusters tend to be early."""
-    names = [name for name, (_, needs) in ACTIONS.items() if needs(setup)]
-    share = {name: sum(bool(ACTIONS[name][1](Setup.draw(seed))) for seed in range(1, 11)) for name in names}
+def _allowed_actions(seed: int) -> list[str]:
+    return [name for name, (_, needs) in ACTIONS.items() if needs(Setup.draw(seed))]
+
+
+def first_actions(seed: int) -> list[str]:
+    """Return the actions that a seed runs however slow the machine is. The seeds 1 to 10, 11 to 20 and so on share
+    all actions among them."""
+    first = seed - (seed - 1) % 10
+    random, allowed = Random(f"shares {first}"), {each: _allowed_actions(each) for each in range(first, first + 10)}
+    able = {name: [each for each in allowed if name in allowed[each]] for name in ACTIONS}
+    shares: dict[int, list[str]] = {each: [] for each in allowed}
+    for name in sorted(ACTIONS, key=lambda name: (len(able[name]), random.random())):
+        shares[min(able[name], key=lambda each: (len(shares[each]), random.random()))].append(name)
+    return shares[seed]
+
+
+def drawn_actions(seed: int) -> Iterator[str]:
+    """Yield actions forever. None is repeated before all have run."""
+    random, names, first = Random(f"actions {seed}"), _allowed_actions(seed), first_actions(seed)
+    yield from sorted(names, key=lambda name: (name not in first, random.random()))
     while True:
-        yield from sorted(names, key=lambda name: random.random() * share[name])
+        yield from random.sample(names, len(names))
 
 
 def _perform(run: Rehearsal, name: str, step: Step) -> bool:
@@ -73,9 +89,10 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
             run.spawn(function)
         actions.load(run, run.base)
         checks.note_levels(run)
-        for name in chosen or drawn_actions(cluster.setup, Random(f"actions {seed}")):
+        least = len(chosen or first_actions(seed))
+        for done, name in enumerate(chosen or drawn_actions(seed)):
             is_costly = not chosen and processor_seconds() > _CORE_SHARE * (time.monotonic() - began)
-            if not run.pause(_PAUSE_SECONDS[is_costly]) or (time.monotonic() > began + seconds and not chosen):
+            if not run.pause(_PAUSE_SECONDS[is_costly]) or (time.monotonic() > began + seconds and done >= least):
                 break
             journal.count(f"action: {name}", _perform(run, name, ACTIONS[name][0]))
         if not run.ending.is_set():
