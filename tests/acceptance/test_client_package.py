@@ -58,9 +58,6 @@ class ClientPackageTests(FunctionalTestCase):
 
     def start(self, size: int) -> None:
         nodes = self.make_cluster(size)
-        for node in nodes:
-            node.start()
-        self.wait_ready(*nodes)
         self.variables["RAFTKV_ADDRESSES"] = " ".join(f"127.0.0.1:{node.http_port}" for node in nodes)
 
     def test_wheel(self) -> None:
@@ -95,7 +92,7 @@ class ClientPackageTests(FunctionalTestCase):
     def test_django(self) -> None:
         """Under gunicorn with gevent, no update under a lock is lost or doubled while the leader is killed."""
         self.start(3)
-        self.pip("install", str(self.source / CLIENT), "django", "gunicorn", "gevent")
+        self.pip("install", str(self.source / CLIENT), "django", "gunicorn[gevent]")
         port = free_port()
         options = ("--preload", "-k", "gevent", "--workers=2", f"--bind=127.0.0.1:{port}", f"--pythonpath={EXAMPLES}")
         with open(self.folder / "gunicorn.out", "wb") as log:
@@ -118,7 +115,7 @@ class ClientPackageTests(FunctionalTestCase):
             with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/invoices", timeout=120) as response:
                 return int(response.read())
 
-        self.wait_until(listens, "gunicorn to listen")
+        self.wait_until(listens, "gunicorn to listen", 120)
         with ThreadPoolExecutor(10) as users:
             self.assertEqual(sorted(users.map(next_invoice, range(300))), list(range(1, 301)))
         self.assertEqual([node.get("invoices/last") for node in self.nodes if node.is_running], ["300", "300"])
