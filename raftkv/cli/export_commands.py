@@ -17,6 +17,9 @@ from raftkv.cli.printing import counted, progress_bar, replacing_file
 from raftkv.client import Fence
 from raftkv.errors import BadRequest, RaftKVError
 
+_MIN_ATTEMPT_SECONDS = 4.0  # the default of the clients
+_ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults
+
 
 @click.command()
 @click.argument("prefix", default="", callback=check_text, shell_complete=complete_key)
@@ -77,7 +80,12 @@ def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, lock: Fence
             raise Failure(f"{error}. No key was changed", error.code) from None
         for warning in dump.warnings:
             calls.note(f"Warning: {warning}.")
-        with calls.client() as client, progress_bar("importing", in_bytes=True) as progress:
+        # Each repeated part is another large log entry, which makes a slow cluster slower, until no part is in time.
+        attempt_seconds = max(_MIN_ATTEMPT_SECONDS, _ATTEMPT_SHARE * calls.timeout_seconds)
+        with (
+            calls.client(attempt_timeout=attempt_seconds) as client,
+            progress_bar("importing", in_bytes=True) as progress,
+        ):
             try:
                 count = client.import_lines(dump.lines(progress), lock=lock)
             except RaftKVError as error:

@@ -39,13 +39,20 @@ class ImportTests(SynchronousTestCase):
         self.client = MemoryStore().client()
         self.addCleanup(self.client.close)
         self.client.set("app/db", "old")
-        self.patch(ClusterCalls, "client", lambda calls: nullcontext(self.client))
+        self.settings = {}
+        self.patch(ClusterCalls, "client", lambda calls, **more: self.settings.update(more) or nullcontext(self.client))
 
     def run_import(self, text, *options):
         return CliRunner().invoke(main, ["import", *options], input=text)
 
     def content(self):
         return {record["key"]: record["value"] for record in map(json.loads, self.client.export_lines())}
+
+    def test_slow_cluster(self):
+        """A longer --timeout also gives each attempt more time, so that a slow cluster does not get each part again."""
+        for options, seconds in (((), 4), (("--timeout", "5"), 4), (("--timeout", "100"), 40)):
+            self.assertEqual(self.run_import(lines({"key": "a", "value": "1"}), *options).exit_code, 0)
+            self.assertEqual(self.settings, {"attempt_timeout": seconds})
 
     def test_refused(self):
         """An incomplete dump, or one of a similar format, is refused by name, and no key is changed."""
