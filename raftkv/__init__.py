@@ -20,5 +20,6 @@ def _check_distributions(folder: str) -> None:
 
 
 _DISTRIBUTIONS = ("raftkv-", "raftkv_client-")
-if os.access(_folder := os.path.dirname(os.path.dirname(__file__)), os.R_OK):  # not in a ZIP file
+_folder = os.path.dirname(os.path.dirname(__file__))
+if os.path.isdir(_folder) and os.access(_folder, os.R_OK):  # it may be a ZIP file
     _check_distributions(_folder)

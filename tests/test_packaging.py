@@ -5,6 +5,9 @@ from __future__ import annotations
 import runpy
 import shutil
 import subprocess
+import sys
+import zipfile
+from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -23,6 +26,15 @@ class PackagingTests(SynchronousTestCase):
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
         (installation,) = (line for line in done.stdout.splitlines() if " pip install " in line)
         self.assertTrue(installation.endswith(" --editable ."), installation)
+
+    def test_import_from_an_archive(self) -> None:
+        """The package can be imported from a ZIP file, as that of ``zipapp``."""
+        archive = Path(self.mktemp()).absolute()
+        with zipfile.ZipFile(archive, "w") as packed:
+            packed.write(ROOT / "raftkv/__init__.py", "raftkv/__init__.py")
+        program = f"import sys; sys.path.insert(0, {str(archive)!r}); import raftkv; print(raftkv.__file__)"
+        done = subprocess.run([sys.executable, "-IS", "-c", program], capture_output=True, text=True, check=False)
+        self.assertEqual((done.stderr, done.stdout), ("", f"{archive}/raftkv/__init__.py\n"))
 
     def test_links_of_the_description(self) -> None:
         """On a package index, links and images lead to the repository; without its address, only text is left."""
