@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _thread
+import contextlib
 import copy
 import os
 import pickle
@@ -13,6 +14,8 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, NativeClient, aio, sync
+from raftkv.client.programs import cache_program
+from raftkv.client.runtime import Flag
 from raftkv.errors import BadRequest, Conflict, LockNotHeld, RaftKVError
 from tests.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.client.flavour_drivers import AsyncioDriver, BlockingDriver, FlavouredTestCase
@@ -162,6 +165,28 @@ class BlockingForkTests(ForkTests):
         self.assertEqual(flags["a"], "later")
         self.leave(flags)
         self.in_child(lambda: str(self.assertRaises(Conflict, len, flags))).result()
+
+    def test_cache_read_while_it_starts(self) -> None:
+        """While one thread of a child starts the cache, another one does not get the parent's old content."""
+        self.client.set("flags/a", "parent")
+        flags = self.enter(self.client.cache("flags/"))
+
+        def start() -> Any:
+            seen = []
+
+            def read_in_between() -> Flag:
+                with contextlib.suppress(Conflict):
+                    seen.append(flags["a"])
+                return Flag()
+
+            self.client.set("flags/a", "child")
+            flags._program.run_blocking = None  # a read fails where it would wait
+            self.patch(cache_program, "Flag", read_in_between)
+            flags.start()
+            return seen
+
+        self.assertNotIn("parent", self.in_child(start).result())
+        self.leave(flags)
 
     def test_cache_that_cannot_be_filled(self) -> None:
         """If the first read in a child fails, the next one tries again."""

@@ -164,8 +164,7 @@ class CacheProgram:
         return lambda: self._callbacks.pop(handle, None) and None
 
     def _current(self) -> _Copy:
-        copy = self._copy
-        if copy is not None and self._process is this_process():
+        if self._process is this_process() and (copy := self._copy) is not None:  # in this order, see start()
             return copy
         if self.run_blocking is None or not self._is_inherited:
             raise Conflict("the cache is not filled in this process; use 'with', or start() first")
@@ -188,8 +187,8 @@ class CacheProgram:
         """Read the range, and keep it current from then on."""
         if not self._stop.is_set and self._process is this_process():
             raise Conflict("the cache was started already; close it first, or make another one")
-        self._process = this_process()
         self._stop, self._over, self._copy = Flag(), Flag(), None
+        self._process = this_process()  # only now, or another thread could read the parent's copy
         try:
             for attempt in range(1, _FILLS + 1):
                 try:
