@@ -654,7 +654,7 @@ class KeyCalls:
         :param timeout: seconds for each request; ``None``: the client's.
         """
         return ItemIteration(
-            lambda token: self._encoder.leases(positive("limit", page_size), token).send(self._sender, timeout),
+            lambda token: self._encoder.leases(_page_limit(page_size), token).send(self._sender, timeout),
             lambda page: page.leases,
         )
 
@@ -845,9 +845,7 @@ class Calls(KeyCalls):
         :param timeout: seconds for each request; ``None``: the client's.
         """
         return ItemIteration(
-            lambda token: self._engine.call(
-                operations.locks(positive("limit", page_size), token), timeout_seconds=timeout
-            ),
+            lambda token: self._engine.call(operations.locks(_page_limit(page_size), token), timeout_seconds=timeout),
             lambda page: page.locks,
         )
 
@@ -914,3 +912,7 @@ class Calls(KeyCalls):
         Waits up to two seconds to give back locks and leases that are being granted at this moment.
         """
         await self._engine.close()
+
+
+def _page_limit(page_size: int | None) -> int:
+    return 500 if page_size is None else positive("limit", page_size)
