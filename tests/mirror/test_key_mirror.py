@@ -32,12 +32,15 @@ class SimulatedEndpoint:
         self.cluster.start_all()
         self.sleep = sleep
         self.random = Random(seed)
+        self.apis = {}
 
     def leader(self):
         self.cluster.clock.run_while(lambda: self.cluster.leader() is None, limit_seconds=30)
         name = self.cluster.leader()
         life, limits = self.cluster.nodes[name].life, self.cluster.config(name).limits
-        return life, ports_of(life.replica, life.clock, random=self.random, limits=limits).api.etcd
+        if life.replica not in self.apis:
+            self.apis[life.replica] = ports_of(life.replica, life.clock, random=self.random, limits=limits).api.etcd
+        return life, self.apis[life.replica]
 
     def call(self, name, **request):
         if name == "LeaseKeepAlive":
