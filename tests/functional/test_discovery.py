@@ -51,7 +51,7 @@ class ClientTests(DiscoveryTestCase):
             self.assertEqual(error.outcome, "not_applied")
             self.assertIn(f"no addresses from {self.names.source}", str(error))
         with pickle.loads(pickle.dumps(sync.KVClient(discover=self.names.source, timeout=0.2))) as blocking:
-            self.assertRaisesRegex(RequestTimeout, "no addresses", blocking.watch("k").ready)
+            self.assertRaisesRegex(RequestTimeout, "no addresses", blocking.watch("k", max_outage=1).ready)
 
     async def test_no_plain_text(self) -> None:
         """B83: with TLS, nodes, clients and the command send only a TLS handshake to a discovered address."""
