@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from raftkv.errors import ConfigurationError, RaftKVError
 from raftkv.interfaces import Consistency, IBackup, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import pack_batch, put, unpack_batch
+from raftkv.kvstore.commands import pack_batch, put, unpack_payload
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, read_snapshot, rebuild_state
 from raftkv.offline.backup_restore import restore
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
@@ -305,10 +305,11 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         last = self.entries[found.applied_index]
         if last.kind is not EntryKind.COMMANDS or not rebuilt.replayed:
             return self._state_at(last.index)
-        cluster_ms, commands = unpack_batch(last.payload)
+        cluster_ms, wall_ms, commands, runs = unpack_payload(last.payload)
+        authors = [(author, 1) for author, count in runs for _ in range(count)]
         for count in range(len(commands) + 1):
             store = self._state_at(last.index - 1)
-            store.apply(last.index, pack_batch(cluster_ms, 0, commands[:count]))
+            store.apply(last.index, pack_batch(cluster_ms, wall_ms, commands[:count], authors[:count]))
             if store.revision >= found.revision:
                 return store
         raise Violation("archive", f"entry {last.index} does not reach revision {found.revision}")
