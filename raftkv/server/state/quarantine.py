@@ -348,6 +348,7 @@ class Quarantine:
                     "{node_id}: the state that was fetched differs from the majority's too, at index {index}",
                     node_id=self._identity.node_id,
                     index=index,
+                    alarm="fenced",
                 )
             self._fenced_index = max(self._fenced_index, index)
             return
