@@ -87,6 +87,7 @@ class AddressChanges(WeightedFaultSchedule):
         )
         self._hosts = {name: name for name in cluster.names}
         self._files = {name: dict(self._hosts) for name in cluster.names}
+        self._join_names: list[str] = []  # members that the operator has added to raft.join
         self._moved = 0
         self._have_founded = False
         cluster.adapt = self._adapt
@@ -101,8 +102,10 @@ class AddressChanges(WeightedFaultSchedule):
         cluster = self._cluster
         voters = sorted(cluster.committed_configuration().voters)
         names = cluster.names if cluster.settings.spares else voters[:1]
+        if set(voters).isdisjoint(cluster.founders):  # whose addresses are the only ones in the files
+            self._join_names = voters
         for name in names:
-            if self._files[name] != self._hosts:
+            if self._files[name] != self._hosts or name in self._join_names:
                 cluster.crash(name, power_loss=False)
                 self._files[name] = dict(self._hosts)
                 cluster.start(name)
@@ -115,13 +118,14 @@ class AddressChanges(WeightedFaultSchedule):
             name, _, port = address.rpartition(":")
             return f"{hosts[name]}:{port}"
 
+        added = [f"{name}:8081" for name in self._join_names if config.join and name != config.node_id]
         return replace(
             config,
             raft_advertised_addr=moved(config.raft_advertised_addr),
             rpc_advertised_addr=moved(config.rpc_advertised_addr),
             http_advertised_addr=moved(config.http_advertised_addr),
             peers={name: moved(address) for name, address in config.peers.items()},
-            join=tuple(map(moved, config.join)),
+            join=tuple(map(moved, (*config.join, *added))),
         )
 
     # -- kinds ---------------------------------------------------------------------------------------------------------
