@@ -58,7 +58,7 @@ acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, othe
 		$$python -V >/dev/null 2>&1 || test -x .components/$$python/bin/python || \
 		micromamba create -qy -p "$(CURDIR)/.components/$$python" -c conda-forge "python=$${python#python}"; \
 	done
-	@$(BIN)/python tests/run.py -j $(JOBS) --acceptance
+	@$(BIN)/python tests/run.py -j 1 --acceptance
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
 	@$(BIN)/python -m raftkv.testing --seeds $(SEEDS) --jobs 0 $(FLAGS)

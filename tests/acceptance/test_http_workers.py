@@ -21,7 +21,7 @@ from raftkv.client.sync import KVClient
 from tests.functional.processes import environment
 from tests.functional.worker_test_case import WorkerTestCase, is_alive
 from tests.workers import test_worker_faults
-from tests.workers.repeated_cases import repeat
+from tests.workers.repeated_cases import repeat, suite_of
 
 for topic in (
     *("conditional_requests", "spellings", "error_responses", "lease_routes", "lock_routes", "range_routes"),
@@ -194,3 +194,8 @@ class ProcessTests(WorkerTestCase):
         done = subprocess.run(command, env=environment(), capture_output=True, timeout=300, check=True)
         rows = [json.loads(line) for line in done.stdout.splitlines()]
         self.assertEqual([(row["workers"], row["workers_us"] > 0) for row in rows], [("off", False), ("on", True)] * 6)
+
+
+def test_suite():
+    """Return the tests of this module; trial calls this."""
+    return suite_of(globals())

@@ -32,7 +32,8 @@ def pythons() -> dict[str, str]:
 def version_of(python: str) -> str:
     """Return a version such as ``3.12``; nothing if the interpreter does not run."""
     program = "import sys; print('%d.%d' % sys.version_info[:2])"
-    done = subprocess.run([python, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    # -E, since trial gives its workers the standard library of this Python in PYTHONPATH.
+    done = subprocess.run([python, "-E", "-c", program], capture_output=True, text=True, timeout=60, check=False)
     return done.stdout.strip()
 
 

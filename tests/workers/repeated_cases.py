@@ -5,6 +5,9 @@ from __future__ import annotations
 import json
 from importlib import import_module
 from typing import Any
+from unittest import TestCase, TestSuite
+
+from twisted.trial.runner import TestLoader
 
 from raftkv.config import Limits
 from raftkv.transport.connection_facts import ConnectionFacts
@@ -64,14 +67,10 @@ _CHANGES = {
 }
 
 
-def _skip(case: Any) -> None:
-    case.skipTest("depends on the node's own socket and its buffer; see tests.workers.test_tunnels")
-
-
 def repeat(namespace: dict[str, Any], module: str, *left_out: str) -> None:
     """Add the cases of a module to the globals of another.
 
-    :param left_out: names of tests.
+    :param left_out: names of tests that depend on the node's own socket; ``tests.workers.test_tunnels`` covers that.
     """
     topic = module.rpartition(".test_")[2].title().replace("_", "")
     for name, case in vars(import_module(module)).items():
@@ -79,6 +78,19 @@ def repeat(namespace: dict[str, Any], module: str, *left_out: str) -> None:
             if isinstance(case, type) and issubclass(case, base) and case.__module__ == module:
                 members = {
                     "__module__": namespace["__name__"],
-                    **{test: _skip for test in left_out if hasattr(case, test)},
+                    **{test: None for test in left_out if hasattr(case, test)},
                 }
                 namespace[topic + name] = type(topic + name, (change, case), members)
+
+
+def suite_of(namespace: dict[str, Any]) -> TestSuite:
+    """Return the tests of a module without those that :func:`repeat` has left out; trial would inherit them."""
+    loader = TestLoader()
+    cases = [each for each in namespace.values() if isinstance(each, type) and issubclass(each, TestCase)]
+    return TestSuite(
+        case(name)
+        for case in cases
+        if case.__module__ == namespace["__name__"]
+        for name in (f"test{rest}" for rest in loader.getTestCaseNames(case))
+        if getattr(case, name) is not None
+    )
