@@ -63,6 +63,9 @@ class _GreenMailbox:
     """A green lock wakes only green threads of the same native thread. For items from another one, the reader polls."""
 
     def __init__(self, is_worker_here: Callable[[], bool]) -> None:
+        if (gevent := sys.modules.get("gevent")) is not None and not is_worker_here():
+            # Before the worker gets the job: two native threads that make their first hubs at once deadlock on imports.
+            gevent.get_hub()
         self._is_worker_here = is_worker_here
         self._items: deque[object] = deque()
         self._reader = _thread.get_native_id()
