@@ -48,7 +48,7 @@ class Locks(Feature, ClusterObserver):
         self._index = 0
         self._taken_over: set[int] = set()  # leases that other clients have revoked, or whose number they chose
         self._logged: Counter[int] = Counter()  # successful keepalives, by lease
-        self._confirmed: Counter[int] = Counter()  # those that a holder was told
+        self._confirmed: Counter[int] = Counter()  # those that a holder saw succeed
 
     def prepare(self) -> None:
         self.simulation.corruption.end()  # a wrong state may report a wrong token
