@@ -27,8 +27,9 @@ from raftkv.kvstore.commands import (
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
-HIGHEST_LEVEL: Final = 3  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 3  #: the highest level that nodes announce: one that is complete
+TENANCY_LEVEL: Final = 4  #: the commands and fields that revision ad3ab6f lacks, most of them for shared clusters
+HIGHEST_LEVEL: Final = 4  #: the highest level that this program implements
+ANNOUNCED_LEVEL: Final = 4  #: the highest level that nodes announce: one that is complete
 
 
 def level_of(command: Command) -> int:
