@@ -50,6 +50,7 @@ components: ## Install programs that some tests need (as root)
 	@# Debian has no Consul.
 	@command -v consul >/dev/null || test -x .components/bin/consul || \
 		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul || echo "tests with Consul are skipped"
+	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5 || echo "tests with etcd 3.5 are skipped"
 
 acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null && command -v ip >/dev/null && test -d /usr/lib/postgresql || \

@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from collections.abc import Callable, Sequence
 
-from twisted.trial.unittest import SkipTest
-
-from tests.functional.processes import FunctionalTestCase, Node
+from tests.functional.processes import FunctionalTestCase, Node, etcd_program
 
 
 class EtcdctlTestCase(FunctionalTestCase):
     """A test that runs ``etcdctl``, without the settings that the environment may have for a real cluster."""
 
     def _command(self, nodes: Sequence[Node], arguments: Sequence[str]) -> list[str]:
-        program = shutil.which("etcdctl")
-        if program is None:
-            raise SkipTest("etcdctl is not installed; run make components")
+        program = etcd_program("etcdctl", self.etcd_version)
         options = [f"--endpoints={','.join(node.url for node in nodes)}", "--dial-timeout=30s", "--command-timeout=30s"]
         if nodes[0].tls:
             options.append(f"--cacert={self.certs.authority_path}")

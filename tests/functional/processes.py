@@ -42,6 +42,17 @@ _PORTS = range(22_000, 32_000)
 _PORTS_AT_ONCE = 400  # of one process that runs tests
 
 
+def etcd_program(name: str, version: str | None = None) -> str:
+    """Return the path of ``etcd``, ``etcdctl`` or ``etcdutl``, or skip the test.
+
+    :param version: ``"3.5"``, which ``make components`` unpacks; ``None`` for the one that the machine has installed.
+    """
+    program = shutil.which(ROOT / ".components" / f"etcd-{version}" / name if version else name)
+    if program is None:
+        raise SkipTest(f"{name}{f' {version}' if version else ''} is not installed; run make components")
+    return str(program)
+
+
 def _claim_ports() -> Iterator[int]:
     """Yield free ports that no other test process uses.
 
@@ -243,6 +254,7 @@ class FunctionalTestCase(TestCase):
     """
 
     timeout = 120
+    etcd_version: str | None = None  #: of the etcd and etcdctl that the test starts, see :func:`etcd_program`
 
     def setUp(self) -> None:
         self.folder = Path(self.mktemp()).resolve()
@@ -303,11 +315,10 @@ class FunctionalTestCase(TestCase):
 
     def start_etcd(self, *options: str) -> Node:
         """Start a real etcd."""
-        if shutil.which("etcd") is None:
-            raise SkipTest("etcd is not installed; run make components")
+        program = etcd_program("etcd", self.etcd_version)
         etcd = self.make_node("etcd")
         etcd.command = (
-            *("etcd", "--data-dir", str(etcd.data_dir), "--listen-peer-urls", f"http://127.0.0.1:{free_port()}"),
+            *(program, "--data-dir", str(etcd.data_dir), "--listen-peer-urls", f"http://127.0.0.1:{free_port()}"),
             *("--listen-client-urls", etcd.url, "--advertise-client-urls", etcd.url, *options),
         )
         etcd.start()
