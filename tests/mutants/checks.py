@@ -20,7 +20,7 @@ from typing import Any
 from tests.mutants.catalogue import SUITES
 from tests.mutants.mutant import Mutant
 
-TRIAL_LIMIT_SECONDS = 120.0
+TRIAL_LIMIT_SECONDS = 300.0
 PORTION_LIMIT_SECONDS = 600.0  # of the simulation
 FIRST_PORTION = 25  # seeds; each portion is twice the one before
 LARGEST_PORTION = 200
@@ -139,6 +139,7 @@ class Copy:
 
     def _run(self, command: list[str], limit_seconds: float, until: re.Pattern[str] | None = None) -> _Run:
         environment = {**os.environ, "PYTHONPATH": str(self._root), "PYTHONUNBUFFERED": "1"}
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
         limited = ["sh", "-c", 'ulimit -v "$0" && exec "$@"', str(MEMORY_LIMIT_KIB), *command]
         process = self._running.start(
             limited,

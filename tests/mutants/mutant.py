@@ -94,5 +94,6 @@ class Mutant:
         """
         sources = self.mutated(root)
         for file, source in sources.items():
+            (root / file).unlink()  # it may be a hard link to the original
             (root / file).write_text(source)
         return tuple(sources)

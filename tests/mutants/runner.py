@@ -4,6 +4,7 @@ copied once at the beginning, so that it can be edited meanwhile."""
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import tempfile
 import time
@@ -141,9 +142,11 @@ class MutantRunner:
         if self._directed:
             names = {name for mutant in mutants for name in (*mutant.hints, *SUITES[mutant.part])}
             names = {name for name in names if not any(name.startswith(f"{whole}.") for whole in names)}
-            progress(f"without a mutant: {' '.join(sorted(names))}")
-            if (catch := copy.try_tests(tuple(sorted(names)), "suite")) is not None:
-                raise BrokenCopy(f"without any mutant {catch.check} {'does not end' if catch.timed_out else 'fails'}")
+            for name in sorted(names):  # each with its own time limit
+                progress(f"without a mutant: {name}")
+                if (catch := copy.try_tests((name,), "suite")) is not None:
+                    verb = "does not end" if catch.timed_out else "fails"
+                    raise BrokenCopy(f"without any mutant {catch.check} {verb}")
         if self._seeds and (catch := copy.try_seeds(min(self._seeds, 10))) is not None:
             raise BrokenCopy(f"without any mutant the simulation fails: {catch.check}")
 
@@ -161,7 +164,7 @@ class MutantRunner:
     def _try_one(self, pristine: Path, mutant: Mutant) -> Verdict:
         began = time.monotonic()
         catch, broken = None, ""
-        with _copied(pristine) as root:
+        with _copied(pristine, as_links=True) as root:
             changed = mutant.apply(root)
             copy = Copy(root, self._running)
             try:
@@ -180,12 +183,17 @@ class MutantRunner:
 
 
 @contextmanager
-def _copied(root: Path) -> Iterator[Path]:
-    """Return a context with a temporary copy of the source."""
+def _copied(root: Path, *, as_links: bool = False) -> Iterator[Path]:
+    """Return a context with a temporary copy of the source.
+
+    :param as_links: link the files, with their bytecode: compiling takes longer than most tests.
+    """
     with tempfile.TemporaryDirectory(prefix="raftkv-mutant-", ignore_cleanup_errors=True) as folder:
         copy = Path(folder).resolve()
         for name in COPIED:
-            if (root / name).is_dir():
+            if (root / name).is_dir() and as_links:
+                shutil.copytree(root / name, copy / name, copy_function=os.link)
+            elif (root / name).is_dir():
                 shutil.copytree(root / name, copy / name, ignore=_LEFT_OUT)
         yield copy
 
