@@ -23,7 +23,7 @@ from pathlib import Path
 
 from tests.functional.processes import ROOT, environment
 from tests.functional.smalldisk import NoSmallDisk, require_small_disks
-from tests.rehearsal.journal import COUNTED
+from tests.rehearsal.journal import COUNTED, EXCUSED
 from tests.rehearsal.one_seed import RESULT_FILE
 from tests.rehearsal.scenario import ACTIONS
 
@@ -49,7 +49,8 @@ class SeedProcess:
         )
 
     def finish(self) -> tuple[Counter[str], list[str]]:
-        """End its processes, and return its counts and faults. Only the logs of a failure are kept."""
+        """End its processes, and return its counts and faults. Only the logs of a failure or of an excused
+        delay are kept."""
         overdue = [f"no end {_OVERTIME_SECONDS} s after its time"] if time.monotonic() > self.give_up else []
         self.process.terminate()
         with suppress(subprocess.TimeoutExpired):
@@ -60,10 +61,11 @@ class SeedProcess:
         if (self.folder / RESULT_FILE).exists():
             result = json.loads((self.folder / RESULT_FILE).read_text())
         faults = result["faults"] + overdue
+        keeps_logs = faults or any(name.startswith(EXCUSED) for name in result["counts"])
         for path in self.folder.iterdir():
-            if not faults or path.suffix not in (".out", ".yaml", ".json"):
+            if not keeps_logs or path.suffix not in (".out", ".yaml", ".json"):
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
-        if not faults:
+        if not keeps_logs:
             self.folder.rmdir()
         return Counter(result["counts"]), faults
 

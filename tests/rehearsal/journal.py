@@ -15,6 +15,7 @@ from tests.rehearsal.machine import Stalls
 T = TypeVar("T")
 
 COUNTED: list[str] = []  #: the rows of the table, none of which may be zero over ten seeds
+EXCUSED = "excused by a stall"  #: begins the rows of delays that are no faults
 _SHOWN_OF_A_KIND = 3
 
 
@@ -72,7 +73,7 @@ class Journal:
         message = f"{message}; the machine stalled for {stalled:.1f} of the last {seconds:.1f} s"
         if stalled < seconds / 2:
             self.fault(kind, message)
-        elif self.count(f"excused by a stall: {kind}") <= _SHOWN_OF_A_KIND:
+        elif self.count(f"{EXCUSED}: {kind}") <= _SHOWN_OF_A_KIND:
             self.say(f"excused: {kind}: {message}")
 
     def wait_until(self, condition: Callable[[], T], what: str | Callable[[], str], seconds: float = 60) -> T:
