@@ -76,7 +76,7 @@ bench: $(VENV)/.installed ## Compare with etcd, PySyncObj and Redis on this mach
 		echo "the other systems cannot be installed; missing ones are skipped"
 	@mkdir -p data
 	@$(BIN)/python -m benchmarks --data data --json docs/performance.json --chart docs/performance.svg \
-		--page docs/performance-figures.md $(BENCH)
+		--page docs/performance.md $(BENCH)
 
 docs: $(VENV)/.installed ## Build the manual into docs/_build
 	@$(BIN)/python docs/tables.py

@@ -106,7 +106,7 @@ def main(
     if chart_path:
         Path(chart_path).write_text(chart.draw(session))
     if page:
-        Path(page).write_text(report.page(session, Path(chart_path or "performance.svg").name))
+        report.write_figures(Path(page), report.page(session, Path(chart_path or "performance.svg").name))
     if session.failed:
         raise SystemExit(1)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import textwrap
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 from rich.console import Console
@@ -108,6 +109,13 @@ def page(session: Session, chart: str) -> str:
     table = _markdown([head, *(_row(line, lines, rivals) for line in lines if line.contestant.peer == HOME)])
     introduction = textwrap.fill(" ".join(sentences), 120, break_on_hyphens=False)
     return f"{introduction}\n\n{table}\n\n![raftkv compared with etcd]({chart})\n"
+
+
+def write_figures(path: Path, figures: str) -> None:
+    """Replace the figures between the two marks of a page, or the whole file if it has none."""
+    begin, end = "<!-- make bench writes the figures below -->\n\n", "\n<!-- end of the figures -->\n"
+    head, marked, rest = (path.read_text() if path.exists() else "").partition(begin)
+    path.write_text(head + begin + figures + end + rest.partition(end)[2] if marked else figures)
 
 
 def _failed(lines: Sequence[Line]) -> list[Line]:

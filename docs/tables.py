@@ -1,4 +1,7 @@
-"""Writes the tables of settings, alarms and metrics into the manual: ``python docs/tables.py``. A test checks them."""
+"""Writes the example programs and the tables of settings, alarms and metrics into the manual.
+
+Run it as ``python docs/tables.py``. A test checks that the pages are up to date.
+"""
 
 from __future__ import annotations
 
@@ -99,17 +102,24 @@ def with_tables(page: str, *tables: str) -> str:
     return head + "".join(parts)
 
 
+def with_examples(page: str) -> str:
+    """Return a page with the current content of the files that it shows."""
+    block = r"(<!-- docs/tables.py copies (\S+) -->\n```\w+\n).*?^(?=```$)"
+    return re.sub(block, lambda found: found[1] + (DOCS / found[2]).read_text(), page, flags=re.DOTALL | re.MULTILINE)
+
+
 #: The pages with their tables.
-PAGES = {"configuration.md": (configuration_table,), "monitoring.md": (alarm_table, metric_table)}
+TABLES = {"configuration.md": (configuration_table,), "monitoring.md": (alarm_table, metric_table)}
+PAGES = sorted(path.name for path in DOCS.glob("*.md"))
 
 
 def updated(name: str) -> str:
-    """Return a page of the manual with its tables updated."""
-    return with_tables((DOCS / name).read_text(), *(table() for table in PAGES[name]))
+    """Return a page of the manual with its tables and examples updated."""
+    return with_examples(with_tables((DOCS / name).read_text(), *(table() for table in TABLES.get(name, ()))))
 
 
 def main() -> None:
-    """Write the tables."""
+    """Write the pages."""
     for name in PAGES:
         (DOCS / name).write_text(updated(name))
 

@@ -14,6 +14,18 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import SETTINGS, Limits, load_config
 
 ROOT = Path(__file__).resolve().parent.parent
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/decisions/*.md")]
+
+
+def prose(page: Path) -> str:
+    """Return a page without its blocks of code."""
+    return re.sub(r"(?s)```.*?```", "", page.read_text())
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub and Sphinx make of the headings of a page."""
+    headings = re.findall(r"(?m)^#{1,3} (.*)", prose(page))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def tables() -> ModuleType:
@@ -44,13 +56,36 @@ class ManualTests(SynchronousTestCase):
     """The pages of the manual."""
 
     def test_tables(self) -> None:
-        """The pages have every setting, alarm and metric as defined in the source; update them with ``python
+        """The pages have every setting, alarm, metric and example as in the source; update them with ``python
         docs/tables.py``."""
-        for name in tables().PAGES:
-            self.assertEqual((ROOT / "docs" / name).read_text(), tables().updated(name))
+        writer = tables()
+        for name in writer.PAGES:
+            self.assertEqual((ROOT / "docs" / name).read_text(), writer.updated(name))
+        self.assertIn((ROOT / "docs/examples/counters.py").read_text(), writer.updated("examples.md"))
         page = (ROOT / "docs" / "configuration.md").read_text()
         for setting in SETTINGS:
             self.assertIn(f"| `{setting.key}` |", page)
+
+    def test_plain_markdown(self) -> None:
+        """No page has a link without text, or a directive, role or label that only Sphinx understands."""
+        for page in PAGES:
+            self.assertNotRegex(page.read_text(), r"(?m)\[\]\(|^ *(```\{|:::)|^\(.*\)=$|\{\w+:\w+\}`", page.name)
+
+    def test_links(self) -> None:
+        """Each link leads to a file that exists, and to a heading of it."""
+        broken = []
+        for page in PAGES:
+            for name, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", prose(page)):
+                target = page.parent / name if name else page
+                if not target.exists() or (anchor and anchor not in anchors(target)):
+                    broken.append(f"{page.name}: {name}#{anchor}")
+        self.assertEqual(broken, [])
+
+    def test_indexes(self) -> None:
+        """The index of each folder lists all of its pages."""
+        for index in (ROOT / "docs").rglob("index.md"):
+            for page in {*index.parent.glob("*.md"), *index.parent.glob("*.rst")} - {index}:
+                self.assertIn(f"]({page.name})", index.read_text())
 
     def test_every_limit_is_kept(self) -> None:
         """Each limit is used somewhere in the package."""

@@ -291,7 +291,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Seconds(0, 0.02),
         unit="seconds",
         doc="Followers sync in the main thread while syncs take no longer than this on average, which saves a"
-        " third of the cost of a small write. 0: always use the log thread. See [](disks.md#slow-disks).",
+        " third of the cost of a small write. 0: always use the log thread. See [slow disks](disks.md#slow-disks).",
     ),
     Setting(
         key="raft.diskReserve",
@@ -368,13 +368,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="lease_reads",
         kind=Boolean(),
         doc="Whether this node keeps a lease as leader, for reads with `consistency=lease`. Use the same "
-        "value on all nodes. See [](#lease-reads).",
+        "value on all nodes. See [lease reads](#lease-reads).",
     ),
     Setting(
         key="raft.clockDriftBound",
         field="clock_drift_bound",
         kind=Fraction(0, 0.5),
-        doc="Maximum error of the speed of any node's monotonic clock, as a fraction. See [](#lease-reads).",
+        doc="Maximum error of the speed of any node's monotonic clock, as a fraction. See [lease reads](#lease-reads).",
     ),
     # -- history: how much of the past is kept
     Setting(
@@ -466,7 +466,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(KIB, 2**40),
         unit="bytes",
         doc="Memory for incomplete requests of all HTTP connections, and separately of all RPC connections; "
-        "beyond it `429 overloaded`. See [](running.md#memory).",
+        "beyond it `429 overloaded`. See [memory](running.md#memory).",
     ),
     Setting(
         key="limits.maxUnreadBytes",
@@ -475,7 +475,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="bytes",
         doc="Memory for unread responses of all HTTP connections, and separately of all RPC connections. "
         "Beyond it, the connection that has not read for the longest time is closed. See "
-        "[](running.md#memory).",
+        "[memory](running.md#memory).",
     ),
     Setting(
         key="limits.maxHeaderBytes",
