@@ -252,6 +252,6 @@ MUTANTS = (
                 "        self._may_be_first = True\n        self._promise = Promise()\n",
             ),
         ),
-        hints=("tests.raft.test_closed_leader", "tests.simulation.test_closed_connections"),
+        hints=("tests.raft.test_closed_leader", "tests.seeds.test_reset_leaders"),
     ),
 )

@@ -33,7 +33,7 @@ from raftkv.server.requests.proposals import Proposals
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.simulation import simulation
 from raftkv.testing.cluster import Composition
-from tests.simulation.broken_rule_test_case import BrokenRuleTestCase
+from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
 
 
 @implementer(IStorage)

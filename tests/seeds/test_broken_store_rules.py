@@ -19,7 +19,7 @@ from raftkv.simulation import simulation
 from raftkv.simulation.client_operations import MIXES
 from raftkv.simulation.reference_store import ReferenceStore
 from raftkv.simulation.workload import WorkloadSettings
-from tests.simulation.broken_rule_test_case import BrokenRuleTestCase
+from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
 
 
 class BrokenStoreRuleTests(BrokenRuleTestCase):

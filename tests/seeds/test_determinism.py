@@ -22,8 +22,11 @@ class DeterminismTests(SynchronousTestCase):
         self.assertGreater(len(first.lines), 1000)
 
     def test_different_seeds(self) -> None:
-        """Two seeds give different runs."""
-        self.assertNotEqual(run_seed(1).digest, run_seed(2).digest)
+        """Two seeds give different runs: each has many situations, and the second has some new ones."""
+        first, second = run_seed(1), run_seed(2)
+        self.assertNotEqual(first.digest, second.digest)
+        self.assertGreater(len(first.situations), 20)
+        self.assertTrue(second.situations - first.situations)
 
     def test_hash_seed(self) -> None:
         """A run does not depend on the order in which Python hashes strings (B40)."""

@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-import dataclasses
-import random
-
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.raft.election import ElectionState
-from raftkv.raft.reads import Promise
 from raftkv.raft.ready import Role
-from raftkv.simulation import simulation
 from raftkv.simulation.checked_cluster import CheckedCluster
-from raftkv.simulation.churn import ChurnSettings
-from raftkv.simulation.faults import FaultSettings
-from raftkv.simulation.simulation import run_seed
-from raftkv.simulation.workload import WorkloadSettings
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
 
@@ -61,45 +51,3 @@ class DeadLeaderTests(SynchronousTestCase):
             cluster.clock.advance(0.05)
         self.assertEqual({node.raft.current_term for node in cluster.nodes.values() if node.raft}, {term})
         self.assertEqual(cluster.leader(), leader)
-
-
-class LeaseTests(SynchronousTestCase):
-    """Leaders that seem to have ended, and have a lease."""
-
-    def setUp(self) -> None:
-        faults = FaultSettings(pause_seconds=0.5, mean_seconds=0.5, weights={"reset_leader": 1.0})
-        self.patch(simulation, "draw_faults", lambda rng: faults)
-        self.patch(simulation, "draw_churn", lambda rng: (0, ChurnSettings(pause_seconds=1.0, weights={})))
-
-        def draw_leases(rng: random.Random, settings: ClusterSettings) -> ClusterSettings:
-            return dataclasses.replace(settings, lease_reads=True)
-
-        def draw_reads(rng: random.Random, settings: WorkloadSettings) -> WorkloadSettings:
-            return dataclasses.replace(settings, lease_share=1.0, stale_share=0.0)
-
-        self.patch(simulation, "draw_leases", draw_leases)
-        self.patch(simulation, "draw_reads", draw_reads)
-
-    def test_promises_hold(self) -> None:
-        """However often the connections of a live leader are reset, its lease reads miss no write (6.4.1)."""
-        for seed in range(4):
-            outcome = run_seed(seed)
-            self.assertEqual(outcome.failure, "", seed)
-            self.assertGreater(outcome.network["closed"], 10)
-
-    def test_promises_forgotten(self) -> None:
-        """Followers that forget their lease promises when connections are reset are detected (6.4.1)."""
-        start_early_election = ElectionState.start_early_election
-
-        def forget(election: ElectionState) -> None:
-            election._promise = Promise()
-            start_early_election(election)
-
-        self.patch(ElectionState, "start_early_election", forget)
-        for seed in range(10):
-            failure = run_seed(seed).failure
-            if failure:
-                self.assertIn("linearizability", failure)
-                self.flushLoggedErrors()
-                return
-        self.fail("no seed has failed")

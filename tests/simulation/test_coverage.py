@@ -6,7 +6,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.ready import Role
 from raftkv.simulation.coverage import Coverage
-from raftkv.simulation.simulation import run_seed
 from tests.simulation.fake_core import FakeNode
 
 
@@ -33,9 +32,3 @@ class CoverageTests(SynchronousTestCase):
             coverage.look("a", FakeNode(current_term=1, terms=[1] * index, commit_index=index))
             counts.append((len(coverage.situations), len(coverage.steps)))
         self.assertEqual(counts[1], counts[-1])
-
-    def test_seeds(self) -> None:
-        """A seed has many situations, and another seed has some new ones."""
-        first, second = run_seed(1).situations, run_seed(2).situations
-        self.assertGreater(len(first), 20)
-        self.assertTrue(second - first)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation import simulation
 from raftkv.simulation.churn import Churn
 from raftkv.simulation.corruption import Corruption
 from raftkv.simulation.disk_losses import DiskLosses
@@ -12,9 +11,6 @@ from raftkv.simulation.faults import Faults
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.random_settings import FAULT_SECONDS
 from raftkv.simulation.shrinking import COMPLETE, Reduction, rule_of, shrink
-from raftkv.simulation.simulation import run_seed
-
-CHURNING = 5  #: a seed whose members change
 
 
 class Tale:
@@ -95,44 +91,3 @@ class ShrinkTests(SynchronousTestCase):
         """Failures are the same if the rule is the same, whichever node broke it."""
         self.assertEqual("Violation: one vote", rule_of("Violation: one vote: n1 voted for n2 and for n3"))
         self.assertEqual("InvariantViolation", rule_of("InvariantViolation: the log has no entry 7"))
-
-
-class ReductionTests(SynchronousTestCase):
-    """Reduced runs."""
-
-    def test_other_faults_stay(self) -> None:
-        """Without some of its faults, a run has the others at the same times."""
-        self.patch(simulation, "draw_steps", lambda rng: {})  # faults in long entries depend on the writes
-        whole = run_seed(7)
-        numbers = [number for number, _, _ in whole.injected]
-        without = frozenset(numbers[::2])
-        self.assertEqual(
-            [each for each in whole.injected if each[0] not in without],
-            run_seed(7, reduction=Reduction(without=without)).injected,
-        )
-
-    def test_changes_of_members_are_left_out(self) -> None:
-        """Changes of members can be left out as well; the others stay the same."""
-        whole = run_seed(CHURNING)
-        changes = [number for number, _, _ in whole.injected if number > Churn.NUMBERED_FROM]
-        self.assertGreater(len(changes), 5)
-        without = frozenset(changes[::2])
-        self.assertEqual(
-            [each for each in whole.injected if each[0] not in without],
-            run_seed(CHURNING, reduction=Reduction(without=without)).injected,
-        )
-        calm = run_seed(CHURNING, reduction=Reduction(without=frozenset(changes)))
-        self.assertEqual(("", 0), (calm.failure, calm.faults.get("granted changes", 0)))
-
-    def test_shorter(self) -> None:
-        """The faults end at the time of the reduction, and the usual checks follow."""
-        outcome = run_seed(7, reduction=Reduction(seconds=5.0, clients=1))
-        self.assertEqual("", outcome.failure)
-        self.assertTrue(outcome.injected)
-        self.assertLess(max(seconds for _, seconds, _ in outcome.injected), 5.0)
-
-    def test_arguments(self) -> None:
-        """Every reduction has command line arguments."""
-        reduction = Reduction(without=frozenset({5, 2}), clients=1, seconds=7.5)
-        self.assertEqual(["--without", "2,5", "--clients", "1", "--until", "7.5"], reduction.arguments())
-        self.assertEqual([], COMPLETE.arguments())

@@ -1,26 +1,19 @@
-"""The checks of watches: what they count as a violation, and that they detect nodes with bugs."""
+"""What the checks of watches count as a violation."""
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.config import NodeConfig
 from raftkv.errors import Compacted, FutureRevision, Overflow
 from raftkv.kvstore.commands import compact, delete, pack_batch, put, transaction
 from raftkv.kvstore.read_results import Change
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.server.environment import Environment
-from raftkv.server.node import assemble
-from raftkv.server.replica import Replica
-from raftkv.server.watching import Watches
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.simulation.watch_checks import WatchHistory, WatchTranscript
-from raftkv.watches import WatchEvent, WatchReceiver, WatchRequest
+from raftkv.watches import WatchRequest
 
 
 class WatchTranscriptTests(SynchronousTestCase):
@@ -165,120 +158,3 @@ class WatchTranscriptTests(SynchronousTestCase):
         """A missing entry is detected."""
         entry = Entry(index=99, term=1, kind=EntryKind.COMMANDS, payload=b"")
         self.assertRaises(ValueError, self.truth.applied, entry)
-
-
-class Lying:
-    """A base class for receivers that change what a node sends."""
-
-    def __init__(self, inner: WatchReceiver) -> None:
-        self.inner = inner
-
-    def begun(self, revision: int) -> None:
-        self.inner.begun(revision)
-
-    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
-        return self.inner.changed(events, is_whole=is_whole)
-
-    def progress(self, revision: int) -> None:
-        self.inner.progress(revision)
-
-    def ended(self, error: Any) -> None:
-        self.inner.ended(error)
-
-
-class Forgetful(Lying):
-    """Drops one revision in ten."""
-
-    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
-        return bool(events[0].revision % 10 == 0) or super().changed(events, is_whole=is_whole)
-
-
-class Repeating(Lying):
-    """Repeats one revision in ten."""
-
-    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
-        if events[0].revision % 10 == 0:
-            super().changed(events, is_whole=is_whole)
-        return super().changed(events, is_whole=is_whole)
-
-
-class Hurried(Lying):
-    """Reports more progress than there is."""
-
-    def progress(self, revision: int) -> None:
-        super().progress(revision + 1)
-
-
-def lying_node(liar: type[Lying]) -> Callable[[NodeConfig, Environment], Replica]:
-    """Return a composition of nodes whose watches have a bug."""
-
-    def compose(config: NodeConfig, world: Environment) -> Replica:
-        assembled = assemble(config, world)
-        watch = assembled.watch
-        assembled.watch = lambda request, receiver: watch(request, liar(receiver))  # type: ignore[method-assign]
-        return assembled
-
-    return compose
-
-
-class WatcherTests(SynchronousTestCase):
-    """Whole runs with watchers."""
-
-    def story(self, seed: int, compose: Any = assemble, **settings: Any) -> Simulation:
-        """Return a simulation that has not begun, with watchers."""
-        simulation = Simulation(seed, compose)
-        if not simulation.watchers.settings.watchers:
-            self.fail(f"seed {seed} has no watchers")
-        simulation.watchers.settings = dataclasses.replace(simulation.watchers.settings, **settings)
-        return simulation
-
-    def seeds(self, count: int, start: int = 0) -> list[int]:
-        """Return seeds that have watchers."""
-        found = [seed for seed in range(start, start + 8 * count) if Simulation(seed).watchers.settings.watchers]
-        return found[:count]
-
-    def test_nodes_that_lie(self) -> None:
-        """A node that drops or repeats events, or reports too much progress, is detected within a few seeds."""
-        for liar, rules in (
-            (Forgetful, ("watch reliable", "watch bookmark")),
-            (Repeating, ("watch unique",)),
-            (Hurried, ("watch bookmark", "watch unique", "watch order", "watch resumed", "stale watch")),
-        ):
-            composition = lying_node(liar)
-            failure = next((found for seed in self.seeds(6) if (found := run_seed(seed, composition).failure)), "")
-            self.assertTrue(any(rule in failure for rule in rules), f"{liar.__name__}: {failure}")
-
-    def test_node_that_begins_in_the_past(self) -> None:
-        """B54: a node that begins watches at its own, possibly old, state is detected."""
-
-        begin = Watches.begin
-
-        def at_once(watches: Watches, watch: Any) -> None:
-            barrier = watches._barrier
-            watches._barrier = lambda done: done(None)
-            try:
-                begin(watches, watch)
-            finally:
-                watches._barrier = barrier
-
-        self.patch(Watches, "begin", at_once)
-        failure = next((failure for seed in self.seeds(12) if (failure := run_seed(seed).failure)), "")
-        self.assertTrue(any(rule in failure for rule in ("stale watch", "watch resumed")), failure)
-
-    def test_much_happens(self) -> None:
-        """A run with slow and restless watchers succeeds, and their streams end for several reasons."""
-        simulation = self.story(
-            self.seeds(2)[1], reading_seconds=1.0, window=1, stay_seconds=3.0, break_share=0.02, away_share=0.3
-        )
-        outcome = simulation.run()
-        self.assertEqual(outcome.failure, "")
-        counts = simulation.watchers.counts
-        self.assertGreater(counts["watches: left"], 3)
-        self.assertGreater(counts["watches: refused or interrupted"], 1)
-        self.assertGreater(simulation.watchers.expected.revision, 5)
-        self.assertGreater(simulation.watchers.seen_revision, 1)
-
-    def test_without_watchers(self) -> None:
-        """Some runs have no watchers."""
-        seed = next(seed for seed in range(100) if not Simulation(seed).watchers.settings.watchers)
-        self.assertEqual(Simulation(seed).watchers.expected.revision, 0)

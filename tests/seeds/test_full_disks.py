@@ -1,0 +1,63 @@
+"""The seeds detect a node that handles a full disk wrongly."""
+
+from __future__ import annotations
+
+import random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.errors import DiskFull
+from raftkv.raft.disk_condition import LogRoom, Room
+from raftkv.raft.leadership import LeaderState
+from raftkv.raft.messages import Entry
+from raftkv.server.disk_space import DiskSpace, DiskSpaceMonitor
+from raftkv.simulation.disk_faults import draw_storage_faults
+from raftkv.simulation.simulation import run_seed
+
+
+class WrongRefusalTests(SynchronousTestCase):
+    """The check of refused writes."""
+
+    def test_refused_and_applied(self) -> None:
+        """A leader that refuses a write, but appends it nevertheless, is detected."""
+        honest = LeaderState.propose
+
+        def propose(leadership: LeaderState, payload: bytes, *, needs_room: bool) -> Entry:
+            entry = honest(leadership, payload, needs_room=False) if leadership.lacks_room else None
+            if entry is None:
+                return honest(leadership, payload, needs_room=needs_room)
+            raise DiskFull
+
+        self.patch(LeaderState, "propose", propose)
+        from raftkv.server.requests import proposals
+
+        self.patch(proposals, "needs_room", lambda commands: False)
+        for seed in range(200):
+            if "fill_all" in _kinds(seed) and (failure := run_seed(seed).failure):
+                self.assertIn("applied after all", failure)
+                return
+        self.fail("not found out")
+
+
+class WrongBudgetTests(SynchronousTestCase):
+    """The check that a node does not fill its own disk."""
+
+    def test_takes_too_much(self) -> None:
+        """B50: a node that accepts more entries than fit on its disk is detected."""
+        honest = DiskSpaceMonitor._budget
+
+        def budget(watch: DiskSpaceMonitor, found: DiskSpace, level: Room) -> LogRoom | None:
+            return honest(watch, found, level) if level is Room.NONE else None
+
+        self.patch(DiskSpaceMonitor, "_budget", budget)
+        for seed in range(1000):
+            if _kinds(seed) == ("fill_again",) and (failure := run_seed(seed).failure):
+                self.assertIn("No space left", failure)
+                return
+        self.fail("not found out")
+
+
+def _kinds(seed: int) -> tuple[str, ...]:
+    return draw_storage_faults(
+        random.Random(f"raftkv scarcity {seed}"), states_change=False, members_change=False
+    ).kinds

@@ -1,0 +1,97 @@
+"""Lease reads and stale reads, with clocks within and beyond the configured bound, and with broken rules."""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.raft import replication
+from raftkv.raft.leadership import LeaderState
+from raftkv.server.requests.read_barriers import StateAge
+from raftkv.simulation import simulation
+from raftkv.simulation.simulation import run_seed
+from raftkv.simulation.watchers import WatcherSettings
+from raftkv.simulation.workload import WorkloadSettings
+from raftkv.testing.cluster import ClusterSettings
+
+DRIFT = 0.7  # far beyond what any clock does, so that few stories suffice
+
+
+class LeaseTestCase(SynchronousTestCase):
+    """Runs with chosen clocks and reads."""
+
+    def choose(self, *, bound: float, lease_share: float, drift: float = DRIFT) -> None:
+        """Let clocks drift by ``drift`` while nodes expect ``bound``; all reads are lease reads, or all are stale."""
+
+        def draw_leases(rng: random.Random, settings: ClusterSettings) -> ClusterSettings:
+            return dataclasses.replace(settings, lease_reads=True, drift=drift, clock_drift_bound=bound)
+
+        def draw_reads(rng: random.Random, settings: WorkloadSettings) -> WorkloadSettings:
+            return dataclasses.replace(settings, lease_share=lease_share, stale_share=1 - lease_share)
+
+        self.patch(simulation, "draw_leases", draw_leases)
+        self.patch(simulation, "draw_reads", draw_reads)
+
+    def assert_caught(self, *rules: str, start: int, within: int = 40) -> None:
+        """Check that one of some seeds fails, with one of these rules."""
+        for seed in range(start, start + within):
+            failure = run_seed(seed).failure
+            # With clocks like these a cluster may get nowhere, too, which proves nothing about the check in question.
+            if failure and not failure.startswith("Violation: liveness"):
+                self.assertTrue(any(rule in failure for rule in rules), f"seed {seed} was caught by {failure}")
+                self.flushLoggedErrors()
+                return
+        self.fail(f"not caught by any of {within} seeds")
+
+
+class ClockTests(LeaseTestCase):
+    """How wrong the clocks may be."""
+
+    def test_within_the_bound(self) -> None:
+        """Clocks that differ by a factor of five or more do no harm if the nodes know the bound."""
+        for lease_share, seeds in ((1.0, (10, 11, 12)), (0.0, (3, 4))):
+            self.choose(bound=DRIFT, lease_share=lease_share)
+            for seed in seeds:
+                self.assertEqual(run_seed(seed).failure, "", seed)
+
+    def test_leases_beyond_the_bound(self) -> None:
+        """If clocks are worse than the nodes expect, lease reads miss writes, which is detected."""
+        self.choose(bound=0.0, lease_share=1.0)
+        self.assert_caught("linearizability", "read misses a write", start=3)
+
+    def test_ages_beyond_the_bound(self) -> None:
+        """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
+        self.choose(bound=0.0, lease_share=0.0)
+        self.assert_caught("staler than reported", "staler than asked", start=30)
+
+
+class BrokenRuleTests(LeaseTestCase):
+    """Each test breaks one rule."""
+
+    def setUp(self) -> None:
+        # Watchers have separate tests.
+        self.patch(simulation, "draw_watchers", lambda rng: WatcherSettings(watchers=0))
+
+    def test_longer_than_promised(self) -> None:
+        """A leader that relies on a promise for too long is detected (B31)."""
+        self.patch(
+            replication, "lease_end", lambda answer, *, drift_bound: answer.sent_at + 3 * answer.promised_seconds
+        )
+        self.choose(bound=DRIFT, lease_share=1.0)
+        self.assert_caught("linearizability", "read misses a write", start=3)
+
+    def test_before_the_first_commit(self) -> None:
+        """A new leader that serves lease reads before its first commit is detected (B29)."""
+        self.patch(LeaderState, "_has_committed_in_term", lambda leadership: True)
+        stale = ("linearizability", "read misses a write", "staler than reported", "staler than asked")
+        self.assert_caught(*stale, "InvariantViolation", "ProposalDropped", start=1)
+
+    def test_counted_from_the_answer(self) -> None:
+        """A node that counts the age of its state from the response, and not from the request, is detected."""
+        self.patch(
+            StateAge, "confirmed", lambda fresh, asked: setattr(fresh, "_complete_as_of", fresh._steady_seconds())
+        )
+        self.choose(bound=0.0, lease_share=0.0, drift=0.0)
+        self.assert_caught("staler than reported", "staler than asked", start=0)
