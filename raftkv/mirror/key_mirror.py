@@ -1,4 +1,4 @@
-"""Copies one revision of a range, and then follows its changes with a watch.
+"""Copies the keys of a range, and follows their changes with a watch.
 
 Each transaction compares and writes the checkpoint. So a delayed or repeated transaction has no effect, and a second
 process is noticed. After a failure the mirror does the same as after a restart: it continues from the checkpoint.
@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from itertools import groupby
 from typing import Any, Final, NoReturn, Protocol
 
 import orjson
 
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAUTHENTICATED, UNAVAILABLE
-from raftkv.etcd.etcd_messages import CompareTarget, EventType
+from raftkv.etcd.etcd_messages import CompareTarget
 from raftkv.mirror.etcd_endpoint import EndpointError
-from raftkv.mirror.lease_copies import LeaseCopies
-from raftkv.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, prefix_bounds, quoted_key
+from raftkv.mirror.lease_copies import TTL_REFUSAL, LeaseCopies
+from raftkv.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, quoted_key
+from raftkv.mirror.source_watch import Change, ChangesMissed, SourceWatch
 
 MAX_CHANGES: Final = 127  #: of a transaction; with the checkpoint, this is etcd's limit of operations
 MAX_BYTES: Final = 1024 * 1024  #: of the changes of a transaction
@@ -28,8 +28,6 @@ _WAIT_SECONDS: Final = 0.2  # for events, before leases and lag are checked agai
 _SAMPLE_SECONDS: Final = 1.0  # between two measurements of the lag
 _STALL_SECONDS: Final = 3.0  # for which a watch may omit a change before all keys are compared
 _PROOF_SHARE: Final = 0.1  # of the time, for proofs that nothing has changed: each one makes the source read the range
-
-_Change = tuple[bytes, Any]  # a key of the destination, and the record of the source or None to delete it
 
 
 class MirrorReport(Protocol):
@@ -76,6 +74,7 @@ class Mirror:
         self._pending: dict[bytes, Any] = {}  # changes for the next transaction
         self._pending_bytes = 0
         self._pending_revision = 0  # of the source, after these changes
+        self._exact_from = 0  # the copy may have changes up to this revision that the watch has yet to deliver
         self._samples: deque[tuple[float, int]] = deque()  # times at which the source had revisions not yet copied
         self._counted = (0, 0)  # a revision of the source, and the number of keys in the range at it
         self._next_proof = 0.0
@@ -90,15 +89,23 @@ class Mirror:
         while True:
             try:
                 self._resume()
-                if not self._revision:
-                    self._copy()
-                # One revision early: if etcd has compacted exactly the first revision of a watch, it omits its deletes.
-                self._follow(self._revision)
+                self._mirror()
             except EndpointError as error:
                 if not error.is_temporary and error.code != UNAUTHENTICATED and "compacted" not in str(error):
                     raise
                 self._report.retrying(str(error))
                 self._sleep(_RETRY_SECONDS)
+
+    def _mirror(self) -> None:
+        """Continue from the checkpoint. Return if the whole range has to be copied again."""
+        try:
+            with closing(SourceWatch(self._range, self._revision or self._range.source_revision())) as watch:
+                if not self._revision:
+                    self._copy(watch)
+                self._follow(watch)
+        except ChangesMissed as reason:
+            self._report.retrying(f"{reason}; comparing all keys")
+            self._commit((), 0, is_exact=False)
 
     def _resume(self) -> None:
         """Read the checkpoint, and write it again, which invalidates all transactions that are still on their way."""
@@ -116,6 +123,7 @@ class Mirror:
         # Only a pass over all keys finds the leases of an earlier process, and the keys that have expired since.
         self._revision = 0 if checkpoint.has_leases and not self._is_owner else checkpoint.revision
         self._pending, self._pending_bytes, self._pending_revision = {}, 0, self._revision
+        self._exact_from = 0 if checkpoint.is_exact else current
         self._commit((), self._revision, is_exact=checkpoint.is_exact)
         self._is_owner = True
         if header.cluster_id == self._range.source_cluster_id:
@@ -128,14 +136,20 @@ class Mirror:
             self._range.destination.call("DeleteRange", key=self._range.checkpoint_key)
             raise MirrorError("source and destination are the same cluster, and their prefixes overlap")
 
-    def _copy(self) -> None:
-        """Write all differences between the current revision of the source and the destination."""
+    def _copy(self, watch: SourceWatch) -> None:
+        """Write all differences between the source and the destination.
+
+        A pass may take longer than the source keeps a revision. So each page is current, and the watch is followed
+        meanwhile. The copy is equal to a revision once the watch has reached that of the last page.
+        """
         self._leases.renew()
         self._leases.was_lost = False
-        revision = self._range.source_revision()
         keys = written = 0
-        for key, original, copy in self._range.pairs(revision):
-            if not (
+        watched: set[bytes] = set()  # keys ahead that the watch has changed, perhaps after their page was read
+        for key, original, copy in self._range.pairs(0):
+            if key in watched:
+                watched.remove(key)
+            elif not (
                 original
                 and copy
                 and original.value == copy.value
@@ -146,52 +160,38 @@ class Mirror:
             keys += original is not None
             self._report.copying(keys)
             self._leases.renew()
-        self._pending_revision = revision
+            while (revisions := watch.receive(0)) is not None:
+                for _, changes in revisions:
+                    self._add(changes, 0)
+                    watched.update(changed for changed, _ in changes if changed > key)
+        self._exact_from, self._pending_revision = self._range.source_revision(), watch.revision
         self._flush()
-        self._report.copied(keys, written, revision)
+        self._report.copied(keys, written, watch.revision)
 
-    def _follow(self, start_revision: int) -> None:
-        """Apply the changes after the checkpoint. Return if the whole range has to be copied again."""
-        bounds = prefix_bounds(self._range.prefix)
-        reason = "a lease has expired in the destination"
-        with closing(self._range.source.watch(**bounds, start_revision=start_revision)) as watch:
-            heard_at = next_sample = self._now()
-            self._missing_since = None
-            while not self._leases.was_lost:
-                response = watch.receive(0 if self._pending else _WAIT_SECONDS)
-                if response is not None and response.compact_revision:
-                    if response.compact_revision == start_revision == self._revision:
-                        self._follow(start_revision + 1)
-                        return
-                    reason = f"the source has compacted revision {self._revision + 1}"
-                    break
-                if response is not None:
-                    self._apply(response)
-                    heard_at, self._missing_since = self._now(), None
-                is_idle = response is None and not self._pending
-                if self._pending and (response is None or self._now() >= next_sample):
-                    self._flush()
-                if self._now() >= next_sample:
-                    self._report_lag(is_quiet=is_idle and self._now() - heard_at >= _SAMPLE_SECONDS)
-                    next_sample = self._now() + _SAMPLE_SECONDS
-                    if self._missing_since is not None and self._now() - self._missing_since >= _STALL_SECONDS:
-                        reason = "the watch does not deliver the latest changes, as behind a proxy that buffers"
-                        break
-                self._leases.renew()
-        self._report.retrying(f"{reason}; comparing all keys")
-        self._commit((), 0, is_exact=False)
+    def _follow(self, watch: SourceWatch) -> NoReturn:
+        """Apply the changes after the checkpoint.
 
-    def _apply(self, response: Any) -> None:
-        if response.canceled:
-            raise EndpointError(UNAVAILABLE, f"the source has canceled the watch: {response.cancel_reason}")
-        for revision, events in groupby(response.events, key=lambda event: event.kv.mod_revision):
-            changes = [
-                (key, event.kv if event.type == EventType.PUT else None)
-                for event in events
-                if (key := self._range.destination_key(event.kv.key)) is not None
-            ]
-            if revision > self._pending_revision:
-                self._add(changes, revision)
+        :raises ChangesMissed: the whole range has to be copied again.
+        """
+        heard_at = next_sample = self._now()
+        self._counted, self._missing_since = (0, 0), None
+        while not self._leases.was_lost:
+            revisions = watch.receive(0 if self._pending else _WAIT_SECONDS)
+            if revisions is not None:
+                for revision, changes in revisions:
+                    if revision > self._pending_revision:
+                        self._add(changes, revision)
+                heard_at, self._missing_since = self._now(), None
+            is_idle = revisions is None and not self._pending
+            if self._pending and (revisions is None or self._now() >= next_sample):
+                self._flush()
+            if self._now() >= next_sample:
+                self._report_lag(is_quiet=is_idle and self._now() - heard_at >= _SAMPLE_SECONDS)
+                next_sample = self._now() + _SAMPLE_SECONDS
+                if self._missing_since is not None and self._now() - self._missing_since >= _STALL_SECONDS:
+                    raise ChangesMissed("the watch does not deliver the latest changes, as behind a proxy that buffers")
+            self._leases.renew()
+        raise ChangesMissed("a lease has expired in the destination")
 
     def _report_lag(self, *, is_quiet: bool) -> None:
         """Report the lag. Revisions without an event count until it is proven that they did not change the range."""
@@ -218,7 +218,7 @@ class Mirror:
             return
         try:
             if self._counted[0] != copied:  # early, since the source may compact this revision
-                self._counted = (copied, self._range.count(copied))
+                self._counted = (copied, self._count_copied(copied))
             is_unchanged = copied == current or self._range.is_unchanged(*self._counted, current)
         except EndpointError as error:
             if "compacted" not in str(error):
@@ -229,7 +229,17 @@ class Mirror:
         elif self._missing_since is None:
             self._missing_since = self._now()
 
-    def _add(self, changes: Sequence[_Change], revision: int) -> None:
+    def _count_copied(self, revision: int) -> int:
+        """Return the number of copied keys. The source is preferred, since others may write to the destination."""
+        try:
+            if revision >= self._exact_from:
+                return self._range.count(revision)
+        except EndpointError as error:
+            if "compacted" not in str(error):
+                raise
+        return self._range.count_copies()
+
+    def _add(self, changes: Sequence[Change], revision: int) -> None:
         """Queue the changes of a revision. They share a transaction if they fit into one."""
         sizes = [len(key) + (len(record.value) if record else 0) for key, record in changes]
         if not self._fits(len(changes), sum(sizes)):
@@ -250,7 +260,7 @@ class Mirror:
         self._pending, self._pending_bytes = {}, 0
         self._leases.renew()
 
-    def _write(self, changes: Sequence[_Change], revision: int, *, is_exact: bool) -> None:
+    def _write(self, changes: Sequence[Change], revision: int, *, is_exact: bool) -> None:
         """Commit changes. If they are refused, halve them: either a limit is lower than ours, or one key is invalid."""
         try:
             self._commit(changes, revision, is_exact=is_exact)
@@ -258,16 +268,20 @@ class Mirror:
             if "lease not found" in str(error):
                 self._leases.renew(everything=True)
                 raise EndpointError(UNAVAILABLE, str(error)) from error
-            if error.code != INVALID_ARGUMENT or not changes:
+            # etcd's gRPC layer refuses a much too large request itself, with another code.
+            is_refusal = error.code == INVALID_ARGUMENT or "larger than max" in str(error) or TTL_REFUSAL in str(error)
+            if not is_refusal or not changes:
                 raise
             if len(changes) == 1:
                 self._commit((), 0, is_exact=False)  # else the next start would replay this change
-                raise MirrorError(f"the destination refuses the key {quoted_key(changes[0][0])}: {error}") from error
+                key = quoted_key(changes[0][0])
+                advice = "; raise its limits.maxLeaseTTL, or use a shorter lease" if TTL_REFUSAL in str(error) else ""
+                raise MirrorError(f"the destination refuses the key {key}: {error}{advice}") from error
             half = len(changes) // 2
             self._write(changes[:half], self._revision, is_exact=False)
             self._write(changes[half:], revision, is_exact=is_exact)
 
-    def _commit(self, changes: Sequence[_Change], revision: int, *, is_exact: bool) -> None:
+    def _commit(self, changes: Sequence[Change], revision: int, *, is_exact: bool) -> None:
         operations = [
             {"request_put": {"key": key, "value": record.value, "lease": self._leases.copy_of(record.lease)}}
             if record
@@ -277,7 +291,7 @@ class Mirror:
         was_lost = self._leases.was_lost
         checkpoint = MirrorCheckpoint(
             revision=revision,
-            is_exact=is_exact and not was_lost,
+            is_exact=is_exact and not was_lost and revision >= self._exact_from,
             has_leases=bool(self._leases) or was_lost,
             owner=self._owner,
         )

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import orjson
 
-from raftkv.mirror.etcd_endpoint import EtcdEndpoint
+from raftkv.mirror.etcd_endpoint import EndpointError, EtcdEndpoint
 
 CHECKPOINT_PREFIX: Final = b"raftkv-mirror/"
 MAX_DIFFERENCES: Final = 10  #: that a comparison reports
@@ -86,6 +86,15 @@ def _scan(endpoint: EtcdEndpoint, prefix: bytes, revision: int) -> Iterator[Any]
         limit = max(1, min(2 * limit, limit * _PAGE_BYTES // page.ByteSize(), _MAX_PAGE_KEYS))
 
 
+def _count(endpoint: EtcdEndpoint, prefix: bytes, revision: int) -> int:
+    """Return the number of keys with a prefix, without checkpoints."""
+    found = endpoint.call("Range", **prefix_bounds(prefix), revision=revision, count_only=True)
+    if not CHECKPOINT_PREFIX.startswith(prefix):
+        return int(found.count)
+    checkpoints = endpoint.call("Range", **prefix_bounds(CHECKPOINT_PREFIX), revision=revision, count_only=True)
+    return int(found.count - checkpoints.count)
+
+
 class MirroredRange:
     """The keys with ``prefix`` in the source, and those with ``destination_prefix`` in the destination."""
 
@@ -109,7 +118,11 @@ class MirroredRange:
 
     def count(self, revision: int) -> int:
         """Return the number of keys that the source had in the range at a revision."""
-        return int(self.source.call("Range", **prefix_bounds(self.prefix), revision=revision, count_only=True).count)
+        return _count(self.source, self.prefix, revision)
+
+    def count_copies(self) -> int:
+        """Return the current number of keys in the destination's range."""
+        return _count(self.destination, self.destination_prefix, 0)
 
     def is_unchanged(self, since: int, keys: int, revision: int) -> bool:
         """Return whether the range of the source is the same at two revisions.
@@ -146,7 +159,10 @@ class MirroredRange:
         return (record for record in records if not record.key.startswith(CHECKPOINT_PREFIX))
 
     def pairs(self, source_revision: int, destination_revision: int = 0) -> Iterator[tuple[bytes, Any, Any]]:
-        """Yield each key, as the destination names it, with the original and the copy. One may be ``None``."""
+        """Yield each key, as the destination names it, with the original and the copy. One may be ``None``.
+
+        With revision 0, each page is current.
+        """
         records = _scan(self.source, self.prefix, source_revision)
         originals = ((name, 0, each) for each in records if (name := self.destination_key(each.key)) is not None)
         copies = ((record.key, 1, record) for record in self.copies(destination_revision))
@@ -158,12 +174,21 @@ class MirroredRange:
         """Compare the destination with a revision of the source that has all writes made before this call.
 
         :param progress: is called with the number of compared keys.
+        :raises MirrorError: a side has compacted the revision meanwhile.
         """
         wanted = self.source_revision()
         while True:
             checkpoint, written_at, header = self._wait_for(wanted, sleep)
             # An older checkpoint is right if the later revisions have changed only keys outside the range.
-            result = self._compare_at(max(wanted, checkpoint.revision), header.revision, progress)
+            try:
+                result = self._compare_at(max(wanted, checkpoint.revision), header.revision, progress)
+            except EndpointError as error:
+                if "compacted" not in str(error):
+                    raise
+                raise MirrorError(
+                    f"the comparison has no result: {error}; pause the writes or the compactions of that cluster, or "
+                    "compare smaller prefixes"
+                ) from error
             has_caught_up = checkpoint.is_exact and checkpoint.revision >= wanted
             if has_caught_up or not result.differences or self.read_checkpoint()[1] == written_at:
                 return result

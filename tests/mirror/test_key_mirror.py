@@ -10,7 +10,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.etcd.etcd_calls import CallContext
-from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAVAILABLE, EtcdError
+from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, OUT_OF_RANGE, RESOURCE_EXHAUSTED, UNAVAILABLE, EtcdError
 from raftkv.mirror.etcd_endpoint import EndpointError
 from raftkv.mirror.key_mirror import MAX_BYTES, Mirror
 from raftkv.mirror.mirrored_range import MirroredRange, MirrorError, prefix_bounds
@@ -281,7 +281,7 @@ class MirrorTests(SynchronousTestCase):
             self.source.call("LeaseKeepAlive", ID=lease)
 
         def pause():
-            for _ in range(7):
+            for _ in range(10):
                 renew()
                 self.sleep(1)
             self.assertEqual(self.destination.content(b"b/"), {})
@@ -289,11 +289,115 @@ class MirrorTests(SynchronousTestCase):
         self.mirror(lambda: self.source.put(b"a/2", lease=lease), *[renew] * 8)
         (copy,) = self.destination.call("LeaseLeases").leases
         found = self.destination.call("LeaseTimeToLive", ID=copy.ID, keys=True)
-        self.assertEqual((found.grantedTTL, sorted(found.keys), self.retries), (5, [b"b/1", b"b/2"], []))
+        self.assertEqual((found.grantedTTL, sorted(found.keys), self.retries), (8, [b"b/1", b"b/2"], []))
         pause()
         self.mirror(self.assert_equal, pause, self.assert_equal, *[lambda: None] * 12)
         self.assertEqual(self.copies, [(1, 1), (2, 2), (2, 2)])
         self.assertEqual(list(self.destination.call("LeaseLeases").leases), [])
+
+    def remaining_seconds(self, side):
+        (lease,) = side.call("LeaseLeases").leases
+        return side.call("LeaseTimeToLive", ID=lease.ID).TTL
+
+    def test_lease_without_renewals(self):
+        """The copy of a lease that is not renewed ends just after the original, also if the mirror is restarted."""
+        self.source.put(b"a/1", lease=self.source.call("LeaseGrant", TTL=40).ID)
+
+        def compare():
+            self.assertIn(self.remaining_seconds(self.destination) - self.remaining_seconds(self.source), range(6))
+
+        for _ in range(2):
+            self.mirror(*[compare] * 14)
+        self.assertLess(self.remaining_seconds(self.source), 10)
+
+    def test_lease_renewed_late(self):
+        """The keys of a lease stay in the destination if the original is renewed in its last second."""
+        lease = self.source.call("LeaseGrant", TTL=12).ID
+        self.source.put(b"a/1", lease=lease)
+
+        def renew_late():
+            self.assertEqual(list(self.destination.content(b"b/")), [b"1"])
+            if self.remaining_seconds(self.source) <= 1:
+                self.sleep(0.5)
+                self.source.call("LeaseKeepAlive", ID=lease)
+
+        self.mirror(*[renew_late] * 30)
+        self.assertEqual(self.retries, [])
+
+    def test_long_lease(self):
+        """A lease at the limit of the destination is copied. For a longer one, the error names key and setting."""
+
+        def limit(call, name, request):
+            if name == "LeaseGrant" and request["TTL"] > 1000:
+                raise EndpointError(OUT_OF_RANGE, "too large lease TTL")
+            return call()
+
+        self.source.put(b"a/fits", lease=self.source.call("LeaseGrant", TTL=1000).ID)
+        self.source.put(b"a/long")
+        self.mirror(self.assert_equal, intercept=limit)
+        self.source.put(b"a/long", lease=self.source.call("LeaseGrant", TTL=5000).ID)
+        error = self.assertRaises(MirrorError, self.mirror, intercept=limit)
+        self.assertRegex(str(error), "'b/long'.*limits.maxLeaseTTL")
+        self.mirror(self.assert_equal)
+
+    def test_smaller_messages(self):
+        """A transaction is also split if the destination's gRPC layer refuses its size."""
+
+        def limit(call, name, request):
+            if len(request.get("success", ())) > 4:
+                raise EndpointError(RESOURCE_EXHAUSTED, "grpc: received message larger than max (1000 vs. 400)")
+            return call()
+
+        self.fill(20)
+        self.mirror(intercept=limit)
+        self.assert_equal()
+
+    def test_compactions_during_the_copy(self):
+        """One pass suffices although the source changes and compacts after each page, inside or outside the range."""
+        random = Random(1)
+        for prefix in (b"a/", b"outside/"):
+            self.prefixes["destination_prefix"] = b"b" + prefix
+            self.copies.clear()
+            self.fill(200)
+
+            def change(call, name, request, prefix=prefix):
+                response = call()
+                if name == "Range" and request.get("limit", 0) > 1 and request["key"].startswith(b"a/"):
+                    for _ in range(5):
+                        self.source.put(prefix + b"%03d" % random.randrange(220), random.randbytes(4))
+                        self.source.call("DeleteRange", key=prefix + b"%03d" % random.randrange(220))
+                    self.source.compact()
+                return response
+
+            self.mirror(self.assert_equal, intercept=change)
+            self.assertEqual((len(self.copies), self.retries), (1, []))
+
+    def test_short_lived_key_during_the_copy(self):
+        """A key that exists only while its page is read is removed, even if the watch delivers nothing."""
+        self.hold_back_events()
+        self.fill(3)
+
+        def interfere(call, name, request):
+            if self.copies or "limit" not in request or request["key"] != b"a/":
+                return call()
+            self.source.put(b"a/brief")
+            response = call()
+            self.source.call("DeleteRange", key=b"a/brief")
+            return response
+
+        self.mirror(self.assert_equal, intercept=interfere)
+
+    def test_check_during_a_compaction(self):
+        """A comparison whose revision is compacted ends with advice, not with a result."""
+        self.fill(40)
+        self.mirror()
+        mirrored = MirroredRange(self.source, self.destination, **self.prefixes)
+
+        def compact(keys):
+            self.source.put(b"outside")
+            self.source.compact()
+
+        self.assertIn("pause", str(self.assertRaises(MirrorError, mirrored.compare, self.sleep, compact)))
 
     def test_check(self):
         """The comparison reports up to ten differences, including changes that a stopped mirror has not copied."""
