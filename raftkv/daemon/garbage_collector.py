@@ -12,7 +12,7 @@ that is. And they count new containers minus freed ones: overwriting a record cr
 collection started while a million records became young.
 
 Frozen objects are still freed by reference counting. Only a reference cycle that existed when it was frozen is never
-freed. The measurements are in ``docs/decisions/garbage-collection-and-pauses.md``.
+freed. See ``docs/decisions/pauses.md``.
 """
 
 from __future__ import annotations

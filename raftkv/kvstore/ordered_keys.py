@@ -3,7 +3,7 @@
 Keys are stored in blocks: sorted lists of some hundred keys each. A write does not change a block; it adds the key to a
 list of changes beside it. When this list is long, or when the block is read, the changes are merged into the block by
 sorting it, which is fast for sorted parts. So many writes share the cost of changing a block, and no step is longer
-than one block. ``docs/decisions/ordered-keys.md`` has the measurements.
+than one block. ``docs/decisions/key-value-model.md`` has the measurements.
 
 For a snapshot, :meth:`OrderedKeys.share` returns the blocks themselves. Until the snapshot ends, a block is copied
 before its first change.

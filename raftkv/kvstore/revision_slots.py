@@ -4,7 +4,7 @@ Several changes form a block: a flat tuple with three elements for each one. The
 tuples. A large revision has many blocks, so that it is searched, shared with a snapshot and freed without a pause.
 
 With a storage engine, a record in a slot may have the length of a large value in place of the value, see
-``docs/decisions/previous-values.md``.
+``docs/decisions/engine-commits.md``.
 """
 
 from __future__ import annotations
