@@ -60,6 +60,9 @@ class EncryptionTests(LoadTestCase):
         for key, value in CANARIES.items():
             node.set(key, value)
         node.request("POST", "/v1/snapshots")
+        (self.folder / "raftkv-data").mkdir()  # as for "raftkv cluster"
+        (self.folder / "raftkv-data" / "node1").symlink_to(node.data_dir)
+        (self.folder / "raftkv-data" / "node1.yaml").symlink_to(node.path)
         commands = list(commands_of((ROOT / "docs" / "encryption.md").read_text().splitlines()))
         check_transcript(self, commands, node.url)
         self.assertEqual(readable_kinds(self.data), set())

@@ -52,9 +52,9 @@ class TranscriptTests(FunctionalTestCase):
         """The page about accounts."""
         self.check("accounts.md", at_least=5)
 
-    def test_discovery(self) -> None:
-        """The page about discovery."""
-        self.check("discovery.md", at_least=1)
+    def test_examples(self) -> None:
+        """The page of examples."""
+        self.check("examples.md", at_least=1)
 
     def test_etcd(self) -> None:
         """The page about etcd's API."""

@@ -75,9 +75,15 @@ class OperationsPagesTests(FunctionalTestCase):
         self.assertIn("33 keys as of revision 33", self.run_next(node))
 
     def test_disaster_recovery(self) -> None:
-        """A damaged log is checked and listed."""
+        """A delete is undone, and a damaged log is checked and listed."""
         self.open_page("disaster-recovery.md")
-        node = self.start_node(keys=40, logSegmentBytes=65536)
+        node = self.start_node(keys=0, logSegmentBytes=65536)
+        node.set("greeting", "hello")
+        for _ in range(3):
+            self.run_next(node)
+        self.assertEqual(node.request("GET", "/v1/kv/greeting").json["value"], "hello")
+        for number in range(40):
+            node.set(f"key{number}", f"<value {number}>" * 50)
         node.kill()
         segment = min((node.data_dir / "log").glob("*.segment"))
         whole = segment.read_bytes()
