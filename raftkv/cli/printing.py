@@ -46,10 +46,13 @@ def value_of(fields: Mapping[str, Any], name: str = "value") -> bytes:
 
 
 def json_line(document: object) -> bytes:
-    """Return one line of JSON."""
+    """Return one line of JSON, with escapes for all characters that are not printable."""
     import json
 
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace") + b"\n"
+    text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+    if not text.isprintable():
+        text = text.translate({ord(each): json.dumps(each)[1:-1] for each in set(text) if not each.isprintable()})
+    return text.encode() + b"\n"
 
 
 def one_line(text: str | bytes) -> str:

@@ -1,0 +1,18 @@
+"""Tests of the output of commands."""
+
+from __future__ import annotations
+
+import json
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.cli.printing import json_line
+
+
+class JsonTests(SynchronousTestCase):
+    def test_control_characters(self) -> None:
+        """JSON has the same values, but no character that a terminal would act on. Other text stays readable."""
+        document = {"key": "é\x1b\x7f\x9b\u202e\U000e0001\udc80😀"}
+        line = json_line(document)
+        self.assertEqual(line.decode(), '{"key":"é\\u001b\\u007f\\u009b\\u202e\\udb40\\udc01\\udc80😀"}\n')
+        self.assertEqual(json.loads(line), document)
