@@ -1,11 +1,13 @@
 """What one node records about its clients: the recent callers, warnings about refusals, and the audit file.
 
-The audit trail of writes, which all nodes share, is the log itself (:mod:`raftkv.reading.audit_trail`).
+The audit trail of writes, which all nodes share, is the log itself (:mod:`raftkv.reading.audit_trail`). All
+records are bounded, and at each bound the user with the most records loses some, not the others.
 """
 
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -15,14 +17,21 @@ import orjson
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
-from raftkv.access.passwords import RunBlocking, remember
+from raftkv.access.passwords import RunBlocking
 from raftkv.errors import RaftKVError
 
 MAX_LISTED_CALLERS: Final = 1_000
 
+_MAX_TALLIES: Final = 10_000
+_MAX_LINE_BYTES: Final = 16 * 1024
+_SHORTENED_CHARACTERS: Final = 200  # of each text in a line that is too long; JSON takes up to six bytes for each
 _MAX_UNWRITTEN_BYTES: Final = 32 * 1024 * 1024
+_RESERVE_BYTES: Final = 64 * 1024  # on top of that, for each source of lines
 _WARNING_SECONDS: Final = 60.0
-_MAX_WARNED: Final = 50  # callers in that time
+_MAX_WARNED: Final = 50  # callers of one user in that time
+
+#: A user and a result. With the result, wrong passwords for a user do not count against the user's own requests.
+_Source = tuple[str | None, str]
 
 
 def time_text(seconds: float) -> str | None:
@@ -75,11 +84,14 @@ class AccessJournal:
         self._run = run
         self._append = append
         self._wall_seconds = wall_seconds
-        self._tallies: dict[tuple[str | None, str, str], CallerTally] = {}
-        self._unreported: dict[CallerTally, int] = {}  # refusals since the caller's warning
+        self._tallies: dict[str | None, dict[tuple[str, str], CallerTally]] = {}  # by user, the most recent last
+        self._tally_count = 0
+        self._unreported: dict[str | None, dict[CallerTally, int]] = {}  # by user: refusals since a caller's warning
         self._reported_at = wall_seconds()
         self._path = ""
         self._unwritten = bytearray()
+        self._unwritten_bytes: Counter[_Source] = Counter()
+        self._dropped_lines: Counter[_Source] = Counter()
         self._is_path_new = False
         self._writing = DeferredLock()
 
@@ -94,15 +106,27 @@ class AccessJournal:
 
     def tally(self, user: str | None, how: str, address: str) -> CallerTally:
         """Return the counters of a caller."""
-        key = user, how, address
-        return remember(self._tallies, key, self._tallies.get(key) or CallerTally(*key))
+        tallies = self._tallies.setdefault(user, {})
+        tally = tallies.pop((how, address), None)
+        if tally is None:
+            tally = CallerTally(user, how, address)
+            self._tally_count += 1
+        tallies[how, address] = tally
+        if self._tally_count > _MAX_TALLIES:
+            self._tally_count -= 1
+            largest = max(self._tallies.values(), key=len)
+            oldest = largest.pop(next(iter(largest)))
+            if not largest:
+                del self._tallies[oldest.user]
+        return tally
 
     def callers(self, user: str) -> list[dict[str, Any]]:
         """Return the JSON of the callers, the most recent first.
 
         :param user: empty for all users.
         """
-        found = [each for each in self._tallies.values() if each.requests and user in ("", each.user)]
+        groups = [self._tallies.get(user, {})] if user else self._tallies.values()
+        found = [each for group in groups for each in group.values() if each.requests]
         found.sort(key=lambda each: -each.last)
         return [
             {**each.document(), "requests": each.requests, "refused": each.refused, "last": time_text(each.last)}
@@ -112,10 +136,11 @@ class AccessJournal:
     def refused(self, tally: CallerTally, error: RaftKVError, fields: Mapping[str, object]) -> None:
         """Record a refusal. Only the first one of a caller in a minute is logged at once."""
         tally.refused += 1
-        if tally in self._unreported:
-            self._unreported[tally] += 1
-        elif len(self._unreported) < _MAX_WARNED:
-            self._unreported[tally] = 0
+        unreported = self._unreported.setdefault(tally.user, {})
+        if tally in unreported:
+            unreported[tally] += 1
+        elif len(unreported) < _MAX_WARNED:
+            unreported[tally] = 0
             self._log.warn(
                 "refused {user} at {peer}: {reason}", user=_shown(tally), peer=tally.address, reason=str(error)
             )
@@ -123,11 +148,26 @@ class AccessJournal:
 
     def record(self, tally: CallerTally, result: str, fields: Mapping[str, object]) -> None:
         """Add a line to the audit file, if there is one."""
-        if len(self._unwritten) > _MAX_UNWRITTEN_BYTES:
+        if not self._path:
+            return
+        source = tally.user, result
+        if len(self._unwritten) > _MAX_UNWRITTEN_BYTES and self._unwritten_bytes[source] > _RESERVE_BYTES:
+            self._dropped_lines[source] += 1
             self._fail("it does not keep up with the requests")
-        elif self._path:
-            line = {"time": time_text(self._wall_seconds()), **tally.document(), **fields, "result": result}
-            self._unwritten += orjson.dumps(line, None, orjson.OPT_APPEND_NEWLINE)
+        else:
+            line = self._line({**tally.document(), **fields, "result": result})
+            self._unwritten += line
+            self._unwritten_bytes[source] += len(line)
+
+    def _line(self, fields: Mapping[str, object]) -> bytes:
+        """Return a line of the file. If it would be too long, it has only the beginnings of its texts and lists."""
+        document = {"time": time_text(self._wall_seconds()), **fields}
+        line, items = orjson.dumps(document, None, orjson.OPT_APPEND_NEWLINE), 128
+        while len(line) > _MAX_LINE_BYTES and items:
+            items //= 2
+            document = {**_shortened(document, items), "truncated": True}
+            line = orjson.dumps(document, None, orjson.OPT_APPEND_NEWLINE)
+        return line
 
     def tick(self) -> None:
         """Write the new records, and log the sums of repeated refusals."""
@@ -136,9 +176,10 @@ class AccessJournal:
         now = self._wall_seconds()
         if abs(now - self._reported_at) >= _WARNING_SECONDS:
             self._reported_at = now
-            self._unreported = {tally: count for tally, count in self._unreported.items() if count}
-            for tally, count in self._unreported.items():
-                self._unreported[tally] = 0
+            sums = [(tally, count) for each in self._unreported.values() for tally, count in each.items() if count]
+            self._unreported = {}
+            for tally, count in sums:
+                self._unreported.setdefault(tally.user, {})[tally] = 0
                 self._log.warn(
                     "refused {user} at {peer} {count} more times", user=_shown(tally), peer=tally.address, count=count
                 )
@@ -148,8 +189,12 @@ class AccessJournal:
         return self._writing.run(self._write)
 
     async def _write(self) -> None:
+        for (user, result), count in self._dropped_lines.items():
+            self._unwritten += self._line({"user": user, "dropped": count, "result": result})
         path, data = self._path, bytes(self._unwritten)
         self._unwritten.clear()
+        self._unwritten_bytes.clear()
+        self._dropped_lines.clear()
         if not path or not (data or self._is_path_new):  # a wrong path is reported before the first record
             return
         self._is_path_new = False
@@ -171,6 +216,15 @@ class AccessJournal:
                 reason=reason,
                 alarm="audit_failed",
             )
+
+
+def _shortened(value: Any, items: int) -> Any:
+    """Return a JSON value with short texts, and at most so many items in each list."""
+    if isinstance(value, dict):
+        return {name: _shortened(each, items) for name, each in value.items()}
+    if isinstance(value, list):
+        return [_shortened(each, items) for each in value[:items]]
+    return value[:_SHORTENED_CHARACTERS] if isinstance(value, str) else value
 
 
 def _shown(tally: CallerTally) -> str:

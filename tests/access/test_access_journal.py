@@ -9,7 +9,9 @@ from twisted.internet.defer import execute
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access import access_journal
 from raftkv.access.access_journal import AccessJournal, append_to_file
+from raftkv.errors import Forbidden, Unauthenticated
 from tests.support.served_cluster import PASSWORD, ServedClusterTestCase, basic
 
 
@@ -29,6 +31,17 @@ class JournalTests(ServedClusterTestCase):
             records = [json.loads(line) for line in self.node.audit.splitlines()]
             self.assertEqual([(each["action"], each["result"]) for each in records], expected[:count])
             self.assertEqual((records[0]["user"], records[0]["needs"]), ("ann", [{"right": "write", "key": "b"}]))
+
+    def test_size_of_a_line(self) -> None:
+        """The line for a large request is shortened, says so, and still has the caller and the first keys."""
+        self.node.configure(audit_file="audit")
+        puts = [{"op": "put", "key": f"{number}" + "\x01" * 1000, "value": ""} for number in range(100)]
+        self.expect(403, "POST /v1/txn", self.user("ann"), body={"success": puts})
+        self.advance(2)
+        self.assertLessEqual(len(self.node.audit), 16 * 1024)
+        line = json.loads(self.node.audit)
+        self.assertEqual((line["user"], line["result"], line["truncated"]), ("ann", "forbidden", True))
+        self.assertEqual([each["key"][:2] for each in line["needs"][:2]], ["0\x01", "1\x01"])
 
     def test_repeated_refusals(self) -> None:
         """The refusals of a caller are counted, and logged once and then as a sum."""
@@ -81,3 +94,40 @@ class AuditFileTests(SynchronousTestCase):
         journal.record(journal.tally("ann", "token", "::1"), "allowed", {"key": "a\nb"})
         journal.tick()
         self.assertEqual((json.loads(path.read_text())["key"], path.stat().st_mode & 0o777), ("a\nb", 0o600))
+
+
+class FloodTests(SynchronousTestCase):
+    """What one caller does never removes the records of another."""
+
+    def setUp(self) -> None:
+        self.file = bytearray()
+        self.journal = AccessJournal(execute, lambda path, data: self.file.extend(data), lambda: 1.0)
+        self.journal.configure("audit", "all")
+
+    def test_dropped_lines(self) -> None:
+        """If the file does not keep up, only the flood loses lines, even in the name of a user; they are counted."""
+        self.patch(access_journal, "_MAX_UNWRITTEN_BYTES", 10_000)
+        journal = self.journal
+        for _ in range(100):
+            journal.refused(journal.tally("ann", "password", "::2"), Unauthenticated(), {"key": "k" * 1000})
+        self.assertTrue(journal.has_failed)
+        for user in ("ann", "bob"):
+            journal.record(journal.tally(user, "token", "::1"), "allowed", {"key": user})
+        journal.tick()
+        *flood, ann, bob, lost = map(json.loads, self.file.splitlines())
+        self.assertEqual((ann["key"], bob["key"]), ("ann", "bob"))
+        self.assertEqual((lost["user"], lost["result"], lost["dropped"]), ("ann", "unauthenticated", 100 - len(flood)))
+
+    def test_many_addresses(self) -> None:
+        """A caller with many addresses hides another user neither in the list of callers nor in the log."""
+        self.patch(access_journal, "_MAX_TALLIES", 100)
+        journal = self.journal
+        journal.tally("ann", "token", "::1").requests += 1
+        with capturedLogs() as events:
+            for number in range(200):
+                tally = journal.tally("anonymous", "anonymous", f"::{number}")
+                tally.requests += 1
+                journal.refused(tally, Unauthenticated(), {})
+            journal.refused(journal.tally("bob", "token", "::1"), Forbidden("no"), {})
+        self.assertEqual((len(journal.callers("ann")), len(journal.callers(""))), (1, 99))
+        self.assertEqual((len(events), formatEvent(events[-1])), (51, "refused bob at ::1: no"))
