@@ -51,6 +51,7 @@ _TRANSLATIONS: Final[tuple[tuple[type[errors.RaftKVError], int, str], ...]] = (
     (errors.PreconditionFailed, INVALID_ARGUMENT, "key not found"),
     (errors.LeaseNotFound, NOT_FOUND, "requested lease not found"),
     (errors.Forbidden, PERMISSION_DENIED, "permission denied"),
+    (errors.LimitReached, RESOURCE_EXHAUSTED, ""),
     (errors.Overloaded, RESOURCE_EXHAUSTED, "too many requests"),
     (errors.DiskFull, RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
     (errors.SnapshotFailed, RESOURCE_EXHAUSTED, ""),

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, cast
 
 from twisted.internet.interfaces import IDelayedCall
 
-from raftkv.errors import Overloaded, RaftKVError
+from raftkv.errors import Forbidden, Overloaded, RaftKVError
 from raftkv.etcd import kv_service
 from raftkv.etcd.etcd_calls import (
     BinarySink,
@@ -26,6 +27,8 @@ _LEADER_CHECK_SECONDS: Final = 1.0
 _REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
 _GUARANTEED_BYTES: Final = 2048  # of a stream's queue, even if other streams have used up the node's limit
 _REQUESTS_IN_TURN: Final = 16  # also bounds the recursion of callbacks that are called at once
+_REPEAT_SECONDS: Final = 0.5  # after a keepalive was refused for now
+_MAX_UNANSWERED: Final = 4096  # keepalives of a stream, beyond which such a refusal ends it
 
 
 class EtcdStream:
@@ -160,20 +163,75 @@ class EtcdStream:
 
 async def keep_alive(stream: EtcdStream) -> None:
     """Renew leases concurrently: a client may have thousands on one stream, which cannot wait for each other."""
-    pending = 0
+    renewals = _Renewals(stream)
+    try:
+        while (request := await stream.next_request()) is not None:
+            renewals.add(request)
+        await stream.until(lambda: not renewals.pending)
+    finally:
+        renewals.close()
 
-    def renewed(outcome: Response | EtcdError) -> None:
-        nonlocal pending
-        pending -= 1
+
+class _Renewals:
+    """The keepalives of one stream. A response cannot carry an error, and ending the stream would stop all renewals.
+
+    So a keepalive that a rate or a limit refuses is repeated. A lease that the caller may not renew is reported as
+    lost, unless it is the only one on the stream.
+
+    :ivar pending: number of requests without a response.
+    """
+
+    def __init__(self, stream: EtcdStream) -> None:
+        self.pending = 0
+        self._stream = stream
+        self._leases: set[int] = set()  # the first two
+        self._refused: Counter[int] = Counter()  # requests by lease; one repeat answers all of them
+        self._repeat: IDelayedCall | None = None
+        self._is_closed = False
+
+    def add(self, request: Request) -> None:
+        """Renew the lease of a request."""
+        self.pending += 1
+        if len(self._leases) < 2:
+            self._leases.add(request.ID)
+        self._start(request.ID, 1)
+
+    def close(self) -> None:
+        """Repeat nothing any more."""
+        self._is_closed = True
+        if self._repeat is not None:
+            self._repeat.cancel()
+
+    def _start(self, lease: int, requests: int) -> None:
+        call = self._stream.call
+        renewal = EtcdCall(call.member, call.context, partial(self._ended, requests))
+        renewal.store = call.store
+        renewal.run(self._renew(renewal, lease, requests))
+
+    async def _renew(self, call: EtcdCall, lease: int, requests: int) -> Response | None:
+        try:
+            return await kv_service.keep_alive(call, lease)
+        except Forbidden:
+            if len(self._leases) < 2:
+                raise
+            return {"header": call.header(), "ID": lease}
+        except Overloaded:
+            if self._is_closed or self.pending > _MAX_UNANSWERED:
+                raise
+        self._refused[lease] += requests
+        self._repeat = self._repeat or call.member.clock.callLater(_REPEAT_SECONDS, self._repeat_refused)
+        return None
+
+    def _repeat_refused(self) -> None:
+        refused, self._refused, self._repeat = self._refused, Counter(), None
+        for lease, requests in refused.items():
+            self._start(lease, requests)
+
+    def _ended(self, requests: int, outcome: Response | EtcdError | None) -> None:
         if isinstance(outcome, EtcdError):
-            stream.end(outcome)
-        else:
-            stream.send(outcome)
-            stream.wake()
-
-    while (request := await stream.next_request()) is not None:
-        pending += 1
-        renewal = EtcdCall(stream.call.member, stream.call.context, renewed)
-        renewal.store = stream.call.store
-        renewal.run(kv_service.keep_alive(renewal, request))
-    await stream.until(lambda: not pending)
+            self._stream.end(outcome)
+        elif outcome is not None:
+            self.pending -= requests
+            for _ in range(requests):
+                self._stream.send(outcome)
+            self._stream.wake()

@@ -108,13 +108,13 @@ async def revoke(call: EtcdCall, request: Request) -> Response:
     return {"header": call.header(result[1])}
 
 
-async def keep_alive(call: EtcdCall, request: Request) -> Response:
+async def keep_alive(call: EtcdCall, lease: int) -> Response:
     """Renew a lease. A lost lease is no error: its TTL is 0."""
     try:
-        _, ttl_ms = await call.write(commands.keepalive(possible_lease(request.ID)))
+        _, ttl_ms = await call.write(commands.keepalive(possible_lease(lease)))
     except LeaseNotFound:
-        return {"header": call.header(), "ID": request.ID}
-    return {"header": call.header(), "ID": request.ID, "TTL": max(ttl_ms // 1000, 1)}
+        return {"header": call.header(), "ID": lease}
+    return {"header": call.header(), "ID": lease, "TTL": max(ttl_ms // 1000, 1)}
 
 
 async def time_to_live(call: EtcdCall, request: Request) -> Response:

@@ -54,6 +54,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL
 from raftkv.kvstore.history import RevisionTimes
+from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.namespaces import OWNED_SESSION
 from raftkv.kvstore.quotas import Quota
@@ -100,6 +101,7 @@ class EntryExecution:
         self._records = records
         self._leases_and_locks = leases_and_locks
         self._sessions = sessions
+        self.holdings = Holdings(records, leases_and_locks.leases, leases_and_locks.locks, sessions)
         self.revision_times = RevisionTimes()
         self.compact_revision = 0
         self.cluster_time_ms = 0  # the largest one of all entries, so it never decreases
@@ -482,7 +484,7 @@ class EntryExecution:
         if freed_revision := self.accounts.counter(FREED_REVISION):
             complete(self._compact((COMPACT, 0, freed_revision)))
         self._sessions.remove_prefix(OWNED_SESSION)
-        self._leases_and_locks.leases.owners = digest.DigestedTable()
+        self._leases_and_locks.leases.forget_owners()
         self._leases_and_locks.author = None
         self.accounts = Accounts()
         self.authors.clear()

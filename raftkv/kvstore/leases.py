@@ -10,6 +10,7 @@ of a snapshot, since each record has the number of its lease.
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from itertools import islice
 from typing import Final
@@ -26,6 +27,7 @@ OF_KEY: Final = 1  # created by a put for its key; ends when it has neither a ke
 OF_LOCK: Final = 2  # created for the ticket with the same number; ends with it
 
 PackedLease = tuple[int, int, int, int]  #: its number, then the lease
+_Owner = tuple[int, int, int]  # numbers of a lease or ticket, its user and its namespace
 
 
 class Deadlines:
@@ -75,12 +77,13 @@ class Leases:
     :ivar owners: number, user and namespace of each lease and ticket, except those of ``anonymous`` in ``default``.
     """
 
-    __slots__ = ("_by_number", "_deadlines", "_keys", "changing", "named_by_tickets", "owners", "weight")
+    __slots__ = ("_by_number", "_counts", "_deadlines", "_keys", "changing", "named_by_tickets", "owners", "weight")
 
     def __init__(self) -> None:
         self.weight = 0
         self.named_by_tickets: Container[int] = ()
-        self.owners: digest.DigestedTable[int, tuple[int, int, int]] = digest.DigestedTable()
+        self.owners: digest.DigestedTable[int, _Owner] = digest.DigestedTable(self._owner_changed)
+        self._counts: Counter[tuple[int, int]] = Counter()  # by namespace and kind
         self._by_number: dict[int, Lease] = {}
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
         self.changing: set[int] = set()
@@ -96,6 +99,17 @@ class Leases:
     def owner(self, number: int) -> tuple[int, int] | None:
         """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
         return self.owners.rows.get(number, (number, 0, 0))[1:] if number in self._by_number else None
+
+    def count_in(self, namespace: int, kind: int) -> int:
+        """Return the number of leases of one kind in a namespace."""
+        return self._counts[namespace, kind]
+
+    def ends_with_key(self, number: int) -> bool:
+        """Return whether a lease was created for a key, and has nothing but one key."""
+        lease = self._by_number.get(number)
+        return (
+            bool(lease and lease[2] == OF_KEY and self.key_count(number) == 1) and number not in self.named_by_tickets
+        )
 
     def is_alive(self, number: int, now_ms: int) -> bool:
         """Return whether a lease exists and its deadline has not passed."""
@@ -145,6 +159,7 @@ class Leases:
         """
         self.weight += digest.numbered_weight(number, lease)
         self._by_number[number] = lease
+        self._count(self.owners.rows.get(number), lease, 1)
         self._deadlines.add(lease[1], number, len(self._by_number))
 
     def renew(self, number: int, now_ms: int) -> int:
@@ -158,8 +173,27 @@ class Leases:
 
     def drop(self, number: int) -> None:
         """Remove a lease without keys."""
-        self.weight -= digest.numbered_weight(number, self._by_number.pop(number))
+        lease = self._by_number.pop(number)
+        self.weight -= digest.numbered_weight(number, lease)
+        self._count(self.owners.rows.get(number), lease, -1)
         self.owners.set(number, None)
+
+    def forget_owners(self) -> None:
+        """Let all leases belong to ``anonymous`` in ``default``."""
+        for number in [*self.owners.rows]:
+            self.owners.set(number, None)
+
+    def _owner_changed(self, old: _Owner | None, new: _Owner | None) -> None:
+        """Move an existing lease to its namespace: the owner of a chosen or restored one is set after it."""
+        if (row := old or new) is not None and (lease := self._by_number.get(row[0])) is not None:
+            self._count(old, lease, -1)
+            self._count(new, lease, 1)
+
+    def _count(self, owner: _Owner | None, lease: Lease, change: int) -> None:
+        group = (0 if owner is None else owner[2], lease[2])
+        self._counts[group] += change
+        if not self._counts[group]:
+            del self._counts[group]
 
     def attach(self, number: int, key: bytes) -> None:
         """Add a key to a lease."""

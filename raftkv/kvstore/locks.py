@@ -8,13 +8,14 @@ whole, so a snapshot needs only a copy of the dictionary.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.leases import Deadlines
 from raftkv.kvstore.namespaces import NamespaceUsage
 
 _Key = TypeVar("_Key")
+_NO_VALUE: Final = (b"",)
 
 
 class Ticket(NamedTuple):
@@ -47,14 +48,16 @@ class Locks:
     :ivar weight: sum over the tickets of :func:`raftkv.kvstore.digest.numbered_weight`.
     :ivar changed: tickets that acquired their lock or ended, until a reader takes this list.
     :ivar reserved: the keys that waiting tickets will set.
+    :ivar usage: the tickets, and the size of their names.
     """
 
-    __slots__ = ("_by_lease", "_by_name", "_by_number", "_deadlines", "changed", "reserved", "weight")
+    __slots__ = ("_by_lease", "_by_name", "_by_number", "_deadlines", "changed", "reserved", "usage", "weight")
 
     def __init__(self) -> None:
         self.weight = 0
         self.changed: list[int] = []
         self.reserved = NamespaceUsage()
+        self.usage = NamespaceUsage()
         self._by_number: dict[int, Ticket] = {}
         self._by_name: dict[bytes, list[int]] = {}  # ascending; the first one holds the lock
         self._by_lease: dict[int, list[int]] = {}  # of tickets that name a lease, ascending
@@ -109,6 +112,7 @@ class Locks:
         self.weight += digest.numbered_weight(number, ticket)
         self._by_number[number] = ticket
         self._by_name.setdefault(ticket.name, []).append(number)
+        self.usage.change(ticket.name, None, _NO_VALUE)
         if ticket.lease:
             self._by_lease.setdefault(ticket.lease, []).append(number)
         if ticket.key and not ticket.token:
@@ -133,6 +137,7 @@ class Locks:
         self._release_space(ticket)
         self.weight -= digest.numbered_weight(number, ticket)
         _drop(self._by_name, ticket.name, number)
+        self.usage.change(ticket.name, _NO_VALUE, None)
         if ticket.lease:
             _drop(self._by_lease, ticket.lease, number)
         self.changed.append(number)

@@ -113,6 +113,11 @@ def stored_client_id(namespace: int, user: int, client_id: bytes) -> bytes:
     return client_id
 
 
+def session_group(stored_id: bytes) -> bytes:
+    """Return the number of a session's namespace as text. Below feature level 2, a client can choose any id."""
+    return stored_id[len(OWNED_SESSION) :].partition(b",")[0] if stored_id.startswith(OWNED_SESSION) else b"0"
+
+
 @lru_cache(maxsize=4096)
 def _owner_prefix(namespace: int, user: int) -> bytes:
     return b"%b%d,%d," % (OWNED_SESSION, namespace, user)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import ceil
 
 from raftkv.kvstore.accounts import User
@@ -10,9 +11,13 @@ from raftkv.kvstore.namespaces import Namespace
 
 
 class RateLimits:
-    """A token bucket for each user and namespace with a limit. It holds the requests of one second, at least one."""
+    """A token bucket for each user and namespace with a limit. It holds the requests of one second, at least one.
 
-    def __init__(self) -> None:
+    :param scale: returns the rate of a bucket for a ``requests_per_second``.
+    """
+
+    def __init__(self, scale: Callable[[float], float] | None = None) -> None:
+        self._scale = scale
         self._buckets: dict[tuple[str, str], tuple[float, float]] = {}  # allowed requests, and since when
 
     def take(self, now_seconds: float, user: User | None, namespace: Namespace | None) -> Result | None:
@@ -24,6 +29,8 @@ class RateLimits:
         for kind, limited in (("user", user), ("namespace", namespace)):
             if limited is None or not (rate := limited.requests_per_second):
                 continue
+            if self._scale is not None:
+                rate = self._scale(rate)
             size = max(rate, 1)
             left, since = self._buckets.get((kind, limited.name), (size, now_seconds))
             left = min(size, left + (now_seconds - since) * rate)

@@ -10,6 +10,7 @@ objects for each client.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final
@@ -29,6 +30,7 @@ from raftkv.kvstore.commands import (
     Command,
     Result,
 )
+from raftkv.kvstore.namespaces import session_group
 from raftkv.kvstore.ordered_keys import OrderedKeys
 
 _SEQUENCE_OFFSET = digest.SEQUENCE_OFFSET
@@ -94,12 +96,13 @@ class Sessions:
     :ivar weight: sum over the sessions of token times weight.
     """
 
-    __slots__ = ("_by_client", "_client_ids", "_dropped", "_frontier", "_pack", "_preserved", "weight")
+    __slots__ = ("_by_client", "_client_ids", "_counts", "_dropped", "_frontier", "_pack", "_preserved", "weight")
 
     def __init__(self) -> None:
         self.weight = 0
         self._by_client: dict[bytes, Session] = {}
         self._client_ids = OrderedKeys()  # sorting them for each snapshot could take 0.1 s
+        self._counts: Counter[bytes] = Counter()  # by namespace
         self._pack = msgpack.Packer().pack
         # During a snapshot: copies of the sessions that have changed since, and the last client id that it has read.
         self._preserved: dict[bytes, Session] | None = None
@@ -111,6 +114,10 @@ class Sessions:
 
     def __contains__(self, client_id: bytes) -> bool:
         return client_id in self._by_client
+
+    def count_in(self, namespace: int) -> int:
+        """Return the number of sessions in a namespace."""
+        return self._counts[b"%d" % namespace]
 
     def touch(self, client_id: bytes, now_ms: int) -> Session:
         """Return the session of a client, and set its last write time to ``now_ms``. Create it if there is none.
@@ -124,6 +131,7 @@ class Sessions:
         if session is None:
             session = self._by_client[client_id] = Session(digest.token(client_id), now_ms)
             self._client_ids.add(client_id)
+            self._counts[session_group(client_id)] += 1
             self.weight += session.token * session.weight
             return session
         preserved = self._preserved
@@ -238,6 +246,7 @@ class Sessions:
             self._client_ids.remove(client_id)
             self.weight -= session.token * session.weight
             self._dropped.append(session)
+        self._counts -= Counter(session_group(client_id) for client_id, _ in idle)
         return len(idle)
 
     def reap(self) -> None:
@@ -268,6 +277,7 @@ class Sessions:
         if len(session.answers) != len(answers) or any(s <= session.highest - SESSION_WINDOW for s in session.answers):
             raise ValueError(f"the answers of client {client_id!r} do not fit into a window")
         self._by_client[client_id] = session
+        self._counts[session_group(client_id)] += 1
         self._client_ids.add(client_id)
         self.weight += session.token * session.weight
 

@@ -17,6 +17,7 @@ from raftkv.kvstore.commands import MAX_RANGE_BYTES, Command, Result
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.entry_execution import EntryExecution
 from raftkv.kvstore.history import RevisionTimes
+from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
@@ -169,6 +170,11 @@ class Store:
     def authors(self) -> RevisionAuthors:
         """The authors of the revisions; only for reading."""
         return self._state.authors
+
+    @property
+    def holdings(self) -> Holdings:
+        """The numbers of sessions, leases and locks in each namespace."""
+        return self._state.holdings
 
     def usage(self, namespace: Namespace) -> tuple[int, int]:
         """Return the number of keys in a namespace, and the size of its keys and values."""

@@ -57,6 +57,7 @@ from raftkv.kvstore.commands import (
     unlock,
 )
 from raftkv.kvstore.commands import Operation as Step
+from raftkv.server.requests.write_batches import only_reads
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationOutcome
 from raftkv.simulation.store_queries import Changes, Count, GetQuery, LeaseOf, LockOf, PageQuery, Query, TicketOf
@@ -245,6 +246,9 @@ class Operations:
         rng = self._rng
         compares = [self._compare() for _ in range(rng.choice((0, 1, 1, 2)))]
         success, failure = ([self._step(depth) for _ in range(rng.choice((1, 1, 2, 3)))] for _ in range(2))
+        if depth == 0 and only_reads(transaction((), success, failure)):
+            # Otherwise the log has it without its session, and the checks cannot find the request of an entry.
+            failure.append(delete(b"none"))
         return transaction(compares, success, failure)
 
     def _compare(self) -> Compare:
@@ -459,7 +463,7 @@ class Operations:
         elif rng.random() < 0.7:
             inner = put(b"p/" + claim.name, value)
         else:
-            inner = rng.choice((delete(b"p/" + claim.name), self._transaction(1), increment(COUNTERS[0], 1)))
+            inner = rng.choice((delete(b"p/" + claim.name), self._transaction(0), increment(COUNTERS[0], 1)))
         return fenced(claim.name, claim.token, inner)
 
     def _learn_loss(self, result: Command) -> None:

@@ -17,6 +17,7 @@ from raftkv.interfaces import INode
 from raftkv.kvstore.commands import ELECTION_PREFIX, prefix_range
 from raftkv.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, gives_up_on_errors
+from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import NO_STORE, Exchange, HttpResponse, json_response
 from raftkv.web.http.request_parser import shown
 from raftkv.web.http.response_body import StreamedResponse
@@ -143,7 +144,8 @@ class WatchRoutes:
         )
         if exchange.method == b"HEAD":
             access.rights.require_range("read", start, end)
-            exchange.stream(StreamedResponse(200, EVENT_STREAM, stream))  # only the headers are sent
+            head = StreamedResponse(200, EVENT_STREAM, stream)  # only the headers are sent
+            access.read("stale", lambda error: exchange.stream(head) if error is None else fail(exchange, error))
             return
         stream.begin()
         exchange.when_abandoned(stream.gone)

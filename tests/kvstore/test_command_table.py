@@ -7,6 +7,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import BadRequest
+from raftkv.kvstore import Store
 from raftkv.kvstore import account_commands as a
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.authorization import required_rights
@@ -14,7 +15,7 @@ from raftkv.kvstore.command_table import ROWS, Row, Table, Use, leases_of
 from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.namespaces import Namespace, stored_command
 from raftkv.protocols.rpc_port.command_rules import CommandRules
-from raftkv.server.requests.write_batches import makes_lease, must_be_alone, needs_room
+from raftkv.server.requests.write_batches import must_be_alone, needs_room
 
 #: Each command with all its fields. Keys, bounds and names of locks begin with ``k``, and nothing else does.
 LONGEST = (
@@ -69,7 +70,7 @@ class CompletenessTests(SynchronousTestCase):
         """No reader of the table assumes anything about an unknown command, alone or inside another one."""
         unknown = (99, 0, b"k")
         for command in (unknown, c.fenced(b"k", 1, unknown), c.transaction([], [], [unknown])):
-            for reader in (required_rights, level_of, leases_of, makes_lease):
+            for reader in (required_rights, level_of, leases_of, Store().holdings.added_lease):
                 self.assertRaises(ValueError, reader, command)
             self.assertRaises(ValueError, stored_command, TEAM, 0, command)
             self.assertRaises(ValueError, needs_room, [command])
@@ -111,7 +112,9 @@ class ReaderTests(SynchronousTestCase):
         others = (c.put(b"k", b""), c.put(b"k", b"", lease=c.KEEP_LEASE), c.increment(b"k", 7), c.unlock(b"k", token=7))
         for group, expected in ((naming, ([7], False)), (making, ([], True)), (others, ([], False))):
             for command in group:
-                self.assertEqual((leases_of(command), makes_lease(command)), expected, command)
+                self.assertEqual(
+                    (leases_of(command), Store().holdings.added_lease(command) is not None), expected, command
+                )
 
     def test_large_results(self) -> None:
         """A write is forwarded alone if its result has records."""

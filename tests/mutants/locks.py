@@ -232,7 +232,9 @@ MUTANTS = (
         name="leases-without-a-bound",
         rule="The number of leases is limited.",
         reference="B70",
-        edits=(Edit(PROPOSALS, "        if store.lease_count >= limits.max_leases and", "        if False and"),),
+        edits=(
+            Edit("raftkv/server/requests/shared_limits.py", "and store.lease_count >= limits.max_leases", "and False"),
+        ),
         hints=PROPOSALS_TESTS,
     ),
     Mutant(
@@ -381,7 +383,11 @@ MUTANTS = (
         rule="The number of requests that wait for locks is limited.",
         reference="B70",
         edits=(
-            Edit(PROPOSALS, "        if store.ticket_count >= limits.max_lock_waiters and", "        if False and"),
+            Edit(
+                "raftkv/server/requests/shared_limits.py",
+                "and store.ticket_count >= limits.max_lock_waiters",
+                "and False",
+            ),
         ),
         hints=PROPOSALS_TESTS,
     ),

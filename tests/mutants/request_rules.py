@@ -45,7 +45,7 @@ MUTANTS = (
     _mutant(
         "split-batch-counted-twice",
         "A write that is repeated alone counts once against a rate.",
-        Edit(PROPOSALS, "self._authorization.uncount(write)", "pass"),
+        Edit(PROPOSALS, "self._authorization.uncount(write)  #", "pass  #"),
         RULES,
     ),
     _mutant(

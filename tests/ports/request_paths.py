@@ -15,6 +15,7 @@ from tests.workers.memory_worker import ClientSocket, MemoryWorker
 
 OK = "ok"
 KV, LEASE = "/etcdserverpb.KV/", "/etcdserverpb.Lease/"
+ETCD_TEXTS = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
 
 
 @dataclass(frozen=True)
@@ -62,6 +63,14 @@ def put_in_session(key, client):
     )
 
 
+def read_in_session(key, client):
+    document = {"success": [{"op": "get", "key": key}]}
+    return Request(
+        ("POST", "/v1/txn", json.dumps(document).encode(), f"X-Client-Id: {client}", "X-Request-Seq: 1"),
+        _write(commands.in_session(client.encode(), 1, commands.transaction([], [commands.get(key.encode())]))),
+    )
+
+
 def delete(key):
     etcd = KV + "DeleteRange", {"key": key.encode()}
     return Request(("DELETE", f"/v1/kv/{key}", None), _write(commands.delete(key.encode())), etcd)
@@ -70,6 +79,15 @@ def delete(key):
 def grant(ttl=60):
     etcd = LEASE + "LeaseGrant", {"TTL": ttl}
     return Request(("POST", "/v1/leases", b'{"ttl":%d}' % ttl), _write(commands.grant(ttl * 1000)), etcd)
+
+
+def keepalive(lease):
+    return Request(("POST", f"/v1/leases/{lease}/keepalive", None), _write(commands.keepalive(lease)))
+
+
+def revoke(lease):
+    etcd = LEASE + "LeaseRevoke", {"ID": lease}
+    return Request(("DELETE", f"/v1/leases/{lease}", None), _write(commands.revoke(lease)), etcd)
 
 
 def lock(name):
@@ -94,12 +112,14 @@ class DirectRoute:
     """HTTP, with a new connection for each request. The other paths use it for requests that they cannot express.
 
     :cvar module: is on the stack when a put reaches the store through this path.
+    :ivar messages: of the errors so far.
     """
 
     module = "http_connection"
 
     def __init__(self, case, node, header):
         self.case, self.node, self.header = case, node, header
+        self.messages = []
         node.api.access_log = False
 
     def outcomes(self, *requests):
@@ -132,7 +152,10 @@ class DirectRoute:
             if not transport.value():
                 return None
             (response,) = parse_responses(transport.value(), [method.encode()])
-            return OK if response.status == 200 else response.error["code"]
+            if response.status == 200:
+                return OK
+            self.messages.append(response.error["message"])
+            return response.error["code"]
 
         return poll
 
@@ -181,9 +204,16 @@ class Rpc(DirectRoute):
     def _outcome(self, number, sent):
         response = self.client.responses().get(number)
         if response is None or type(response[0]) is str:
+            self.messages += [str(response)] if response else []
             return response and response[0]
         error = sent.rpc[0] == WRITE and commands.error_of_result(sent.rpc[1][0], response[0][0])
+        self.messages += [str(error)] if error else []
         return error.code if error else OK
+
+
+def _etcd_outcome(code, text):
+    """Return the text of a status if etcd's clients may compare it, and otherwise its code."""
+    return OK if code == 0 else code if code == 3 or (code == 8 and text not in ETCD_TEXTS) else text
 
 
 class EtcdBatch(DirectRoute):
@@ -195,7 +225,7 @@ class EtcdBatch(DirectRoute):
         if sent.etcd is None:
             return error.code
         translated = etcd_error(error)
-        return translated.code if translated.code == 3 else translated.message  # invalid arguments have many texts
+        return _etcd_outcome(translated.code, translated.message)
 
     def open(self, count):
         super().open(count)
@@ -213,7 +243,8 @@ class EtcdBatch(DirectRoute):
 
         def poll():
             self.client.exchange()
-            return stream.status and {0: OK, 3: 3}.get(*stream.status)
+            self.messages += [stream.status[1]] if stream.status and stream.status[0] else []
+            return stream.status and _etcd_outcome(*stream.status)
 
         return poll
 

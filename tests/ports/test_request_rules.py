@@ -10,6 +10,7 @@ from pathlib import Path
 from raftkv import errors
 from raftkv.access.caller_access import Access
 from raftkv.kvstore import commands
+from raftkv.kvstore.callers import NODE, Caller
 from raftkv.protocols.rpc_port.rpc_messages import CALL
 from tests.ports.connections import GrpcClient, RpcClient
 from tests.ports.request_paths import (
@@ -23,6 +24,7 @@ from tests.ports.request_paths import (
     put,
     put_in_session,
     put_with_ttl,
+    read_in_session,
     transaction,
 )
 from tests.support.served_cluster import ServedClusterTestCase
@@ -39,6 +41,7 @@ class Case:
     :ivar before: a request that uses up the limit.
     :ivar account: a path of the control socket, and what is put there.
     :ivar admits_one: whether the limit admits either request, and refuses the one that reaches it second.
+    :ivar names: a part of the message.
     """
 
     refused: Request
@@ -50,22 +53,40 @@ class Case:
     account: tuple | None = None
     admits_one: bool = False
     is_disk_full: bool = False
+    names: str = ""
 
 
 USER_RATE = "/v1/auth/users/ann", {"requests_per_second": 1}
 NAMESPACE_RATE = "/v1/namespaces/default", {"requests_per_second": 1}
 OVERLOADED, TOO_LARGE, INVALID = errors.Overloaded(), errors.TooLarge(), errors.BadRequest()
+AT_LIMIT = errors.LimitReached()
 CASES = {
     # limits
-    "leases": Case(grant(), OVERLOADED, limits={"max_leases": 1}, before=grant()),
-    "leases_of_keys": Case(put_with_ttl("app/b"), OVERLOADED, limits={"max_leases": 1}, before=grant()),
-    "leases_of_leader": Case(put_with_ttl("app/b"), OVERLOADED, leader_limits={"max_leases": 1}, before=grant()),
-    "sessions": Case(
-        put_in_session("app/b", "new"), OVERLOADED, limits={"max_sessions": 1}, before=put_in_session("app/b", "old")
+    "leases": Case(grant(), AT_LIMIT, limits={"max_leases": 1}, before=grant(), names="limits.maxLeases"),
+    "leases_of_keys": Case(put_with_ttl("app/b"), AT_LIMIT, limits={"max_leases": 1}, before=grant()),
+    "leases_of_leader": Case(put_with_ttl("app/b"), AT_LIMIT, leader_limits={"max_leases": 1}, before=grant()),
+    "replaced_lease": Case(
+        put_with_ttl("app/b"), AT_LIMIT, put_with_ttl("app/a"), limits={"max_leases": 1}, before=put_with_ttl("app/a")
     ),
-    "lock_waiters": Case(lock("app/new"), OVERLOADED, limits={"max_lock_waiters": 1}, before=lock("app/old")),
-    "pending_bytes": Case(put("app/b", bytes(5000)), OVERLOADED, limits={"max_pending_bytes": 4096}),
-    "pending_bytes_of_leader": Case(put("app/b", bytes(5000)), OVERLOADED, leader_limits={"max_pending_bytes": 4096}),
+    "sessions": Case(
+        put_in_session("app/b", "new"),
+        AT_LIMIT,
+        limits={"max_sessions": 1},
+        before=put_in_session("app/b", "old"),
+        names="limits.maxSessions",
+    ),
+    "session_of_reader": Case(
+        put_in_session("app/b", "new"),
+        AT_LIMIT,
+        read_in_session("app/b", "new"),
+        limits={"max_sessions": 1},
+        before=put_in_session("app/b", "old"),
+    ),
+    "lock_waiters": Case(
+        lock("app/new"), AT_LIMIT, limits={"max_lock_waiters": 1}, before=lock("app/old"), names="limits.maxLockWaiters"
+    ),
+    "pending_bytes": Case(put("app/b", bytes(5000)), AT_LIMIT, limits={"max_pending_bytes": 4096}),
+    "pending_bytes_of_leader": Case(put("app/b", bytes(5000)), AT_LIMIT, leader_limits={"max_pending_bytes": 4096}),
     "pending_writes": Case(put("app/b"), OVERLOADED, limits={"max_pending_writes": 1}, admits_one=True),
     "scanned_keys": Case(transaction(["app/b"], compared="app/"), INVALID, limits={"max_transaction_scan_keys": 2}),
     # quotas and rates
@@ -113,6 +134,16 @@ class PathsTestCase(ServedClusterTestCase):
             for each in (node.config.limits, node.api.limits):
                 object.__setattr__(each, name, value)  # as a reload does
 
+    def write(self, sent, namespace="default", user=None):
+        """Return the results or the error of commands that go to the leader without a port."""
+        outcomes, replica = [], self.leader.replica
+        caller = Caller(replica.state().accounts.user(user).number) if user else NODE
+        self.leader.clock.callLater(
+            0, replica.write, [*sent], outcomes.append, caller=caller._replace(namespace=namespace)
+        )
+        self.wait(lambda: outcomes)
+        return outcomes[0]
+
     def paths(self):
         """Yield each path of the leader and of a follower, which have admitted the user."""
         for node in (self.leader, self.node):
@@ -152,6 +183,7 @@ class RefusalTests(PathsTestCase):
             else:
                 self.assertEqual(path.outcomes(case.harmless, case.refused), expected, where)
                 self.assertEqual(path.outcomes(case.refused, case.harmless), expected[::-1], where)
+            self.assertIn(case.names, path.messages[-1], where)
 
     def fill_disks(self):
         for node in self.cluster.nodes.values():
@@ -247,6 +279,10 @@ class ReadRateTests(PathsTestCase):
         for target in ("/v1/kv?prefix=app/", "/v1/leases", "/v1/locks?prefix=app/", "/v1/watch?key=app/a&poll=0"):
             self.advance(1.1)
             self.assertEqual([self.ask(f"GET {target}", self.header).status for _ in range(2)], [200, 429], target)
+
+    def test_head_of_watch(self):
+        """A request for only the headers of a watch."""
+        self.assertEqual([self.ask("HEAD /v1/watch?key=app/a", self.header).status for _ in range(2)], [200, 429])
 
     def test_rpc(self):
         """The calls that read."""

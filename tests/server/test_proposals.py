@@ -329,7 +329,8 @@ class RoomTests(ProposalsTestCase):
         """At the limit of leases, only commands that create one are refused."""
         self.store.apply(1, pack_batch(0, 0, [grant(1000), put(b"k", b"", ttl_ms=1000)]))
         self.submit("grant", grant(1000))
-        self.submit("ttl", in_session(b"c", 1, put(b"k", b"", ttl_ms=1000)))
+        self.submit("ttl", in_session(b"c", 1, put(b"new", b"", ttl_ms=1000)))
+        self.submit("replacement", put(b"k", b"", ttl_ms=1000))
         self.submit("lock", fenced(b"l", 1, lock(b"l", ttl_ms=1000)))
         self.submit("keepalive", keepalive(1))
         self.submit("put", put(b"k", b"", lease=1))
@@ -395,7 +396,7 @@ class FollowerTests(ProposalsTestCase):
 
     def test_leader_with_a_lower_limit(self) -> None:
         """field-A4: if the leader allows fewer sessions than this node, only writes of new clients are refused."""
-        self.proposals._limits = dataclasses.replace(self.limits, max_sessions=100)
+        self.proposals._shared_limits._limits = dataclasses.replace(self.limits, max_sessions=100)
         self.store.apply(1, pack_batch(0, 0, [in_session(b"old", 1, put(b"k", b"v"))]))
         self.submit("old", in_session(b"old", 2, put(b"k", b"v")))
         self.submit("new", in_session(b"new", 1, put(b"k", b"v")))

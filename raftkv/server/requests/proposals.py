@@ -34,17 +34,18 @@ from raftkv.errors import (
 from raftkv.interfaces import Command, Consistency, IForwarder, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import ANONYMOUS, ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller, CallerRuns
-from raftkv.kvstore.commands import RATE_EXCEEDED, SESSION, pack_batch
+from raftkv.kvstore.commands import RATE_EXCEEDED, pack_batch
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
-from raftkv.kvstore.namespaces import stored_client_id
 from raftkv.protocols.rpc_port.rpc_messages import MAX_ITEMS
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.level_changes import LevelChanges
+from raftkv.server.requests.shared_limits import SharedLimits
 from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.server.requests.write_batches import (
+    COMMAND_BYTES,
     MAX_ENTRY_BYTES,
     MAX_WRITE_BYTES,
     Done,
@@ -53,12 +54,11 @@ from raftkv.server.requests.write_batches import (
     batches,
     callers_of,
     commands_of,
-    makes_lease,
-    makes_ticket,
     measure,
     must_be_alone,
     needs_room,
     only_renews,
+    without_idle_session,
 )
 
 _feature_level = attrgetter("feature_level")
@@ -162,6 +162,7 @@ class Proposals:
         self._levels = levels or LevelChanges(store=store, members_without=lambda level: ())
         self._barrier = barrier
         self._authorization = WriteAuthorization(store=store, seconds=seconds, wall_ms=cluster_clock.wall_ms)
+        self._shared_limits = SharedLimits(store=store, limits=limits)
         self._keepalives = DelayedKeepalives(
             node=node, store=store, writes_at=self._committed_writes, answer=self._answer_early, submit=self.submit
         )
@@ -212,6 +213,8 @@ class Proposals:
         if refusal is not None:
             done(refusal)
             return
+        if weight_bytes - size_bytes > COMMAND_BYTES * len(commands):  # only then is there a transaction
+            commands = [*map(without_idle_session, commands)]
         self._pending_commands += len(commands)
         self._pending_bytes += weight_bytes
         callers, now = callers or ((ANONYMOUS if forwarded else caller, len(commands)),), self._seconds()
@@ -305,7 +308,7 @@ class Proposals:
         if waiting:
             self._waiting += waiting  # also while the node stops, since the wait is short
         lacks_room = self._node.cluster_lacks_room
-        if lacks_room or self._is_at_limit:
+        if lacks_room or self._shared_limits.is_any_reached:
             writes = [s for s in writes if self._admit(s, lacks_room=lacks_room)]
         if any(map(_feature_level, writes)):
             writes = self._supported(writes, self._levels.refusal)
@@ -404,7 +407,8 @@ class Proposals:
             # Leadership is being transferred: these writes wait for the new leader instead of failing.
             self._wait(batch)
         except (Overloaded, DiskFull) as error:
-            self._finish(batch, error)
+            for write in batch:
+                self._refuse(write, error)
         else:
             self._forget_replaced(entry.index)
             self._proposed[entry.index] = _Proposed(entry.term, writes)
@@ -421,7 +425,8 @@ class Proposals:
         their keys and values fit.
         """
         if len(batch) == 1:
-            self._finish(batch, TooLarge(f"the write has {payload_bytes} bytes, at most {MAX_ENTRY_BYTES} are allowed"))
+            message = f"the write has {payload_bytes} bytes, at most {MAX_ENTRY_BYTES} are allowed"
+            self._refuse(batch[0], TooLarge(message))
             return
         middle = len(batch) // 2
         self._propose_batch(batch[:middle], lacks_room=lacks_room)
@@ -453,36 +458,16 @@ class Proposals:
         if lacks_room and needs_room(write.proposed):
             self._refuse(write, DiskFull())
             return False
-        shortage = self._exceeded_limit(write)
-        if shortage:
-            self._refuse(write, LimitReached(f"cannot create another {shortage}"))
-        return not shortage
+        refusal = self._shared_limits.refusal(write)
+        if refusal is not None:
+            self._refuse(write, refusal)
+        return refusal is None
 
     def _refuse(self, write: PendingWrite, error: RaftKVError) -> None:
-        self._authorization.uncount(write)
+        """Fail a write that this leader has authorized."""
+        if len(write.commands) > 1:
+            self._authorization.uncount(write)  # its sender repeats each command alone, which counts
         self._answer(write, error)
-
-    @property
-    def _is_at_limit(self) -> bool:
-        """Whether any limit is reached. Checked once a turn, since it is rarely true."""
-        store, limits = self._store(), self._limits
-        return (
-            store.session_count >= limits.max_sessions
-            or store.lease_count >= limits.max_leases
-            or store.ticket_count >= limits.max_lock_waiters
-        )
-
-    def _exceeded_limit(self, write: PendingWrite) -> str:
-        """Return the kind of object that would exceed its limit, and that limit; empty if all limits are kept."""
-        store, limits = self._store(), self._limits
-        commands = write.proposed
-        if store.session_count >= limits.max_sessions and self._begins_session(write):
-            return f"session; the limit is {limits.max_sessions} (limits.maxSessions)"
-        if store.lease_count >= limits.max_leases and any(map(makes_lease, commands)):
-            return f"lease; the limit is {limits.max_leases} (limits.maxLeases)"
-        if store.ticket_count >= limits.max_lock_waiters and any(map(makes_ticket, commands)):
-            return f"lock request; the limit is {limits.max_lock_waiters} (limits.maxLockWaiters)"
-        return ""
 
     def applied(self, entry: Entry, results: Sequence[Result]) -> None:
         """An entry was applied: answer its clients, if this node proposed that very entry (B65)."""
@@ -540,7 +525,7 @@ class Proposals:
             # message is sent alone. Keepalives must not wait for others, since the leader may answer them early.
             groups: tuple[list[PendingWrite], list[PendingWrite]] = ([], [])
             keepalives: list[PendingWrite] = []
-            is_crowded, is_applying = self._is_at_limit, self._store().is_applying
+            is_crowded, is_applying = self._shared_limits.is_any_reached, self._store().is_applying
             for write in own:
                 renews = only_renews(write.commands)
                 if must_be_alone(write.commands) or (renews and is_applying):
@@ -548,7 +533,7 @@ class Proposals:
                 elif renews:
                     keepalives.append(write)
                 else:
-                    groups[is_crowded and bool(self._exceeded_limit(write))].append(write)
+                    groups[is_crowded and self._shared_limits.refusal(write) is not None].append(write)
             for group in filter(None, (keepalives, *groups)):
                 for batch in self._batches(group, min(self._limits.max_batch_commands, MAX_ITEMS)):
                     self._forward(address, batch)
@@ -575,19 +560,6 @@ class Proposals:
             callers = ()  # the leader assumes these
         self._forwarder.write(address, commands, answered, callers)
 
-    def _begins_session(self, write: PendingWrite) -> bool:
-        store = self._store()
-        callers = (caller for caller, count in write.callers for _ in range(count))
-        for caller, command in zip(callers, write.commands, strict=True):
-            namespace = store.accounts.namespace(caller.namespace)
-            if command[0] == SESSION and namespace is not None:
-                client_id = command[1]
-                if store.feature_level >= ACCOUNTS_LEVEL:
-                    client_id = stored_client_id(namespace.number, caller.user, client_id)
-                if not store.has_session(client_id):
-                    return True
-        return False
-
     def _answer_each(self, writes: list[PendingWrite], results: Sequence[Result]) -> None:
         start = 0
         for write in writes:
@@ -601,6 +573,7 @@ class Proposals:
     def _wait(self, writes: list[PendingWrite]) -> None:
         for write in writes:  # the next leader authorizes them again
             write.proposed, write.authors, write.client_results = write.commands, (), None
+            self._authorization.uncount(write)
         if self._refusal_class is not None:
             self._finish(writes, self._refusal_class())
         else:

@@ -28,9 +28,9 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, client_result, stored_command
-from raftkv.kvstore.rate_limits import RateLimits
 from raftkv.kvstore.rights import WRITE, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
+from raftkv.server.requests.write_rates import Counted, WriteRates
 
 #: Commands after which other writes wait. A new token is not among them, since its client learns it only afterwards.
 _CHANGING_RIGHTS: Final = (ACCOUNT_CODES | {SET_FEATURE_LEVEL}) - {ADD_TOKEN, EXPIRE_TOKENS, FREE_NAMESPACE}
@@ -73,9 +73,8 @@ class WriteAuthorization:
     def __init__(self, *, store: Callable[[], Store], seconds: Callable[[], float], wall_ms: Callable[[], int]) -> None:
         self.unsettled_index = 0
         self._store = store
-        self._seconds = seconds
         self._wall_ms = wall_ms
-        self._rates = RateLimits()
+        self._rates = WriteRates(seconds)
         self._callers: dict[Caller, _KnownCaller] = {}
         self._version: object = None  # of the accounts in the cache
 
@@ -112,10 +111,9 @@ class WriteAuthorization:
         return decisions
 
     def uncount(self, write: PendingWrite) -> None:
-        """Let a refused batch not count against any rate: its sender repeats each command alone, which counts."""
-        if len(write.commands) > 1:
-            for user, namespace in write.counted:
-                self._rates.give_back(user, namespace)
+        """Let a write not count against any rate, since its commands will be authorized again."""
+        for counted in write.counted:
+            self._rates.give_back(*counted)
         write.counted = ()
 
     def changes_rights(self, write: PendingWrite) -> bool:
@@ -131,12 +129,14 @@ class WriteAuthorization:
         if known is None or len(write.commands) != 1 or len(inner) != 4 or inner[0] != PUT:
             return False
         permissions, namespace, user, author, has_rate = known
-        if (
-            0 < permissions.expires_ms <= wall_ms
-            or not permissions.allows(WRITE, caller[3], inner[2], inner[2] + b"\x00")
-            or (has_rate and self._rates.take(self._seconds(), user, namespace))
+        if 0 < permissions.expires_ms <= wall_ms or not permissions.allows(
+            WRITE, caller[3], inner[2], inner[2] + b"\x00"
         ):
             return False
+        if has_rate:
+            if self._rates.take(user, namespace):
+                return False
+            write.counted = ((user, namespace, None),)
         write.proposed, write.authors = (stored_command(namespace, caller[0], command),), ((author, 1),)
         return True
 
@@ -145,7 +145,7 @@ class WriteAuthorization:
         proposed: list[Command] = []
         authors: list[tuple[Author, int]] = []
         exceptions: dict[int, Result | Namespace] = {}
-        counted: list[tuple[User | None, Namespace]] = []
+        counted: list[Counted] = []
         is_mixed = bool(write.feature_level) and _is_mixed(write)
         has_accounts, place = store.feature_level >= ACCOUNTS_LEVEL, 0
         for caller, count in write.callers:
@@ -162,9 +162,7 @@ class WriteAuthorization:
                     if namespace.number:
                         exceptions[place] = namespace
                 if has_rate and refusal is None:
-                    refusal = self._count(known, command)
-                    if refusal is None and command[0] not in ACCOUNT_CODES:
-                        counted.append((known.user, namespace))
+                    refusal = self._count(store, known, command, counted)
                 if refusal is None:
                     proposed.append(stored_command(namespace, caller[0], command) if has_accounts else command)
                 else:
@@ -175,11 +173,17 @@ class WriteAuthorization:
         write.proposed, write.authors, write.counted = proposed, authors, counted
         write.client_results = partial(_client_results, write.commands, exceptions) if exceptions else None
 
-    def _count(self, known: _KnownCaller, command: Command) -> Result | None:
-        if command[0] not in ACCOUNT_CODES:
-            return self._rates.take(self._seconds(), known.user, known.namespace)
-        # An administrator can always raise a limit.
-        return None if known.permissions.is_admin else self._rates.take(self._seconds(), known.user, None)
+    def _count(self, store: Store, known: _KnownCaller, command: Command, counted: list[Counted]) -> Result | None:
+        """Count a command against its rates and add these to ``counted``, or return its refusal."""
+        is_for_accounts = command[0] in ACCOUNT_CODES
+        if is_for_accounts and known.permissions.is_admin:
+            return None  # an administrator can always raise a limit
+        namespace = None if is_for_accounts else known.namespace
+        subject = self._rates.take_allowance(store, known.user, known.namespace, command)
+        refusal = self._rates.take(known.user, namespace) if subject is None else None
+        if refusal is None:
+            counted.append((known.user, namespace, subject))
+        return refusal
 
     def _look_up(self, accounts: Accounts, caller: Caller) -> _KnownCaller:
         permissions, namespace = accounts.permissions_of(caller), accounts.namespace(caller.namespace)

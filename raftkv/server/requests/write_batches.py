@@ -13,12 +13,10 @@ from typing import Final, TypeVar
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
-from raftkv.kvstore.command_table import ACCOUNT_CODES, ROWS
+from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS
 from raftkv.kvstore.commands import (
     KEEPALIVE,
-    LOCK,
     PUT,
     SESSION,
     SET_FEATURE_LEVEL,
@@ -26,8 +24,8 @@ from raftkv.kvstore.commands import (
     innermost,
 )
 from raftkv.kvstore.feature_levels import level_of
-from raftkv.kvstore.namespaces import Namespace
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
+from raftkv.server.requests.write_rates import Counted
 
 _Sender = TypeVar("_Sender")
 Done = Callable[[Sequence[Result] | RaftKVError], None]
@@ -55,7 +53,7 @@ class PendingWrite:
     :ivar authors: of these; empty below feature level 2.
     :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
-    :ivar counted: for each command, whose rates it has counted against.
+    :ivar counted: the rates that its commands have counted against.
     """
 
     commands: Sequence[Command]
@@ -70,7 +68,7 @@ class PendingWrite:
     authors: AuthorRuns = ()
     client_results: Callable[[Sequence[Result]], Sequence[Result]] | None = None
     has_passed_barrier: bool = False
-    counted: Sequence[tuple[User | None, Namespace]] = ()
+    counted: Sequence[Counted] = ()
 
 
 def batches(writes: Sequence[PendingWrite], *, max_bytes: int, max_commands: int) -> Iterator[list[PendingWrite]]:
@@ -138,19 +136,18 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, int]:
     return size, size + COMMAND_BYTES * parts, feature_level
 
 
-def makes_lease(command: Command) -> bool:
-    """Return whether a command can create a lease."""
-    inner = innermost(command)
-    code = inner[0]
-    if code == TXN:
-        return any(map(makes_lease, (*inner[3], *inner[4])))
-    row = ROWS[code]
-    return row.holds(row.makes_lease, inner)
+def without_idle_session(command: Command) -> Command:
+    """Return a transaction that only reads without its session, and any other command as it is.
+
+    Repeating it is harmless. Its session would let a user who may only read use up ``limits.maxSessions``.
+    """
+    return command[4] if command[0] == SESSION and only_reads(innermost(command)) else command
 
 
-def makes_ticket(command: Command) -> bool:
-    """Return whether a command requests a lock."""
-    return bool(innermost(command)[0] == LOCK)
+def only_reads(operation: Command) -> bool:
+    """Return whether no branch of a transaction, or one of its operations, can change anything."""
+    code = operation[0]
+    return all(map(only_reads, (*operation[3], *operation[4]))) if code == TXN else code in READ_CODES
 
 
 def needs_room(commands: Sequence[Command]) -> bool:

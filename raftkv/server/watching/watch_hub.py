@@ -11,6 +11,7 @@ it never goes back in time, whichever node serves it (B54).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
@@ -20,9 +21,11 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from raftkv.config import Limits
-from raftkv.errors import Compacted, FutureRevision, Overflow, Overloaded, RaftKVError, ShuttingDown
+from raftkv.errors import Compacted, FutureRevision, Overflow, RaftKVError, ShuttingDown
 from raftkv.interfaces import Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.holdings import reserve_refusal
+from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.messages import Entry
 from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, LaggingWatches, NewEvents, read_values
@@ -75,6 +78,7 @@ class Watches:
         self._clock = clock
         self._limits = limits
         self._open: dict[ServerWatch, None] = {}  # in the order of their start
+        self._counts: Counter[int] = Counter()  # of these, by namespace
         self._revision = store().revision  # events up to it are found for all synced watches
         self._synced = WatchIndex()
         self._new_events = NewEvents()
@@ -203,13 +207,15 @@ class Watches:
         if watch.state is not State.NEW or watch in self._open:
             raise ValueError("a watch begins once")
         refusal = self._refused() if self._refused is not None else self._refusal()
+        namespace = number_of(watch.request.start)
         if refusal is None and len(self._open) >= self._limits.max_watchers:
-            refusal = Overloaded(f"{len(self._open)} watches are open; limits.maxWatchers allows no more")
+            refusal = reserve_refusal("watch", self._counts[namespace], self._limits.max_watchers, "maxWatchers")
         if refusal is not None:
             watch.state = State.ENDED
             watch.receiver.ended(refusal)
             return
         self._open[watch] = None
+        self._counts[namespace] += 1
         watch.begun_at = self._clock.seconds()
         request = watch.request
         first = request.from_revision
@@ -259,7 +265,12 @@ class Watches:
             watch.queue.discard(watch)
         was_ahead = watch.state is State.AHEAD
         watch.state, watch.queue = State.ENDED, None
-        self._open.pop(watch, None)
+        if watch in self._open:
+            del self._open[watch]
+            namespace = number_of(watch.request.start)
+            self._counts[namespace] -= 1
+            if not self._counts[namespace]:
+                del self._counts[namespace]
         if not self._open:
             self._stop_timers()
             return
