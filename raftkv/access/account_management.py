@@ -16,10 +16,11 @@ from raftkv.access.caller_access import Access
 from raftkv.access.credentials import new_token
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.passwords import PasswordChecks
+from raftkv.access.token_renewals import end_of_etcd_login
 from raftkv.errors import BadRequest, Conflict, NotFound, OutcomeUnknown, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
-from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Accounts, User, token_id
+from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, MONITOR, RANGE_RIGHTS
@@ -28,6 +29,7 @@ from raftkv.reading.audit_trail import AuditQuery, audit_page
 AccountKind = Literal["user", "role", "namespace"]
 Document = dict[str, Any]
 
+_REVOKED_AT_ONCE: Final = 100
 _SETTERS: Final = {
     "user": account_documents.user_command,
     "role": account_documents.role_command,
@@ -70,12 +72,25 @@ class AccountManagement:
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
+        if kind == "user" and fields.get("disabled") is False:
+            await self._end_etcd_logins(access, name)
         await self._change(access, command, f"set the {kind} {name}")
         confirmed: Deferred[RaftKVError | None] = Deferred()
         self._local.confirm(confirmed.callback)
         if (error := await confirmed) is not None:
             raise OutcomeUnknown(f"the {kind} was set, but cannot be read back: {error}")
         return self._document(kind, name)
+
+    async def _end_etcd_logins(self, access: Access, name: str) -> None:
+        """Revoke the etcd logins of a disabled user before it is enabled: they would work again, perhaps for ever."""
+        accounts = self.accounts_for(access)
+        user = accounts.user(name)
+        if user is not None and user.disabled:
+            revocations = [
+                account_commands.revoke_token(each.id) for each in accounts.tokens(user.number) if each.etcd_login_ms
+            ]
+            for start in range(0, len(revocations), _REVOKED_AT_ONCE):
+                await self._write(revocations[start : start + _REVOKED_AT_ONCE], NODE)
 
     async def remove(self, access: Access, kind: AccountKind, name: str, *, force: bool = False) -> Document:
         """Remove one of them.
@@ -148,14 +163,17 @@ class AccountManagement:
 
     # -- tokens ------------------------------------------------------------------------------------------------------
 
-    async def start_session(self, access: Access) -> Document:
+    async def start_session(self, access: Access, *, is_etcd: bool = False) -> Document:
         """Create the token of a login. Without users it is not stored, and ignored like all credentials."""
         caller, (secret, secret_hash) = access.rights.caller, new_token(self._random_bytes)
-        expires_ms = round((self._local.wall_seconds() + self._local.config.login_ttl_seconds) * 1000)
+        config, now_ms = self._local.config, round(self._local.wall_seconds() * 1000)
+        expires_ms, note = now_ms + round(config.login_ttl_seconds * 1000), ""
+        if is_etcd:
+            expires_ms, note = end_of_etcd_login(config, login_ms=now_ms, used_ms=now_ms), f"{ETCD_LOGIN_NOTE}{now_ms}"
         document = {**_token_document(secret, secret_hash, expires_ms), "user": access.rights.tally.user}
         if caller.user != ANONYMOUS_USER:
             command = account_commands.add_token(
-                secret_hash, caller.user, expires_ms=expires_ms, password_version=caller.password_version
+                secret_hash, caller.user, expires_ms=expires_ms, note=note, password_version=caller.password_version
             )
             await self._change(access, command, f"logged in with the token {document['id']}", NODE)
         return document
@@ -198,9 +216,9 @@ class AccountManagement:
                 "id": token.id,
                 "user": accounts.name_of(token.user),
                 "roles": token.roles,
-                "created": time_text(token.created_ms / 1000),
+                "created": time_text((token.etcd_login_ms or token.created_ms) / 1000),
                 "expires": time_text(token.expires_ms / 1000),
-                "note": token.note,
+                "note": "etcd; lasts while it is used" if token.etcd_login_ms else token.note,
                 "login": token.is_login,
             }
             for token in accounts.tokens(None if owner is None else owner.number)
@@ -288,17 +306,20 @@ class AccountManagement:
         """
         access.require("login")
         rights, author = access.rights, access.rights.tally
-        written: Deferred[Sequence[Result] | RaftKVError] = Deferred()
-        self._local.key_value.write((command,), written.callback, caller=caller or rights.caller)
-        outcome = await written
-        if isinstance(outcome, RaftKVError):
-            raise outcome
-        (result,) = outcome
+        (result,) = await self._write((command,), caller or rights.caller)
         if (error := error_of_result(command, result)) is not None:
             raise rights.refused(error, what) if result[0] in REFUSALS else error
         self._log.info("{user} at {peer} {what}", user=author.user, peer=author.address, what=what)
         if self._local.journal.records_writes:
             rights.record(what)
+
+    async def _write(self, commands: Sequence[Command], caller: Caller) -> Sequence[Result]:
+        written: Deferred[Sequence[Result] | RaftKVError] = Deferred()
+        self._local.key_value.write(commands, written.callback, caller=caller)
+        outcome = await written
+        if isinstance(outcome, RaftKVError):
+            raise outcome
+        return outcome
 
 
 def _token_document(secret: str, secret_hash: bytes, expires_ms: int) -> Document:

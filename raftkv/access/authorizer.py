@@ -111,11 +111,13 @@ class Authorizer(Service):
     def startService(self) -> None:
         super().startService()
         self._local.start()
+        self._local.renewals.start()
         self._tick()
 
     def stopService(self) -> Deferred[None]:
         """Fire when the audit file is complete."""
         super().stopService()
+        self._local.renewals.stop()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -317,8 +319,13 @@ class Authorizer(Service):
         answered = self._passwords.check(attempt).addCallbacks(checked, failed)
         answered.addErrback(lambda failure: self._log.failure("{route} failed", failure, route=request.action))
 
-    def login(self, peer: ConnectionFacts, user: str, password: str) -> Deferred[dict[str, Any]]:
-        """Check a password, and fire with the JSON of a token that lasts for ``auth.sessionTTL``."""
+    def login(
+        self, peer: ConnectionFacts, user: str, password: str, *, is_etcd: bool = False
+    ) -> Deferred[dict[str, Any]]:
+        """Check a password, and fire with the JSON of a token that lasts for ``auth.sessionTTL``.
+
+        :param is_etcd: whether that time counts from the token's last use, as in etcd.
+        """
         if max(len(user), len(password)) > MAX_PASSWORD_CHARACTERS:  # megabytes must not wait in the queue
             return fail(Unauthenticated())
         admitted: Deferred[Access] = Deferred()
@@ -336,7 +343,8 @@ class Authorizer(Service):
                 has_waited=False,
             )
         )
-        return admitted.addCallback(lambda access: Deferred.fromCoroutine(self.management.start_session(access)))
+        start = self.management.start_session
+        return admitted.addCallback(lambda access: Deferred.fromCoroutine(start(access, is_etcd=is_etcd)))
 
     # -- members -----------------------------------------------------------------------------------------------------
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import TypeVar, cast
 
@@ -86,6 +87,20 @@ class Access:
         tally = self.rights.tally
         tally.requests += count
         tally.last = self._local.wall_seconds()
+
+    @contextmanager
+    def keeping_login(self) -> Iterator[None]:
+        """Count the token of an etcd login as used for as long as a stream is open, even if the stream is idle."""
+
+        def use() -> None:
+            self.rights.permissions()
+
+        if self.rights.has_etcd_login:
+            self._local.guards[use] = None
+        try:
+            yield
+        finally:
+            self._local.guards.pop(use, None)
 
     # -- writes ------------------------------------------------------------------------------------------------------
 

@@ -57,6 +57,7 @@ class CallerRights:
     The attributes are those of the last call of :meth:`permissions`.
 
     :ivar caller: for the leader, which authorizes writes.
+    :ivar has_etcd_login: whether its token lasts while it is used. Each check of its rights is a use.
     :ivar namespace: ``None`` if it does not exist.
     :ivar user: ``None`` for the control socket, and for wrong credentials.
     :ivar has_rate: whether its reads count against a ``requests_per_second``.
@@ -80,6 +81,7 @@ class CallerRights:
         self._permissions = found and accounts.permissions(found.user, found.token)
         user, token, password_version = found or Principal(ANONYMOUS_USER)
         self.caller = Caller(user, token, self._peer.host, self.namespace_name, password_version)
+        self.has_etcd_login = bool((stored := accounts.token(token)) and stored.etcd_login_ms)
         self.namespace = accounts.namespace(self.namespace_name)
         self.user = found and accounts.user_by_number(user)
         # A stranger, whose reads are refused anyway, must not use up the rate of a namespace.
@@ -96,8 +98,12 @@ class CallerRights:
         if accounts.version is not self._version or self._permissions is None:  # a new token keeps the version
             self._identify(accounts)
         found = self._permissions
-        if found is not None and found.expires_ms and found.expires_ms <= self._local.wall_seconds() * 1000:
-            return None
+        if found is not None and found.expires_ms:
+            now_ms = self._local.wall_seconds() * 1000
+            if found.expires_ms <= now_ms:
+                return None
+            if self.has_etcd_login:
+                self._local.renewals.note_use(self.caller.token, now_ms)
         return found
 
     # -- decisions ---------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from raftkv.access.access_journal import AccessJournal
+from raftkv.access.token_renewals import TokenRenewals
 from raftkv.config import NodeConfig
 from raftkv.errors import NoLeader, RaftKVError
 from raftkv.interfaces import IKeyValue, INode
@@ -45,6 +46,13 @@ class LocalAccounts:
         self.wall_seconds = wall_seconds
         self.read_rates = RateLimits()
         self.guards: dict[Callable[[], None], None] = {}
+        self.renewals = TokenRenewals(
+            key_value,
+            clock=clock,
+            wall_seconds=wall_seconds,
+            config=lambda: self.config,
+            check_streams=self.check_guards,
+        )
         self._ready_at = float("-inf")
         self._is_new = False  # started without data, and has not caught up
 

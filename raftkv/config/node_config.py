@@ -174,6 +174,7 @@ class NodeConfig:
     tls_mode: TlsMode = ""
     tls_node_name: str = DEFAULT_NODE_NAME
     login_ttl_seconds: float = 43_200.0
+    etcd_login_max_age_seconds: float = 0.0
     max_staleness_seconds: float = 60.0
     encryption_key_file: str = ""
     audit_file: str = ""

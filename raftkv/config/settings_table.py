@@ -406,7 +406,14 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="login_ttl_seconds",
         kind=Seconds(1, 86_400 * 365),
         unit="seconds",
-        doc="Time until a login expires.",
+        doc="Time until a login expires. For a login through etcd's API, it counts from the last use.",
+    ),
+    Setting(
+        key="auth.etcdLoginMaxAge",
+        field="etcd_login_max_age_seconds",
+        kind=Seconds(0, 86_400 * 3650),
+        unit="seconds",
+        doc="Age after which a login through etcd's API is not renewed, even if it is used. 0: unlimited.",
     ),
     Setting(
         key="auth.maxStaleness",

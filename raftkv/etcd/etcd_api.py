@@ -185,7 +185,8 @@ class EtcdApi:
         await self._admit(stream.call, method, "keys")
         if stream.call.context.requires_leader:
             stream.require_leader()
-        await _STREAMS[method](stream)
+        with stream.call.store.keeping_login():
+            await _STREAMS[method](stream)
 
     async def _refusal(self, call: EtcdCall, method: str) -> EtcdError:
         await self._admit(call, method, "operate")

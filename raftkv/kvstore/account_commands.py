@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftkv.errors import BadRequest, brief
 from raftkv.kvstore import commands
-from raftkv.kvstore.accounts import OPEN_ANONYMOUS
+from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Token, User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
@@ -74,6 +74,17 @@ def add_token(
         applied, the result is ``UNAUTHENTICATED``.
     """
     return _checked(commands.ADD_TOKEN, secret_hash, user, _frozen(roles), expires_ms, note, password_version)
+
+
+def renew_token(token: Token, user: User, expires_ms: int) -> Command:
+    """Return a command that moves the end of a login. It must be a write of its own, with that token as its caller.
+
+    The command adds the token again, and the leader proposes it after a revocation. So the entry needs no new feature
+    level, and cannot undo a logout: the caller would be refused. A leader of revision ad3ab6f proposes the command
+    alone, and the result is a conflict. If the sender added the revocation, that leader could allow only the
+    revocation, because of the user's rate.
+    """
+    return add_token(token.secret_hash, token.user, token.roles, expires_ms, token.note, user.password_version)
 
 
 def revoke_token(token: str) -> Command:

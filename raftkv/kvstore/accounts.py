@@ -16,6 +16,8 @@ from raftkv.kvstore.namespaces import DEFAULT, Namespace
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
 LAST_CHANGE: Final = "last_change"  #: the name of a counter
+#: Begins the note of a login through etcd's API; its Unix time in milliseconds follows. Other logins have no note.
+ETCD_LOGIN_NOTE: Final = "etcd login at "
 _CACHED_PERMISSIONS: Final = 4096
 
 
@@ -60,6 +62,12 @@ class Token(NamedTuple):
     note: str
     created_ms: int
     is_login: bool
+
+    @property
+    def etcd_login_ms(self) -> int:
+        """The time of the login through etcd's API, which renewals keep, unlike ``created_ms``; 0 for other tokens."""
+        is_etcd = self.is_login and self.note.startswith(ETCD_LOGIN_NOTE)
+        return int(self.note[len(ETCD_LOGIN_NOTE) :]) if is_etcd else 0
 
     def has_expired(self, wall_ms: int) -> bool:
         """Return whether its time is over at a Unix time."""
