@@ -117,7 +117,7 @@ ALARMS: Final = (
     ),
     Alarm(
         name="certificate",
-        meaning="a certificate expires within 30 days or is revoked, or changed files in tls.dir cannot be used",
+        meaning="a certificate expires soon or is revoked, or changed files in tls.dir cannot be used",
         advice="see the reason in the log, and replace the files",
         page="security.md#certificates",
     ),

@@ -65,9 +65,10 @@ class LayeringTests(SynchronousTestCase):
         "alarms": set(),
         "checksums": set(),
         "node_urls": set(),
-        "discovery": set(),
+        "tls": set(),
+        "discovery": {"tls"},
         "config": {"errors", "discovery"},
-        "transport": {"errors", "config"},
+        "transport": {"errors", "config", "tls"},
         "raft": {"errors"},
         "kvstore": {"errors", "checksums"},
         "interfaces": {"errors", "raft"},
@@ -93,7 +94,7 @@ class LayeringTests(SynchronousTestCase):
             "snapshot",
         },
         "server": {
-            "discovery",
+            *("discovery", "tls"),
             *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),
             *("engine", "offline", "protocols", "transport", "watches", "__version__"),
         },
@@ -108,11 +109,21 @@ class LayeringTests(SynchronousTestCase):
             *("errors", "interfaces", "kvstore", "reading", "watches"),
             *("alarms", "config", "transport", "access", "__version__"),
         },
-        "client": {"discovery", "errors", "protocols", "kvstore", "reading", "transport", "node_urls", "__version__"},
-        "bench": {"errors", "protocols", "kvstore", "client"},
-        "mirror": {"etcd"},
+        "client": {
+            "tls",
+            "discovery",
+            "errors",
+            "protocols",
+            "kvstore",
+            "reading",
+            "transport",
+            "node_urls",
+            "__version__",
+        },
+        "bench": {"tls", "errors", "protocols", "kvstore", "client"},
+        "mirror": {"tls", "etcd"},
         "cli": {
-            *("access", "discovery", "mirror", "node_urls", "reading"),
+            *("access", "discovery", "tls", "mirror", "node_urls", "reading"),
             *("errors", "alarms", "bench", "client", "config", "persistence", "offline", "__version__"),
             "transport",
         },
@@ -282,6 +293,14 @@ class LayeringTests(SynchronousTestCase):
         self.assertEqual(
             [path.name for path in modules(PACKAGE) if built.search(path.read_text())], ["client_ports.py"]
         )
+
+    def test_contexts_are_built_once(self) -> None:
+        """Only ``tls`` builds contexts, so that all parts accept the same files with each version of Python."""
+        built = re.compile(
+            r"SSLContext[()]|create_\w+_context\(|get_server_certificate|ssl=True|load_cert_chain"
+            r"|load_verify_locations|verify_flags|CertificateOptions|optionsForClientTLS"
+        )
+        self.assertEqual([path.name for path in modules(PACKAGE) if built.search(path.read_text())], ["tls.py"])
 
     def test_no_pickle(self) -> None:
         """No module imports a library that may execute received data (B72)."""

@@ -10,6 +10,8 @@ from dataclasses import asdict, dataclass, field
 from itertools import count, cycle, islice
 from typing import Final
 
+from raftkv.tls import ClientTls
+
 TOKEN_VARIABLE: Final = "RAFTKV_TOKEN"
 #: Keys are used in steps of this prime: each once before any is repeated, and neighbouring keys far apart.
 STRIDE: Final = 7919
@@ -78,12 +80,7 @@ class Load:
 
     def tls_context(self) -> ssl.SSLContext | None:
         """Return the context for the connections; ``None`` without TLS."""
-        if not self.tls:
-            return None
-        context = ssl.create_default_context(cafile=self.ca_file)
-        if self.cert_file:
-            context.load_cert_chain(self.cert_file, self.key_file)
-        return context
+        return ClientTls(ca=self.ca_file, cert=self.cert_file, key=self.key_file).context() if self.tls else None
 
     def key(self, number: int) -> bytes:
         """Return the key of a request; all keys have the same length."""

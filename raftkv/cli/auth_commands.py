@@ -34,7 +34,7 @@ def login(calls: ClusterCalls, user: str | None) -> None:
     """
     if calls.is_control:
         raise click.UsageError("The control socket needs no login; give the HTTP address of a node with -a.")
-    calls.settings = calls.settings._replace(token=None)
+    calls.settings = calls.settings.with_token(None)
     calls.connect().close()  # fail before the questions
     document = {"user": user or click.prompt("User", err=True), "password": read_password()}
     try:
@@ -53,7 +53,7 @@ def logout(calls: ClusterCalls) -> None:
     """Revoke the token of "raftkv login", and remove it from this machine."""
     token = stored_token(calls.login_names)
     if token is not None:
-        calls.settings = calls.settings._replace(token=token)
+        calls.settings = calls.settings.with_token(token)
         with suppress(Unauthenticated):  # it has expired
             calls.request("POST", "/v1/auth/logout")
         store_token(calls.login_names, None)

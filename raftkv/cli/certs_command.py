@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import update_wrapper
 from pathlib import Path
 from typing import Any, Final
@@ -20,9 +21,9 @@ from raftkv.cli.printing import counted, json_line, print_table
 from raftkv.config import Address, load_config
 from raftkv.config.node_config import DEFAULT_NODE_NAME
 from raftkv.errors import ConfigurationError
+from raftkv.tls import ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
-from raftkv.transport.certificate_files import member_name, names_of, read_certificates
-from raftkv.transport.tls_connection import ssl_problem
+from raftkv.transport.certificate_files import expires_soon, member_name, names_of, read_certificates
 
 _CONNECT_SECONDS: Final = 10.0
 _COPY: Final = "nodes load changed files within 10 seconds"
@@ -182,13 +183,17 @@ def _certificate_of_port(text: str) -> x509.Certificate:
     except ValueError:
         raise click.UsageError(f"expected HOST:PORT, got {text!r}; give a folder with --dir") from None
     try:
-        found = ssl.get_server_certificate((address.host or "localhost", address.port), timeout=_CONNECT_SECONDS)
+        with (
+            socket.create_connection((host := address.host or "localhost", address.port), _CONNECT_SECONDS) as plain,
+            unverified_context().wrap_socket(plain, server_hostname=host) as encrypted,
+        ):
+            found = encrypted.getpeercert(binary_form=True)
     except OSError as error:
         is_plain = isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
         raise Failure(
             f"{address}: {'it does not speak TLS' if is_plain else ssl_problem(error)}", "unreachable"
         ) from None
-    return x509.load_pem_x509_certificate(found.encode())
+    return x509.load_der_x509_certificate(found or b"")
 
 
 def _describe_file(folder: CertificateFolder, path: Path, state: str = "") -> dict[str, Any]:
@@ -198,7 +203,8 @@ def _describe_file(folder: CertificateFolder, path: Path, state: str = "") -> di
 
 def _describe(certificate: x509.Certificate, source: str, now: datetime, state: str) -> dict[str, Any]:
     expires = certificate.not_valid_after_utc
-    by_time = "expired" if expires < now else "expires soon" if (expires - now).days < RENEWAL_DAYS else "valid"
+    is_due = expires_soon(certificate, now, timedelta(days=RENEWAL_DAYS))
+    by_time = "expired" if expires < now else "expires soon" if is_due else "valid"
     return {
         "source": source,
         "state": state or by_time,

@@ -42,7 +42,6 @@ P = ParamSpec("P")
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
-_SOURCE_TOKEN_VARIABLE = "RAFTKV_DISCOVER_TOKEN_FILE"
 _TABLE_ROWS = 10_000  # a longer list is printed as several tables, so that it need not fit into memory
 _MEMBERS_SECONDS = 2.0
 _URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:[1-5]?\d{1,4})?", re.ASCII)
@@ -135,8 +134,8 @@ class ClusterCalls:
     @cached_property
     def settings(self) -> ConnectionSettings:
         """Those that were given; without credentials in them, with the token of ``raftkv login``."""
-        given = self._settings
-        return given if given.token or given.cert else given._replace(token=stored_token(self.login_names))
+        given, names = self._settings, self.login_names
+        return given if given.token or given.cert else given.with_token(stored_token(names), login_names=names)
 
     @property
     def login_names(self) -> Sequence[str]:
@@ -196,8 +195,10 @@ class ClusterCalls:
 
     def client_of(self, urls: Sequence[str], **settings: Any) -> KVClient:
         """Return a blocking client of certain nodes."""
+        from raftkv.cli.client_warnings import print_client_warnings
         from raftkv.client.sync import KVClient
 
+        print_client_warnings(as_json=self.as_json)
         return KVClient(urls, **{"timeout": self.timeout_seconds, **self.settings.keywords(urls), **settings})
 
     def request(
@@ -293,10 +294,12 @@ def _discover(name: str, settings: ConnectionSettings, *, patience_seconds: floa
     from raftkv.discovery.source_model import SourceFailed
 
     try:
-        given = Discovery(name, token_file=os.environ.get(_SOURCE_TOKEN_VARIABLE))
+        given = Discovery.with_variables(name, os.environ)
     except ValueError as error:
         raise click.UsageError(f"--{error}") from None
-    source = client_source(given, has_tls=settings.scheme == "https", ca=settings.ca)
+    source = client_source(
+        given, has_tls=settings.scheme == "https", ca=settings.ca, cert=settings.cert, key=settings.key
+    )
     assert source is not None
     look_up, deadline = source.looking_up("http"), time.monotonic() + patience_seconds
     while True:

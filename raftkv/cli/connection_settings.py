@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
@@ -18,19 +19,27 @@ from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, replacing_file
 
 if TYPE_CHECKING:
-    import ssl
+    from raftkv.tls import ClientTls
 
 TOKEN_VARIABLE = "RAFTKV_TOKEN"
 
+_DESCRIPTORS = ("/dev/stdin", "/dev/fd/", "/proc/")
+
 
 class ConnectionSettings(NamedTuple):
-    """The keywords of a client, with the same names; ``None`` if not given."""
+    """The keywords of a client, with the same names; ``None`` if not given.
+
+    :ivar token_file: from which ``token`` was read, if it can be read again.
+    :ivar login_names: for which ``raftkv login`` has stored ``token``.
+    """
 
     ca: str | None = None
     cert: str | None = None
     key: str | None = None
     token: str | None = None
     namespace: str | None = None
+    token_file: str | None = None
+    login_names: Sequence[str] = ()
 
     def __repr__(self) -> str:
         return "ConnectionSettings(***)"
@@ -50,32 +59,40 @@ class ConnectionSettings(NamedTuple):
         """The beginning of the paths of keys."""
         return f"/ns/{quote(self.namespace, safe='')}" if self.namespace else ""
 
-    def tls_context(self) -> ssl.SSLContext:
-        """Return a context that verifies nodes. The client library has one too, but takes long to import."""
-        import ssl
+    def tls(self) -> ClientTls:
+        """Return the TLS for connections to nodes."""
+        from raftkv.tls import ClientTls
 
-        problem = f"--ca {self.ca}: expected certificates in PEM format"
         try:
-            context = ssl.create_default_context(cafile=self.ca)
-            problem = (
-                f"--cert {self.cert}: expected a certificate in PEM format, and its key without a password in --key"
-            )
-            if self.cert:
-                context.load_cert_chain(self.cert, self.key, password=b"")
-        except ssl.SSLError:
-            raise click.UsageError(problem) from None
-        return context
+            return ClientTls(ca=self.ca, cert=self.cert, key=self.key)
+        except ValueError as error:
+            raise click.UsageError(f"--{error}") from None
 
     def keywords(self, urls: Sequence[str]) -> dict[str, Any]:
-        """Return the keywords of a client for these addresses."""
-        tls = self.tls_context() if any(url.startswith("https:") for url in urls) else None
-        return {"tls": tls, "token": self.token, "namespace": self.namespace}
+        """Return the keywords of a client for these addresses. It reads the files again when they are renewed."""
+        from raftkv.client.client_credentials import token_in_file
+
+        token: str | Callable[[], str | None] | None = self.token
+        if self.token_file:
+            token = partial(token_in_file, self.token_file)
+        elif self.token and self.login_names:
+            token = self._latest_login
+        files = self.tls().files if any(url.startswith("https:") for url in urls) else {}
+        return {**files, "token": token, "namespace": self.namespace}
+
+    def with_token(self, token: str | None, *, login_names: Sequence[str] = ()) -> ConnectionSettings:
+        """Return the settings with another token."""
+        return self._replace(token=token, token_file=None, login_names=login_names)
 
     def variables(self) -> dict[str, str]:
         """Return the environment variables with the same effect."""
-        paths = {"ca": self.ca, "cert": self.cert, "key": self.key}
-        values = self._asdict() | {name: os.path.abspath(path) for name, path in paths.items() if path}
-        return {"RAFTKV_TOKEN_FILE": ""} | {f"RAFTKV_{name.upper()}": value or "" for name, value in values.items()}
+        paths = {"ca": self.ca, "cert": self.cert, "key": self.key, "token_file": self.token_file}
+        values = {name: path and os.path.abspath(path) for name, path in paths.items()}
+        values |= {"token": self.token, "namespace": self.namespace}
+        return {f"RAFTKV_{name.upper()}": value or "" for name, value in values.items()}
+
+    def _latest_login(self) -> str | None:
+        return stored_token(self.login_names) or self.token  # after a logout, a node reports that it has ended
 
 
 def connection_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -115,10 +132,13 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
             with open(token_file, encoding="utf-8-sig", errors="replace") as file:
                 token = file.read(1024).strip()
         except OSError as error:
-            raise click.UsageError(f"--token-file: {error.strerror}") from None
+            path = "" if "rkv_" in token_file else f" {token_file}"  # it may be the token itself
+            raise click.UsageError(f"--token-file{path}: {error.strerror}") from None
     if token is not None and not re.fullmatch(r"[!-~]+", token):
         raise click.UsageError(f"{token_file or TOKEN_VARIABLE}: expected only a token, which begins with rkv_")
-    return ConnectionSettings(ca, cert, key, token, namespace)
+    # A pipe can be read only once, and a child process has other descriptors.
+    is_lasting = token_file and os.path.isfile(token_file) and not token_file.startswith(_DESCRIPTORS)
+    return ConnectionSettings(ca, cert, key, token, namespace, os.path.abspath(token_file) if is_lasting else None)
 
 
 def stored_token(urls: Sequence[str]) -> str | None:

@@ -56,16 +56,17 @@ class Node:
             return os.strerror(number)
         if self.url.startswith("https:"):
             from raftkv.discovery.certificate_names import certificate_name
+            from raftkv.tls import ssl_problem
 
-            context, parts = self._settings.tls_context(), urlsplit(self.url)
+            tls, parts = self._settings.tls(), urlsplit(self.url)
             name = certificate_name(parts.hostname or "", parts.port or 443)
             self._connected.settimeout(_CONNECT_SECONDS)
             try:
-                self._connected = context.wrap_socket(self._connected, server_hostname=name)
+                self._connected = tls.context().wrap_socket(self._connected, server_hostname=name)
             except TimeoutError:
                 return "no response"
             except OSError as error:
-                return _TLS + str(getattr(error, "verify_message", None) or getattr(error, "reason", None) or error)
+                return _TLS + (tls.refusal(error) or ssl_problem(error))
         return ""
 
     def http_connection(self, timeout_seconds: float) -> HTTPConnection:

@@ -6,9 +6,9 @@ import codecs
 import os
 import secrets
 import signal
-import ssl
 import sys
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,7 @@ from raftkv.cli.printing import counted, json_line, one_line
 from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.mirror.key_mirror import Mirror
 from raftkv.mirror.mirrored_range import MAX_DIFFERENCES, MirroredRange, MirrorError, prefix_bounds, quoted_key
+from raftkv.tls import REFUSED, ClientTls
 
 _FILE = InputFile(exists=True, dir_okay=False, path_type=Path)
 
@@ -74,9 +75,25 @@ class _Output:
         return True
 
 
-def _read_login(context: click.Context, parameter: click.Parameter, path: Path | None) -> tuple[str, str] | None:
+def _login_reader(
+    context: click.Context, parameter: click.Parameter, path: Path | None
+) -> Callable[[], tuple[str, str]] | None:
+    """Return a function that returns the latest user and password of a file."""
     if path is None:
         return None
+    latest = _read_login(path)
+
+    def read() -> tuple[str, str]:
+        nonlocal latest
+        with suppress(OSError, click.BadParameter):  # it is being replaced; the cluster refuses an outdated password
+            if path.is_file():
+                latest = _read_login(path)
+        return latest
+
+    return read
+
+
+def _read_login(path: Path) -> tuple[str, str]:
     data = path.read_bytes()
     encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     user, _, password = data.decode(encoding, "replace").strip("\r\n").partition(":")
@@ -92,13 +109,14 @@ def _parse_urls(context: click.Context, parameter: click.Parameter, given: str) 
     return urls
 
 
-def _check_ca(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
-    if path is not None:
-        try:
-            ssl.create_default_context(cafile=path)
-        except ssl.SSLError:
-            raise click.BadParameter(f"expected certificates in PEM format in {path}") from None
-    return path
+def _tls_of(side: str, options: dict[str, Any]) -> ClientTls:
+    ca, cert, key = (options[f"{side}_{name}"] for name in ("ca", "cert", "key"))
+    if key and not cert:
+        raise click.UsageError(f"--{side}-key is the private key of --{side}-cert, which is missing.")
+    try:
+        return ClientTls(ca=ca, cert=cert, key=key)
+    except ValueError as error:
+        raise click.UsageError(f"--{side}-{error}") from None
 
 
 @click.command()
@@ -107,10 +125,14 @@ def _check_ca(context: click.Context, parameter: click.Parameter, path: Path | N
 @click.option("--prefix", default="", help="Copy only the keys with this prefix.")
 @click.option("--dest-prefix", help="Replaces --prefix in the copied keys.")
 @click.option("--check", is_flag=True, help="Only compare; the exit status is 1 if keys differ.")
-@click.option("--from-auth", type=_FILE, callback=_read_login, help="File with user:password for the source.")
-@click.option("--to-auth", type=_FILE, callback=_read_login, help="File with user:password for the destination.")
-@click.option("--from-ca", type=_FILE, callback=_check_ca, help="CA of the source's certificate.")
-@click.option("--to-ca", type=_FILE, callback=_check_ca, help="CA of the destination's certificate.")
+@click.option("--from-auth", type=_FILE, callback=_login_reader, help="File with user:password for the source.")
+@click.option("--to-auth", type=_FILE, callback=_login_reader, help="File with user:password for the destination.")
+@click.option("--from-ca", type=_FILE, help="CA of the source's certificate.")
+@click.option("--to-ca", type=_FILE, help="CA of the destination's certificate.")
+@click.option("--from-cert", type=_FILE, help="Client certificate for the source.")
+@click.option("--from-key", type=_FILE, help="Private key of --from-cert.")
+@click.option("--to-cert", type=_FILE, help="Client certificate for the destination.")
+@click.option("--to-key", type=_FILE, help="Private key of --to-cert.")
 @json_option
 def mirror(prefix: str, dest_prefix: str | None, check: bool, as_json: bool, **sides: Any) -> None:
     """Copy keys between etcd and raftkv clusters, and follow their changes until interrupted.
@@ -119,11 +141,12 @@ def mirror(prefix: str, dest_prefix: str | None, check: bool, as_json: bool, **s
     first start; a later start resumes.
     """
     prefixes = {"from": os.fsencode(prefix), "to": os.fsencode(prefix if dest_prefix is None else dest_prefix)}
+    tls = {side: _tls_of(side, sides) for side in prefixes}
     with ExitStack() as stack:
         output = stack.enter_context(closing(_Output(as_json=as_json)))
 
         def connect(side: str) -> RemoteEndpoint:
-            endpoint = RemoteEndpoint(sides[f"{side}_urls"], ca=sides[f"{side}_ca"], login=sides[f"{side}_auth"])
+            endpoint = RemoteEndpoint(sides[f"{side}_urls"], tls=tls[side], login=sides[f"{side}_auth"])
             stack.callback(endpoint.close)
             try:
                 endpoint.connect(prefix_bounds(prefixes[side])["key"])
@@ -132,6 +155,9 @@ def mirror(prefix: str, dest_prefix: str | None, check: bool, as_json: bool, **s
                     raise Failure(
                         f"the cluster of --{side} needs a login: use --{side}-auth", "unauthenticated"
                     ) from None
+                if REFUSED in str(error):
+                    options = f"the options are --{side}-ca, --{side}-cert and --{side}-key"
+                    raise Failure(f"{one_line(str(error))}; {options}", "certificate_refused") from None
                 raise
             return endpoint
 

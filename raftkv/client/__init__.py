@@ -51,6 +51,7 @@ from raftkv.client.requests import (
     missing,
 )
 from raftkv.client.results import (
+    CertificateRefused,
     ClientClosed,
     Cluster,
     Consistency,
@@ -102,6 +103,7 @@ __all__ = [
     "AnswerNotKept",
     "BadRequest",
     "CacheSnapshot",
+    "CertificateRefused",
     "ClientClosed",
     "ClientCounters",
     "Cluster",

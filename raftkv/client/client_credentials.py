@@ -1,25 +1,22 @@
-"""Checks a client's keywords for closed clusters: certificates, credentials and the namespace.
+"""Checks a client's keywords for closed clusters: credentials and the namespace.
 
 The engine and the native client's connector log in with them.
 """
 
 from __future__ import annotations
 
-import os
 import re
-import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from raftkv.errors import Unauthenticated
 
-FilePath: TypeAlias = str | os.PathLike[str]
 SecretSource: TypeAlias = str | Callable[[], str]  #: a password or token, or a function that returns the current one
 
 _NAMESPACE: Final = re.compile(r"[a-z0-9._-]{1,64}")
 _TOKEN: Final = re.compile(r"[!-~]+")
+_MAX_TOKEN_FILE: Final = 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +67,8 @@ class ClientCredentials:
         source = self._source
         try:
             return self._checked(source() if callable(source) else source)
+        except Unauthenticated:
+            raise
         except Exception as error:
             raise Unauthenticated(f"{self._keyword}: the function failed with {type(error).__name__}") from error
 
@@ -97,50 +96,18 @@ class ClientCredentials:
 NO_CREDENTIALS: Final = ClientCredentials()
 
 
-class _ContextOfFiles(ssl.SSLContext):
-    """A context that is pickled as the names of its files."""
+def token_in_file(path: str) -> str:
+    """Return the content of a token file, for the keyword ``token``.
 
-    files: dict[str, str]
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return partial(tls_context, None, **self.files), ()
-
-
-def tls_context(
-    tls: ssl.SSLContext | None = None,
-    *,
-    ca: FilePath | None = None,
-    cert: FilePath | None = None,
-    key: FilePath | None = None,
-) -> ssl.SSLContext | None:
-    """Return the context for a client's keywords; ``None`` without any.
-
-    :raises ValueError: a file cannot be used, or the keywords do not fit together.
+    :raises Unauthenticated: it cannot be read, or has no token.
     """
-    given = {"ca": ca, "cert": cert, "key": key}
-    files = {name: os.path.abspath(os.path.expanduser(path)) for name, path in given.items() if path is not None}
-    if not files:
-        return tls
-    if tls is not None:
-        raise ValueError("tls: give either a context, or the files ca, cert and key")
-    if key is not None and cert is None:
-        raise ValueError("key: give cert too")
-    for name, path in files.items():
-        if not os.access(path, os.R_OK):
-            raise ValueError(f"{name}: {path} does not exist, or cannot be read")
-    context = _ContextOfFiles(ssl.PROTOCOL_TLS_CLIENT)  # verifies certificates and host names
-    context.files = files
+    # The path is not repeated if it is a token that was given by mistake.
+    name = "the token file" if "rkv_" in path else f"the token file {path}"
     try:
-        if ca is None:
-            context.load_default_certs()
-        else:
-            context.load_verify_locations(files["ca"])
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
+            token = file.read(_MAX_TOKEN_FILE).strip()
     except OSError as error:
-        raise ValueError(f"ca: expected certificates in PEM format in {ca}: {error}") from None
-    if cert is not None:
-        try:
-            context.load_cert_chain(files["cert"], files.get("key"), password="")  # OpenSSL would prompt for it
-        except OSError as error:
-            expected = f"expected a certificate in {cert} and its unencrypted key in {key or cert}, in PEM format"
-            raise ValueError(f"cert: {expected}: {error}") from None
-    return context
+        raise Unauthenticated(f"{name} cannot be read: {error.strerror}") from None
+    if not _TOKEN.fullmatch(token):
+        raise Unauthenticated(f"{name}: expected only a token, which begins with rkv_")
+    return token

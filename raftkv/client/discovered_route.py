@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from queue import SimpleQueue
 from threading import Thread
 from typing import Final, Literal
 
-from raftkv.client.client_credentials import FilePath
 from raftkv.client.retry import Route
 from raftkv.discovery import open_source
 from raftkv.discovery.certificate_names import use_names
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
+from raftkv.tls import FilePath
 
 #: How often a client without any address checks for the result of the lookup. The thread calls nothing in the client,
 #: whose event loop may have ended.
@@ -31,6 +31,7 @@ class Discovery:
     :ivar source: ``dns:NAME``, ``etcd:URL/PREFIX`` or ``consul:URL/SERVICE``; after ``https+`` if the nodes use TLS.
     :ivar token_file: has ``user:password`` for etcd, or an ACL token for Consul.
     :ivar ca: trusted for an ``https`` source, besides the system's authorities; ``None``: the client's ``ca``.
+    :ivar cert: presented to such a source, with ``key``; ``None``: the client's, if the source demands a certificate.
     :raises ValueError: the source is invalid.
     """
 
@@ -38,12 +39,24 @@ class Discovery:
     _: KW_ONLY
     token_file: FilePath | None = None
     ca: FilePath | None = None
+    cert: FilePath | None = None
+    key: FilePath | None = None
+
+    @classmethod
+    def with_variables(cls, source: str, variables: Mapping[str, str]) -> Discovery:
+        """Return a source with the files that ``RAFTKV_DISCOVER_TOKEN_FILE`` and the like name."""
+        names = ("token_file", "ca", "cert", "key")
+        return cls(
+            source, **{name: variables.get(f"RAFTKV_DISCOVER_{name.upper()}", "").strip() or None for name in names}
+        )
 
     def __post_init__(self) -> None:
         try:
             SourceName.parse(str(self.source).removeprefix(_TLS_PREFIX))
         except ValueError as expected:  # without the value, which may have a password
             raise ValueError(f"discover: expected {expected}") from None
+        if self.key and not self.cert:
+            raise ValueError("discover: the key of the source needs a cert")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +96,12 @@ class ClientSource:
 
 
 def client_source(
-    discover: str | Discovery | ClientSource | None, *, has_tls: bool, ca: FilePath | None
+    discover: str | Discovery | ClientSource | None,
+    *,
+    has_tls: bool,
+    ca: FilePath | None,
+    cert: FilePath | None = None,
+    key: FilePath | None = None,
 ) -> ClientSource | None:
     """Return the source for a client's keywords.
 
@@ -94,10 +112,18 @@ def client_source(
         return discover
     given = discover if isinstance(discover, Discovery) else Discovery(discover)
     uses_tls = has_tls or given.source.startswith(_TLS_PREFIX)
-    token_file, ca_file = (
-        os.path.abspath(os.path.expanduser(path)) if path else "" for path in (given.token_file, given.ca or ca)
+    paths = (given.token_file, given.ca or ca, *((given.cert, given.key) if given.cert else (cert, key)))
+    token_file, ca_file, cert_file, key_file = (
+        os.path.abspath(os.path.expanduser(path)) if path else "" for path in paths
     )
-    access = SourceAccess(token_file=token_file, ca_file=ca_file, stays_in_domain=uses_tls and ca is None)
+    access = SourceAccess(
+        token_file=token_file,
+        ca_file=ca_file,
+        cert_file=cert_file,
+        key_file=key_file,
+        is_cert_on_demand=not given.cert,
+        stays_in_domain=uses_tls and ca is None,
+    )
     return ClientSource(text=given.source.removeprefix(_TLS_PREFIX), access=access, uses_tls=uses_tls)
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any
 
+from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
 from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
 
@@ -28,11 +29,11 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
     if not given.get("tls"):
         found |= {name: variable(name) for name in _FILES}
     if token_file := variable("token_file"):
-        found["token"] = partial(Path(token_file).absolute().read_text, "utf-8")  # read again after a refusal
+        found["token"] = partial(token_in_file, os.path.abspath(token_file))  # read again after a refusal
     scheme = "https" if any({**found, **given}.get(name) for name in ("tls", "ca", "cert")) else "http"
     addresses = (variable("addresses") or "").replace(",", " ").split()
     if not addresses and (source := variable("discover")):
-        found["discover"] = Discovery(source, token_file=variable("discover_token_file"))
+        found["discover"] = Discovery.with_variables(source, variables)
     else:
         addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
         found["addresses"] = [node_url(address, scheme) for address in addresses]

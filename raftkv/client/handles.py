@@ -17,7 +17,7 @@ from random import Random
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from raftkv.client.calls import Calls
-from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
+from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.discovered_route import ClientSource, Discovery, client_source
 from raftkv.client.environment import client_keywords
 from raftkv.client.http_call import Core
@@ -32,6 +32,7 @@ from raftkv.client.reporting import ClientCounters, WriteLine, write_to_logging
 from raftkv.client.results import Record
 from raftkv.client.retry import RetryPolicy, time_limit
 from raftkv.client.runtime import Runtime
+from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 Program = TypeVar("Program")
@@ -306,10 +307,10 @@ class ClientHandle(CallsHandle):
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         engine = make_engine(
-            partial(self._runtime_class, tls=tls_context(tls, ca=ca, cert=cert, key=key)),
+            partial(self._runtime_class, tls=ClientTls(tls, ca=ca, cert=cert, key=key)),
             addresses,
             *more_addresses,
-            source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca),
+            source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca, cert=cert, key=key),
             timeout=timeout,
             attempt_timeout=attempt_timeout,
             connect_timeout=connect_timeout,

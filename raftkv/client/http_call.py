@@ -17,7 +17,7 @@ from raftkv.client.answers import Answer
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute
 from raftkv.client.operations import Operation
-from raftkv.client.results import ClientClosed, NotReached
+from raftkv.client.results import CertificateRefused, ClientClosed, NotReached
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route
 from raftkv.client.session import ClientSession
 from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, RequestTimeout, Unauthenticated
@@ -29,6 +29,7 @@ _ATTEMPTS: Final = 3  # that have to fit into a short call
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
+_ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
 )
@@ -230,7 +231,8 @@ class HTTPCall(Generic[T]):
             if isinstance(error, Unauthenticated) and self._token and self._core.credentials.is_renewable:
                 if self._core.token == self._token:  # otherwise another call has replaced it
                     self._core.token = None
-                return self._retries.unauthenticated(error)
+                has_waited = bool(self._operation.wait_seconds) and now - self._sent > _ACCEPTED_SECONDS
+                return self._retries.unauthenticated(error, was_accepted=has_waited)
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
         if self._operation.is_write and not self._operation.wait_seconds:
             self._core.write_answered(now - self._sent)
@@ -245,6 +247,11 @@ class HTTPCall(Generic[T]):
         self._is_under_way = False
         error = OutcomeUnknown(reason) if maybe_received else NotReached(reason)
         return self._retries.failed(now, error, maybe_received=maybe_received, answered=False)
+
+    def refused(self, now: float, reason: str) -> RetryAfter | GiveUp:
+        """Handle an attempt whose connection has failed because of a certificate."""
+        self._is_under_way = False
+        return self._retries.failed(now, CertificateRefused(reason), maybe_received=False, answered=True)
 
     def timed_out(self, now: float) -> RetryAfter | GiveUp:
         """Handle an attempt that timed out."""

@@ -22,6 +22,7 @@ from raftkv.client.addresses import UNIX_SCHEME, path_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.runtime import ExchangeFailed
+from raftkv.tls import ClientTls
 
 _MAX_HEAD_BYTES: Final = 64 * 1024
 _MAX_CACHED_HEAD_BYTES: Final = 1024
@@ -75,6 +76,7 @@ class Connections:
 
     :param dial: opens a connection; raises :exc:`OSError` if it fails.
     :param max_idle: the maximum number of idle connections to each server.
+    :param tls: that ``dial`` uses; it explains refused certificates.
     """
 
     def __init__(
@@ -83,7 +85,9 @@ class Connections:
         *,
         max_idle: int,
         max_answer_bytes: int = MAX_ANSWER_BYTES,
+        tls: ClientTls | None = None,
     ) -> None:
+        self._tls = tls
         self._dial = dial
         self._max_idle = max_idle
         self._max_answer_bytes = max_answer_bytes
@@ -101,8 +105,9 @@ class Connections:
         connection = await self._connection(origin)
         try:
             answer = await connection.exchange(send.method, data, progress, self._max_answer_bytes)
-        except BaseException:
+        except BaseException as error:
             connection.pipe.close()
+            self._raise_refusal(error.__cause__)
             raise
         if connection.is_reusable and not self._is_closed:
             idle = self._idle.setdefault(origin, [])
@@ -122,8 +127,9 @@ class Connections:
         connection = await self._fresh(origin_of(server))
         try:
             parser = await connection.open(send.method, data, progress)
-        except BaseException:
+        except BaseException as error:
             connection.pipe.close()
+            self._raise_refusal(error.__cause__)
             raise
         return WireStream(parser)
 
@@ -149,8 +155,13 @@ class Connections:
         try:
             pipe = await self._dial(origin)
         except OSError as error:
+            self._raise_refusal(error)
             raise ExchangeFailed(_reason(error), maybe_received=False) from error
         return _Connection(pipe)
+
+    def _raise_refusal(self, error: BaseException | None) -> None:
+        if self._tls is not None and (reason := self._tls.refusal(error)):
+            raise ExchangeFailed(reason, maybe_received=False, is_refusal=True) from error
 
 
 @dataclass(frozen=True, slots=True)

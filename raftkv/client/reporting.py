@@ -7,9 +7,13 @@ import math
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+from raftkv.client.results import CertificateRefused
+from raftkv.errors import Forbidden, Unauthenticated
+
 # Of each kind of line, so that an outage does not fill the log, and each step of a rolling restart is there.
 _LINES_PER_INTERVAL: Final = 5
 _INTERVAL_SECONDS: Final = 60.0
+_REFUSALS: Final = (CertificateRefused, Forbidden, Unauthenticated)
 _logger = logging.getLogger("raftkv.client")
 
 
@@ -33,19 +37,26 @@ class ClientCounters:
 class WriteLine(Protocol):
     """Writes a line to the log of a flavour, at the level ``info``."""
 
-    def __call__(self, message: str, *, error: BaseException | None = None, **fields: Any) -> None:
+    def __call__(
+        self, message: str, *, error: BaseException | None = None, is_warning: bool = False, **fields: Any
+    ) -> None:
         """Write it.
 
         :param message: a format, in which the fields are in braces.
         :param error: an error of the user's program; it is written with its traceback, at a higher level.
+        :param is_warning: whether the level is ``warning``.
         """
         ...
 
 
-def write_to_logging(message: str, *, error: BaseException | None = None, **fields: Any) -> None:
+def write_to_logging(
+    message: str, *, error: BaseException | None = None, is_warning: bool = False, **fields: Any
+) -> None:
     """Write a line with the logger ``raftkv.client`` of Python's ``logging``."""
     if error is not None:
         _logger.log(logging.ERROR, "%s", message.format(**fields), exc_info=error)
+    elif is_warning:
+        _logger.warning("%s", message.format(**fields))
     elif _logger.isEnabledFor(logging.INFO):
         _logger.info("%s", message.format(**fields))
 
@@ -90,20 +101,28 @@ class Reporter:
         self.counters.refilled_caches += 1
         self._log(now, "{what} is read again: {reason}", what=what, reason=reason)
 
-    def failed(self, now: float, what: str, reason: str) -> None:
-        """Report a task in the background that will be tried again."""
-        self._log(now, "{what} failed, and is tried again: {reason}", what=what, reason=reason)
+    def failed(self, now: float, what: str, error: Exception) -> None:
+        """Report a task in the background that will be tried again.
+
+        A refusal is a warning: the client has read its credentials again already, and no caller receives the error.
+        """
+        if isinstance(error, _REFUSALS) or isinstance(error.__cause__, _REFUSALS):
+            self._log(
+                now, "{what} is refused, and is tried again: {reason}", 1, is_warning=True, what=what, reason=str(error)
+            )
+        else:
+            self._log(now, "{what} failed, and is tried again: {reason}", what=what, reason=str(error))
 
     def callback_failed(self, what: str, error: Exception) -> None:
         """Report an exception of a function that the user's program has registered."""
         self._write("{what} failed", error=error, what=what)
 
-    def _log(self, now: float, message: str, **fields: Any) -> None:
+    def _log(self, now: float, message: str, max_lines: int = _LINES_PER_INTERVAL, **fields: Any) -> None:
         lines = self._lines.setdefault(message, _Lines())
         if now >= lines.until:
             lines.until = now + _INTERVAL_SECONDS
             lines.written = 0
-        if lines.written >= _LINES_PER_INTERVAL:
+        if lines.written >= max_lines:
             lines.suppressed += 1
             return
         lines.written += 1

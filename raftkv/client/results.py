@@ -31,6 +31,12 @@ class NotReached(RaftKVError):
     code = "unreachable"
 
 
+class CertificateRefused(NotReached):
+    """The client does not accept the certificate of any node, or no node accepts the client's."""
+
+    code = "certificate_refused"
+
+
 class StaleCache(RaftKVError):
     """A cache has not heard from the cluster for longer than its ``max_stale``, so its data may be too old.
 

@@ -4,6 +4,7 @@
   that is harmless: a read, or a write with a sequence number (B63).
 - Another address is tried at once. The same address is tried again only after a random, growing back-off, and not
   before its ``Retry-After``. After a response that the cluster is overloaded, this applies to all addresses.
+- A call ends at once when a certificate was refused at all addresses. A watch that has worked waits for new files.
 - The whole call has one deadline, far below the lifetime of a session on the servers.
 - A write that was refused is not sent again if the time is too short for another response. Otherwise the client would
   not know whether it was applied.
@@ -17,7 +18,7 @@ from numbers import Real
 from random import Random
 from typing import Final
 
-from raftkv.client.results import NotReached, UnexpectedAnswer
+from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
 from raftkv.errors import (
     AnswerNotKept,
     BadRequest,
@@ -258,6 +259,8 @@ class RetryState:
             None  # the last failure without a response since then, with its address
         )
         self._was_unauthenticated = False
+        self._refusing: set[str] = set()  # the addresses at which a certificate was refused
+        self._has_succeeded = False
         self._address = ""
         self._attempt_started = started
 
@@ -282,6 +285,7 @@ class RetryState:
         """Reset the deadline and the failure counts after a success."""
         self.deadline = now + self._timeout_seconds
         self._attempts = 1
+        self._has_succeeded = True
         self._failures.clear()
         self._backoff_until.clear()
         self._maybe_received = self._was_unauthenticated = False
@@ -313,6 +317,10 @@ class RetryState:
         if not worth_retrying(error):
             return GiveUp(self._final(error))
         self._back_off(now, error)
+        if isinstance(error, CertificateRefused) and not self._has_succeeded:
+            self._refusing.add(self._address)
+            if self._refusing.issuperset(self._route.addresses):
+                return GiveUp(self._final(CertificateRefused(f"{self._address}: {error}")))
         if self._maybe_received and not self._repeatable:
             return GiveUp(self._final(error))
         resume = max(
@@ -331,12 +339,14 @@ class RetryState:
         """Whether it is a write that an earlier attempt may have applied."""
         return self._maybe_received
 
-    def unauthenticated(self, error: RaftKVError) -> RetryAfter | GiveUp:
+    def unauthenticated(self, error: RaftKVError, *, was_accepted: bool = False) -> RetryAfter | GiveUp:
         """Decide whether to repeat the call with a new token: once, and not if it may have been applied.
 
         The new token may be that of another user, whose session does not know the write, and would apply it again.
+
+        :param was_accepted: whether the token has ended while the request waited. That may happen many times.
         """
-        if self._was_unauthenticated or self._maybe_received:
+        if (self._was_unauthenticated and not was_accepted) or self._maybe_received:
             return GiveUp(self._final(error))
         self._was_unauthenticated = True
         return RetryAfter(0.0, f"{self._description} at {self._address}: {error}")

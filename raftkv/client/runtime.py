@@ -32,12 +32,14 @@ class ExchangeFailed(Exception):
 
     :ivar maybe_received: whether a server may have received the request.
     :ivar timed_out: whether the reason is a time-out.
+    :ivar is_refusal: whether the reason is a certificate that one side has refused.
     """
 
-    def __init__(self, reason: str, *, maybe_received: bool, timed_out: bool = False) -> None:
+    def __init__(self, reason: str, *, maybe_received: bool, timed_out: bool = False, is_refusal: bool = False) -> None:
         super().__init__(reason)
         self.maybe_received = maybe_received
         self.timed_out = timed_out
+        self.is_refusal = is_refusal
 
 
 class Stopped(Exception):

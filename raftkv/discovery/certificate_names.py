@@ -7,11 +7,11 @@ are shared by the process.
 from __future__ import annotations
 
 import socket
-import ssl
 from collections.abc import Mapping
 from typing import Final
 
 from raftkv.discovery.source_model import MAX_ADDRESSES, split_address
+from raftkv.tls import ClientTls
 
 _PROBE_SECONDS: Final = 1.0
 _MAX_PROBES: Final = 3
@@ -42,14 +42,13 @@ def use_names(names: Mapping[str, str], ca_file: str) -> None:
 def _has_name(address: tuple[str, int], name: str, ca_file: str) -> bool | None:
     """Return whether a server has a valid certificate for a name; ``None`` if it cannot be asked."""
     try:
-        context = ssl.create_default_context(cafile=ca_file)
-        context.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN
+        context = ClientTls(ca=ca_file).context()
         with (
             socket.create_connection(address, _PROBE_SECONDS) as plain,
             context.wrap_socket(plain, server_hostname=name),
         ):
             return True
-    except (ssl.SSLCertVerificationError, ValueError):
+    except ValueError:  # which includes a certificate that is not accepted
         return False
     except OSError:
         return None  # the client reports it when it connects

@@ -114,6 +114,9 @@ class SourceAccess:
 
     :ivar token_file: with ``user:password`` for etcd, or an ACL token for Consul.
     :ivar ca_file: trusted for an ``https`` source, besides the system's CAs.
+    :ivar cert_file: presented to such a source; its key is in ``key_file``, or else in the same file.
+    :ivar is_cert_on_demand: present it only to a source that demands a certificate. It was issued for the cluster, and
+        a source that works without one may refuse it.
     :ivar stays_in_domain: whether DNS may return only host names within the given domain. Public CAs also certify the
         hosts that a forged answer names.
     :ivar timeout_seconds: for each request, from connecting to the last byte.
@@ -121,6 +124,9 @@ class SourceAccess:
 
     token_file: str = ""
     ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    is_cert_on_demand: bool = False
     stays_in_domain: bool = False
     timeout_seconds: float = 3.0
 

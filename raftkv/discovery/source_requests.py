@@ -8,18 +8,26 @@ import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from functools import lru_cache
 from typing import Any, Final
 
 import h11
 
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName, join_address
+from raftkv.tls import ClientTls, pending_alert
 
 MAX_RESPONSE_BYTES: Final = 1024 * 1024
 _MAX_CREDENTIALS: Final = 4096
 
+_demanding: set[tuple[str, int]] = set()  # the servers that have demanded a certificate from this process
+
 
 class SourceRefused(SourceFailed):
     """The source has responded with another status than 200."""
+
+
+class _CertificateDemanded(SourceFailed):
+    """The source has refused a connection without a certificate."""
 
 
 def read_credentials(path: str, kind: str) -> str:
@@ -59,7 +67,14 @@ def request_json(
     body = b"" if document is None else json.dumps(document).encode()
     fields = {"Host": join_address(*name.server), "Connection": "close", "Content-Length": str(len(body)), **headers}
     try:
-        status, data = _exchange(name, access, h11.Request(method=method, target=path, headers=[*fields.items()]), body)
+        request = h11.Request(method=method, target=path, headers=[*fields.items()])
+        try:
+            status, data = _exchange(name, access, request, body)
+        except _CertificateDemanded:
+            if not access.cert_file:
+                raise
+            _demanding.add(name.server)
+            status, data = _exchange(name, access, request, body)
     except TimeoutError:
         raise SourceFailed(f"no answer within {access.timeout_seconds:g} s") from None
     except OSError as error:
@@ -72,31 +87,50 @@ def request_json(
         return json.loads(data) if data else None
 
 
+@lru_cache
+def _tls_of(ca_file: str, cert_file: str = "", key_file: str = "") -> ClientTls:
+    try:
+        return ClientTls(ca=ca_file or None, cert=cert_file or None, key=key_file or None, adds_to_system=True)
+    except ValueError as error:
+        raise SourceFailed(str(error)) from None
+
+
 def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body: bytes) -> tuple[int, bytes]:
-    # http.client limits the time of each read, so a response that arrives byte by byte would never end.
     deadline = time.monotonic() + access.timeout_seconds
-    parser = h11.Connection(h11.CLIENT)
     with ExitStack() as stack:
         connection = stack.enter_context(socket.create_connection(name.server, access.timeout_seconds))
-        if name.is_https:
-            context = ssl.create_default_context()
-            if access.ca_file:
-                context.load_verify_locations(access.ca_file)
-            connection = stack.enter_context(context.wrap_socket(connection, server_hostname=name.server[0]))
-        connection.sendall(parser.send(request) + parser.send(h11.Data(data=body)) + parser.send(h11.EndOfMessage()))
-        status, data, size_bytes = 0, bytearray(), 0
-        while not isinstance(event := parser.next_event(), h11.EndOfMessage):
-            if isinstance(event, h11.Response):
-                status = event.status_code
-            elif isinstance(event, h11.Data):
-                data += event.data
-            elif not isinstance(event, h11.InformationalResponse):
-                if (left_seconds := deadline - time.monotonic()) <= 0:
-                    raise TimeoutError
-                connection.settimeout(left_seconds)
-                received = connection.recv(65536)
-                size_bytes += len(received)
-                if size_bytes > MAX_RESPONSE_BYTES:
-                    raise SourceFailed(f"the response is larger than {MAX_RESPONSE_BYTES} bytes")
-                parser.receive_data(received)
-        return status, bytes(data)
+        if not name.is_https:
+            return _request(connection, request, body, deadline)
+        presents = bool(access.cert_file) and (not access.is_cert_on_demand or name.server in _demanding)
+        tls = _tls_of(access.ca_file, access.cert_file, access.key_file) if presents else _tls_of(access.ca_file)
+        try:
+            connection = stack.enter_context(tls.context().wrap_socket(connection, server_hostname=name.server[0]))
+            return _request(connection, request, body, deadline)
+        except OSError as error:
+            if not (reason := tls.refusal(pending_alert(connection, error))):
+                raise
+            if presents or isinstance(error, ssl.SSLCertVerificationError):
+                raise SourceFailed(reason) from None
+            raise _CertificateDemanded(f"{reason}; set discovery.certFile, or RAFTKV_DISCOVER_CERT") from None
+
+
+def _request(connection: socket.socket, request: h11.Request, body: bytes, deadline: float) -> tuple[int, bytes]:
+    # http.client limits the time of each read, so a response that arrives byte by byte would never end.
+    parser = h11.Connection(h11.CLIENT)
+    connection.sendall(parser.send(request) + parser.send(h11.Data(data=body)) + parser.send(h11.EndOfMessage()))
+    status, data, size_bytes = 0, bytearray(), 0
+    while not isinstance(event := parser.next_event(), h11.EndOfMessage):
+        if isinstance(event, h11.Response):
+            status = event.status_code
+        elif isinstance(event, h11.Data):
+            data += event.data
+        elif not isinstance(event, h11.InformationalResponse):
+            if (left_seconds := deadline - time.monotonic()) <= 0:
+                raise TimeoutError
+            connection.settimeout(left_seconds)
+            received = connection.recv(65536)
+            size_bytes += len(received)
+            if size_bytes > MAX_RESPONSE_BYTES:
+                raise SourceFailed(f"the response is larger than {MAX_RESPONSE_BYTES} bytes")
+            parser.receive_data(received)
+    return status, bytes(data)

@@ -9,7 +9,6 @@ import contextlib
 import http.client
 import queue
 import socket
-import ssl
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,6 +20,7 @@ import orjson
 
 from raftkv.etcd.etcd_errors import CANCELLED, DEADLINE_EXCEEDED, UNAUTHENTICATED, UNAVAILABLE, UNIMPLEMENTED
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
+from raftkv.tls import ClientTls, pending_alert
 
 TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call
 
@@ -108,19 +108,19 @@ class _NoGateway(EndpointError):
 class _GatewayChannel:
     """Calls to one node over HTTP/1.1 with JSON."""
 
-    def __init__(self, url: str, ca: Path | None) -> None:
+    def __init__(self, url: str, tls: ClientTls) -> None:
         self._url = url
-        self._tls = ssl.create_default_context(cafile=ca) if url.startswith("https:") else None
+        self._tls = tls
         self._connection = self._new_connection()
 
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
-        with self._errors():
+        with self._errors(self._connection):
             self._post(self._connection, method, request, token)
             return self._decode(method, self._connection.getresponse().read())
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
         connection = self._new_connection()
-        with self._errors():
+        with self._errors(connection):
             connection.connect()
             sock = connection.sock
             self._post(connection, method, request, token)
@@ -132,7 +132,7 @@ class _GatewayChannel:
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), 3)
 
         def responses() -> Iterator[Any]:
-            with self._errors(), contextlib.closing(connection):
+            with contextlib.closing(connection), self._errors(connection):
                 # Only here, since a proxy that buffers also holds back the head of the response.
                 yield from (self._decode(method, line) for line in connection.getresponse() if line.strip())
 
@@ -147,9 +147,9 @@ class _GatewayChannel:
 
     def _new_connection(self) -> http.client.HTTPConnection:
         address = urlsplit(self._url).netloc
-        if self._tls is None:
+        if not self._url.startswith("https:"):
             return http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)
-        return http.client.HTTPSConnection(address, timeout=TIMEOUT_SECONDS, context=self._tls)
+        return http.client.HTTPSConnection(address, timeout=TIMEOUT_SECONDS, context=self._tls.context())
 
     def _post(
         self, connection: http.client.HTTPConnection, method: EtcdMethod, request: Mapping[str, Any], token: str
@@ -172,19 +172,21 @@ class _GatewayChannel:
         raise EndpointError(code, f"{self._url}: {message}")
 
     @contextlib.contextmanager
-    def _errors(self) -> Iterator[None]:
+    def _errors(self, connection: http.client.HTTPConnection) -> Iterator[None]:
         try:
             yield
-        except (http.client.BadStatusLine, ConnectionResetError) as error:  # as from a port with only HTTP/2
-            raise _NoGateway(UNAVAILABLE, f"{self._url}: the connection was closed without a response") from error
         except (OSError, http.client.HTTPException) as error:
+            if isinstance(error, OSError) and (reason := self._tls.refusal(pending_alert(connection.sock, error))):
+                raise EndpointError(UNAVAILABLE, f"{self._url}: {reason}") from error  # the files may be renewed
+            if isinstance(error, http.client.BadStatusLine | ConnectionResetError):  # as from a port with only HTTP/2
+                raise _NoGateway(UNAVAILABLE, f"{self._url}: the connection was closed without a response") from error
             raise EndpointError(UNAVAILABLE, f"{self._url}: {getattr(error, 'strerror', None) or error}") from error
 
 
 class _GrpcChannel:
     """Calls to one node with the optional package grpcio."""
 
-    def __init__(self, url: str, ca: Path | None) -> None:
+    def __init__(self, url: str, tls: ClientTls) -> None:
         import grpc
 
         self._url = url
@@ -192,7 +194,12 @@ class _GrpcChannel:
         address = urlsplit(url).netloc
         options = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0)]
         if url.startswith("https:"):
-            self._channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(ca and ca.read_bytes()), options)
+            paths = (tls.files.get("ca"), tls.files.get("key") or tls.files.get("cert"), tls.files.get("cert"))
+            try:  # grpcio has its own TLS
+                credentials = grpc.ssl_channel_credentials(*(path and Path(path).read_bytes() for path in paths))
+            except OSError as error:
+                raise EndpointError(UNAVAILABLE, f"{error.filename}: {error.strerror}") from None
+            self._channel = grpc.secure_channel(address, credentials, options)
         else:
             self._channel = grpc.insecure_channel(address, options)
 
@@ -224,17 +231,19 @@ class RemoteEndpoint:
     """An :class:`EtcdEndpoint` on the network.
 
     :param urls: of nodes of one cluster.
-    :param ca: file with the CAs to trust; ``None`` for those of the system.
-    :param login: user and password.
+    :param tls: for ``https``; ``None``: trust the system's CAs.
+    :param login: returns user and password, for each login.
     """
 
-    def __init__(self, urls: Sequence[str], *, ca: Path | None = None, login: tuple[str, str] | None = None) -> None:
+    def __init__(
+        self, urls: Sequence[str], *, tls: ClientTls | None = None, login: Callable[[], tuple[str, str]] | None = None
+    ) -> None:
         self._urls = deque(urls)
-        self._ca = ca
+        self._tls = tls or ClientTls()
         self._login = login
         self._token = ""
         self._channel_class: type[_GatewayChannel | _GrpcChannel] = _GatewayChannel
-        self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], ca)
+        self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], self._tls)
 
     def connect(self, key: bytes) -> None:
         """Find a node that answers, and its protocol, by reading a key."""
@@ -285,9 +294,9 @@ class RemoteEndpoint:
                 raise refusal if error.is_temporary or error.code == UNIMPLEMENTED else error from None
 
     def _reopen(self, channel_class: type[_GatewayChannel | _GrpcChannel]) -> None:
-        self._channel.close()
-        self._channel = channel_class(self._urls[0], self._ca)
+        previous, self._channel = self._channel, channel_class(self._urls[0], self._tls)
         self._channel_class = channel_class
+        previous.close()
 
     def _call_logged_in(self, method: EtcdMethod, request: Mapping[str, Any]) -> Any:
         try:
@@ -298,6 +307,6 @@ class RemoteEndpoint:
             )
             if self._login is None or not needs_login:
                 raise
-        name, password = self._login
+        name, password = self._login()
         self._token = self._channel.call(_BY_NAME["Authenticate"], {"name": name, "password": password}, "").token
         return self._channel.call(method, request, self._token)

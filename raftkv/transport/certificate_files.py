@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -39,9 +39,15 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
         raise ConfigurationError(f"{path}: expected certificates in PEM format (BEGIN CERTIFICATE)") from None
 
 
+def key_path(certificate_path: Path) -> Path:
+    """Return the file beside a certificate that has its key, or the certificate's file if only that has one."""
+    beside = certificate_path.with_suffix(".key")
+    return beside if beside.exists() or b"PRIVATE KEY-----" not in _read(certificate_path) else certificate_path
+
+
 def read_key(certificate_path: Path) -> PrivateKeyTypes:
-    """Return the key beside a certificate, after checking that they belong together."""
-    certificate, path = read_certificates(certificate_path)[0], certificate_path.with_suffix(".key")
+    """Return the key of a certificate, after checking that they belong together."""
+    certificate, path = read_certificates(certificate_path)[0], key_path(certificate_path)
     data = _read(path)
     try:
         # The check of an RSA key would stop the reactor for longer than a heartbeat.
@@ -89,6 +95,15 @@ def member_name(node_name: str, node_id: str) -> str:
     :param node_name: the setting ``tls.nodeName``.
     """
     return ("uri:" if ":" in node_name else "dns:") + node_name.replace("{id}", node_id)
+
+
+def expires_soon(certificate: x509.Certificate, now: datetime, limit: timedelta) -> bool:
+    """Return whether the rest of a certificate's lifetime is below a limit, and also below a fifth of the lifetime.
+
+    Issuers of short-lived certificates renew them when a third is left, so only a failed renewal counts.
+    """
+    end = certificate.not_valid_after_utc
+    return end - now <= min(limit, (end - certificate.not_valid_before_utc) / 5)
 
 
 def date_text(moment: datetime) -> str:

@@ -16,6 +16,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raftkv.tls import ssl_problem
 from raftkv.transport.sending import send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
@@ -31,19 +32,13 @@ class TlsRefusal(Exception):
     """A TLS connection was not established, or may not continue; the message is the reason."""
 
 
-def ssl_problem(error: OSError) -> str:
-    """Return the reason of an error of ``ssl``, without its codes and source lines."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"certificate verify failed: {error.verify_message}"
-    return str(getattr(error, "reason", None) or error.strerror or error).lower().replace("_", " ")
-
-
 class TlsConnection(Protocol):
     """One side of a TLS connection. Subclasses call :meth:`begin_handshake`, and connect :attr:`protocol`.
 
     :ivar protocol: receives the decrypted data.
     :ivar session: ``None`` before the handshake begins.
     :ivar is_open: whether the handshake has succeeded.
+    :ivar error: with which OpenSSL has ended the connection.
     :ivar batch: processes small reads and writes later in the turn; ``None`` for at once.
     :ivar disconnecting: whether further input and output is discarded.
     """
@@ -59,6 +54,7 @@ class TlsConnection(Protocol):
         self._held = b""
         self._has_ended = False
         self.is_open = False
+        self.error: ssl.SSLError | None = None
         self.disconnecting = False
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
 
@@ -93,6 +89,10 @@ class TlsConnection(Protocol):
     def tls_failed(self, reason: str) -> None:
         """Called before the connection is aborted, during the handshake or after it."""
         raise NotImplementedError
+
+    def refuse(self, reason: str) -> None:
+        """End a connection whose handshake has failed, or whose certificate :meth:`handshake_done` has refused."""
+        self.fail(reason)
 
     def fail(self, reason: str) -> None:
         """Send the alert of TLS, if there is one, and abort."""
@@ -137,6 +137,7 @@ class TlsConnection(Protocol):
             # Only the refusal of a renegotiation is written during a read. Nothing else would limit their number.
             self._has_ended = bool(self._outgoing.pending) and self.session.version() == "TLSv1.2"
         except ssl.SSLError as error:
+            self.error = error.with_traceback(None)
             self.fail(ssl_problem(error))
         return b"".join(parts)
 
@@ -165,9 +166,10 @@ class TlsConnection(Protocol):
         except ssl.SSLWantReadError:
             self._flush()
         except ssl.SSLError as error:
-            self.fail(ssl_problem(error))
+            self.error = error.with_traceback(None)
+            self.refuse(ssl_problem(error))
         except TlsRefusal as refusal:
-            self.fail(str(refusal))
+            self.refuse(str(refusal))
         else:
             self.dataReceived(b"")  # what arrived together with the handshake
 

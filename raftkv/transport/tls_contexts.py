@@ -8,19 +8,22 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from raftkv.config.node_config import NODE_ID_PATTERN
 from raftkv.errors import ConfigurationError
+from raftkv.tls import node_context, ssl_problem
 from raftkv.transport.certificate_files import (
     AUTHORITY_FILE,
     HTTP_FILE,
     NODE_FILE,
     REVOCATION_FILE,
     date_text,
+    expires_soon,
+    key_path,
     member_name,
     names_of,
     read_certificates,
@@ -30,9 +33,9 @@ from raftkv.transport.certificate_files import (
     serial_of,
 )
 from raftkv.transport.connection_facts import ConnectionFacts
-from raftkv.transport.tls_connection import TlsRefusal, ssl_problem
+from raftkv.transport.tls_connection import TlsRefusal
 
-EXPIRY_WARNING: Final = timedelta(days=30)
+_EXPIRY_WARNING: Final = timedelta(days=30)
 # Browsers and curl offer both and need the API, which only HTTP/1.1 serves. gRPC clients offer only h2.
 _HTTP_PROTOCOLS: Final = ("http/1.1", "h2")
 _HANDSHAKE_FLIGHTS: Final = 4
@@ -59,8 +62,7 @@ class TlsContexts:
         self._authorities = read_certificates(folder / AUTHORITY_FILE)
         self.dialing = self._context(own, is_server=False)
         self.listening = self._context(own, is_server=True)
-        self.http = self._context(http, is_server=True)
-        self.http.set_alpn_protocols(_HTTP_PROTOCOLS)
+        self.http = self._context(http, is_server=True, protocols=_HTTP_PROTOCOLS)
         self._own_chain = self._connect_to_self()
 
         lists = read_revocation_lists(folder / REVOCATION_FILE)
@@ -82,7 +84,8 @@ class TlsContexts:
             )
         used = {f"the CA {each.subject.rfc4514_string()!r}": each for each in self._own_chain[1:]}
         used.update((str(path), each) for path, each in self._certificates.items())
-        self.expires, self._expires_first = min((each.not_valid_after_utc, name) for name, each in used.items())
+        self._used = sorted(used.items(), key=lambda item: item[1].not_valid_after_utc)
+        self.expires = self._used[0][1].not_valid_after_utc
 
     def descriptions(self) -> dict[str, str]:
         """Return names and expiry of the node's certificates, by file."""
@@ -95,9 +98,11 @@ class TlsContexts:
         """Return why the node needs other certificates; empty if it does not."""
         if not self._revoked.isdisjoint(map(serial_of, self._own_chain)):
             return f"{self._own_path} is revoked"
-        if now < self.expires - EXPIRY_WARNING:
-            return ""
-        return f"{self._expires_first} {'expires' if now < self.expires else 'expired'} on {date_text(self.expires)}"
+        for name, certificate in self._used:
+            if expires_soon(certificate, now, _EXPIRY_WARNING):
+                end = certificate.not_valid_after_utc
+                return f"{name} {'expires' if now < end else 'expired'} on {date_text(end)}"
+        return ""
 
     def chain_of(self, session: ssl.SSLObject) -> Chain:
         """Return the chain that one of these contexts has verified; empty if the other side has no certificate.
@@ -149,22 +154,12 @@ class TlsContexts:
             return ConnectionFacts(host=host, is_tls=True, is_any_member=True)
         return ConnectionFacts(host=host, is_tls=True, member_ids=tuple(match[1] for match in matches))
 
-    def _context(self, certificate: Path, *, is_server: bool) -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may have an intermediate CA without its root
-        context.check_hostname = False  # members are identified by tls.nodeName, so that their addresses may change
-        if is_server:
-            context.verify_mode = ssl.CERT_OPTIONAL
-            context.num_tickets = 0
+    def _context(self, certificate: Path, **options: Any) -> ssl.SSLContext:
+        authorities = b"".join(each.public_bytes(Encoding.DER) for each in self._authorities)
         try:
-            authorities = b"".join(each.public_bytes(Encoding.DER) for each in self._authorities)
-            context.load_verify_locations(cadata=authorities)
-            context.load_cert_chain(certificate, certificate.with_suffix(".key"), password="")  # never prompts
+            return node_context(authorities, certificate, key_path(certificate), **options)
         except OSError as error:
             raise ConfigurationError(f"{certificate}: cannot be used: {ssl_problem(error)}") from None
-        return context
 
     def _connect_to_self(self) -> Chain:
         """Run the handshake between two members in memory, and return the chain of the node's certificate."""

@@ -25,6 +25,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from raftkv.tls import REFUSED
 from raftkv.transport import wrongport
 from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
@@ -200,6 +201,22 @@ class _AcceptedConnection(_NodeConnection):
         if self._is_plain:
             send_at_once(self.transport, data)
 
+    def refuse(self, reason: str) -> None:
+        """Send the reason to a client. The timer closes the connection if the client does not.
+
+        With TLS 1.3 the client is sending its request already. A reset would reach it before it reads the reason.
+        """
+        if self._kind == "raft" or self.disconnecting:
+            self.fail(reason)
+            return
+        self._flush()
+        self.tls_failed(reason)
+        if self.is_open and self._kind == "rpc":  # OpenSSL has accepted the certificate, so there is no alert
+            self.write(wrongport.refusal(REFUSED + reason))
+        elif self.is_open and self.session.selected_alpn_protocol() != "h2":
+            self.write(_http_error(b"401 Unauthorized", "unauthenticated", REFUSED + reason))
+        self.loseWriteConnection()
+
     def _begin(self, data: bytes) -> None:
         if not self.disconnecting:
             self.transport.resumeProducing()
@@ -213,13 +230,15 @@ class _AcceptedConnection(_NodeConnection):
             self.transport.write(wrongport.refusal(_TLS_REQUIRED))
         else:
             advice = "use https:// instead of http://" if self._kind == "http" else "HTTP is served at httpAddr"
-            error = {"code": "tls_required", "message": f"{_TLS_REQUIRED}; {advice}", "outcome": "not_applied"}
-            body = json.dumps({"error": error}, separators=(",", ":")).encode() + b"\n"
-            self.transport.write(
-                b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close\r\n"
-                b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
-            )
+            self.transport.write(_http_error(b"400 Bad Request", "tls_required", f"{_TLS_REQUIRED}; {advice}"))
         self.loseWriteConnection()
+
+
+def _http_error(status: bytes, code: str, message: str) -> bytes:
+    error = {"code": code, "message": message, "outcome": "not_applied"}
+    body = json.dumps({"error": error}, separators=(",", ":")).encode() + b"\n"
+    head = b"HTTP/1.1 %b\r\nContent-Type: application/json\r\nConnection: close\r\n" % status
+    return head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
 
 
 # -- dialing ----------------------------------------------------------------------------------------------------------

@@ -165,4 +165,4 @@ class SourceProblemTests(DiscoveryTestCase):
         node.path.write_text(node.path.read_text().replace("false", "true"))
         self.start(node)
         self.assertEqual(self.call(f"incr n --discover {source} --ca {self.certs.authority_path}"), "1\n")
-        self.assertIn("CERTIFICATE_VERIFY_FAILED", self.call(f"get n --discover {source}", status=1))
+        self.assertIn("certificate verify failed", self.call(f"get n --discover {source}", status=1))

@@ -53,12 +53,31 @@ class ConnectionSettingsTests(SynchronousTestCase):
             store_token(calls.login_names, "rkv_1")
             self.assertEqual((calls.settings.token, calls.variables()["RAFTKV_TOKEN"]), ("rkv_1", ""))
 
+    def test_renewed_login(self) -> None:
+        """The client of a running command gets the token of a later login."""
+        calls = ClusterCalls(["http://a"], take_settings({}), timeout_seconds=1, patience_seconds=0)
+        store_token(calls.login_names, "rkv_1")
+        token = calls.settings.keywords(calls.urls)["token"]
+        store_token(calls.login_names, "rkv_2")
+        self.assertEqual(token(), "rkv_2")
+
+    def test_renewed_token_file(self) -> None:
+        """The client of a running command, and its child program, read the token file again. A missing one is named."""
+        path = self.folder.absolute() / "token"
+        self.assertIn(str(path), str(self.assertRaises(UsageError, take_settings, {"token_file": str(path)})))
+        self.folder.mkdir()
+        path.write_text("rkv_1")
+        settings = take_settings({"token_file": str(path)})
+        token = settings.keywords([])["token"]
+        path.write_text("rkv_2\n")
+        self.assertEqual((token(), settings.variables()["RAFTKV_TOKEN_FILE"]), ("rkv_2", str(path)))
+
     def test_secrets_are_not_shown(self) -> None:
         """B71: a secret is neither in an error nor in the arguments of a load generator."""
         os.environ["RAFTKV_TOKEN"] = "canary\nsecond line"
         for shown in (
             self.assertRaises(UsageError, take_settings, {}),
-            self.assertRaises(UsageError, take_settings, {"token_file": "canary"}),
+            self.assertRaises(UsageError, take_settings, {"token_file": "rkv_canary"}),
             self.assertRaises(UsageError, node_urls, ["https://alice:canary@a:1"]),
             Load(generator="closed", protocol="rpc", addresses=(), token="canary").to_json(),
         ):

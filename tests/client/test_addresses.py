@@ -6,8 +6,7 @@ import ssl
 from typing import Any
 
 from raftkv import errors
-from raftkv.client import NotReached
-from tests.client.fakecluster import GUARD_SECONDS
+from raftkv.client import CertificateRefused, NotReached
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.tlsproxy import Authority, Proxy
 
@@ -60,20 +59,24 @@ class AddressTests(FlavouredTestCase):
 
     def test_refused(self) -> None:
         """field-B8: an unknown CA, a wrong host name and a port without TLS are named, and nothing was sent."""
-        calls = []
         for port, options, reason in (
-            (self.proxy("localhost"), {}, "certificate verify failed: unable to get local issuer certificate"),
+            (self.proxy("localhost"), {}, "unable to get local issuer certificate (trusted CAs: those of the system)"),
             (self.proxy("example.org"), {"tls": self.trusting}, "certificate is not valid for 'localhost'"),
-            (self.proxy(), {"tls": self.trusting}, ""),
         ):
-            client = self.client_of(f"https://localhost:{port}", timeout=3.0, connect_timeout=3.0, **options)
-            calls.append((self.driver.start(lambda client=client: client.set("k", "v")), reason))
-        for call, reason in calls:
-            error = call.exception(GUARD_SECONDS)
-            assert isinstance(error, errors.RequestTimeout)
-            self.assertEqual((error.outcome, type(error.__cause__)), ("not_applied", NotReached), str(error))
+            client = self.client_of(f"https://localhost:{port}", timeout=600, connect_timeout=60, **options)
+            error = self.fails(CertificateRefused, lambda client=client: client.set("k", "v"))
+            self.assertEqual((error.outcome, client.counters.retries), ("not_applied", 0))
+            self.assertIn(f"https://localhost:{port}: certificate refused: that of the server", str(error))
             self.assertIn(reason, str(error))
+        plain = self.client_of(f"https://localhost:{self.proxy()}", timeout=0.3, tls=self.trusting)
+        error = self.fails(errors.RequestTimeout, lambda: plain.set("k", "v"))
+        self.assertEqual((error.outcome, type(error.__cause__)), ("not_applied", NotReached), str(error))
         self.assertEqual(self.cluster.seen, [])
+
+    def test_one_refused_node(self) -> None:
+        """A call continues at another node if the certificate of one is not accepted."""
+        ports = (self.proxy("example.org"), self.proxy("localhost"))
+        self.use(self.client_of(",".join(f"https://localhost:{port}" for port in ports), tls=self.trusting))
 
     def test_client_certificate(self) -> None:
         """A client certificate of the context is used."""

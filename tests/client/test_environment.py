@@ -33,9 +33,9 @@ class KeywordTests(SynchronousTestCase):
 
     def test_child_of_the_command(self) -> None:
         """The variables that the command sets for a child give the command's settings."""
-        settings = ConnectionSettings(ca="/ca", cert="/cert", key="/key", token="rkv_a", namespace="shop")
-        found = client_keywords({"RAFTKV_ADDRESSES": "a", **settings.variables()}, {})
-        self.assertEqual(found, {"addresses": ["https://a:8080"], **settings._asdict()})
+        given: dict[str, Any] = {"ca": "/ca", "cert": "/cert", "key": "/key", "token": "rkv_a", "namespace": "shop"}
+        found = client_keywords({"RAFTKV_ADDRESSES": "a", **ConnectionSettings(**given).variables()}, {})
+        self.assertEqual(found, {"addresses": ["https://a:8080"], **given})
 
     def test_priorities(self) -> None:
         """Addresses count before a source, and the caller's keywords before the variables that they contradict."""
@@ -48,6 +48,17 @@ class KeywordTests(SynchronousTestCase):
         """An invalid address is refused, without its password."""
         with mock.patch.dict(os.environ, {"RAFTKV_ADDRESSES": "ann:secret@a"}, clear=True):
             self.assertNotIn("secret", str(self.assertRaises(ValueError, sync.KVClient.from_env)))
+
+    def test_missing_token_file(self) -> None:
+        """The error names the path, unless that is a token."""
+        for path, text in (("/no/file", "the token file /no/file cannot"), ("rkv_canary", "the token file cannot")):
+            with (
+                mock.patch.dict(
+                    os.environ, {"RAFTKV_TOKEN_FILE": path, "RAFTKV_ADDRESSES": "unix:/no/socket"}, clear=True
+                ),
+                sync.KVClient.from_env() as client,
+            ):
+                self.assertIn(text, str(self.assertRaises(Unauthenticated, client.get, "k")))
 
 
 class ClientTests(FlavouredTestCase):

@@ -12,6 +12,7 @@ from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.reporting import ClientCounters, Reporter
+from raftkv.errors import NoLeader, Unauthenticated
 from tests.client.flavour_drivers import DeferredDriver, FlavouredTestCase, in_all_flavours
 
 QUIET = """
@@ -48,6 +49,14 @@ class ReporterTests(SynchronousTestCase):
         self.reporter.moved(0, "http://b")
         self.assertEqual(self.lines[-1], "calls go to http://b instead of http://a")
         self.assertEqual(self.reporter.counters, ClientCounters(retries=100, node_changes=1))
+
+    def test_refusal(self) -> None:
+        """A refusal of a task in the background is a warning, once a minute; an outage is none."""
+        warnings: list[float] = []
+        reporter = Reporter(lambda message, is_warning=False, **fields: is_warning and warnings.append(second))
+        for second in range(100):
+            reporter.failed(second, "a keepalive", Unauthenticated() if second >= 10 else NoLeader())
+        self.assertEqual(warnings, [10, 70])
 
     def test_quiet(self) -> None:
         """A program that does not configure logging has no output of the client."""

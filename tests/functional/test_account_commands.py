@@ -98,6 +98,37 @@ class ClosedClusterTests(CommandTestCase):
         self.assertEqual(self.documents("token list alice"), [])
         self.assertEqual(self.documents("auth open"), [{"open": True}])
 
+    def test_renewed_credentials(self) -> None:
+        """Running commands use a renewed token file and a new login, and print a refusal that persists."""
+        (node,) = self.make_cluster(1, tls=True)
+        self.close(node, self.certs.authority_path)
+        path = self.folder / "token"
+
+        def renew_file() -> str:
+            (token,) = self.documents("token add alice")
+            path.write_text(token["token"])
+            return str(token["id"])
+
+        first = renew_file()
+        script = ("--ttl", "1", "--", "sh", "-c", "echo running; exec sleep 100")
+        service = self.spawn("service", "run", "s", "--address", "a:1", "--token-file", "token", *script)
+        watch = self.spawn("watch", "k", "--from-revision", "1")
+        self.call("set k 1")
+        self.assertEqual(service.stdout.readline(), "running\n")
+        self.assertIn("1", watch.stdout.readline())
+
+        (login,) = (each["id"] for each in self.documents("token list alice") if each["id"] != first)
+        self.call("login alice", data=PASSWORD)
+        self.call(f"token remove {login}")
+        self.call("set k renewed")
+        self.assertIn("renewed", watch.stdout.readline())
+
+        self.call(f"token remove {first}")
+        self.assertRegex(service.stdout.readline(), "^warning: .* is refused, and is tried again: the credentials")
+        self.wait_until(lambda: not self.documents("service list"), "the end of the registration")
+        renew_file()
+        self.wait_until(lambda: self.documents("service list"), "the new registration")
+
     def test_operation(self) -> None:
         """``status``, ``doctor``, ``snapshot`` and ``bench`` work with a login, and say what is missing without."""
         nodes = self.make_cluster(tls=True)

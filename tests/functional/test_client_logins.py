@@ -5,12 +5,12 @@ from __future__ import annotations
 import pickle
 import tempfile
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 from raftkv import errors
-from raftkv.client import NativeClient, sync
+from raftkv.client import CertificateRefused, NativeClient, sync
 from raftkv.testing import LocalCluster
 from raftkv.transport.certificate_authority import CertificateFolder
 from tests.client.fakecluster import GUARD_SECONDS
@@ -83,8 +83,29 @@ class LoginTests(ClosedTestCase):
             client = self.make(**options)
             for _ in range(2):
                 self.fails(errors.Unauthenticated, lambda client=client: client.set("app/a", "no"))
-        untrusting = self.make(ca=cert, token=self.new_token(), timeout=0.3)
-        self.assertEqual(self.fails(errors.RequestTimeout, lambda: untrusting.set("app/a", "")).outcome, "not_applied")
+
+    def test_renewed_files(self) -> None:
+        """A refused certificate is named at once, and the same client works after its files are renewed."""
+        CertificateFolder(self.certs.path, now=self.certs.now - timedelta(days=400)).add_user("ann")
+        cert, ca = self.certs.user_path("ann"), self.certs.path / "trusted.pem"
+        ca.write_bytes(cert.read_bytes())
+        client = self.make(ca=ca, cert=cert, key=cert.with_suffix(".key"), timeout=600)
+        for reason, repair in (
+            (f"certificate chain (trusted CAs: {ca})", lambda: ca.write_bytes(self.certs.authority_path.read_bytes())),
+            (f"the server does not accept {cert} (certificate expired)", self.certs.renew),
+        ):
+            error = self.fails(CertificateRefused, lambda: client.set("app/a", ""))
+            self.assertEqual(error.outcome, "not_applied")
+            self.assertIn(reason, str(error))
+            repair()
+        self.use(client)
+        self.certs.revoke("ann")
+        self.admin.request("POST", "/v1/reload")
+        revoked = self.make(cert=cert, key=cert.with_suffix(".key"), timeout=600)
+        error = self.fails(
+            CertificateRefused if self.is_native else errors.Unauthenticated, lambda: revoked.get("app/a")
+        )
+        self.assertIn("certificate refused: the certificate of 'uri:raftkv:user:ann' is revoked", str(error))
 
     def use(self, client: Any) -> None:
         self.run_call(lambda: client.put_many({"app/a": "x" * 300_000}))

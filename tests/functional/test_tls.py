@@ -100,7 +100,8 @@ class TlsTests(CommandTestCase):
         self.certs.revoke("n2")
         self.assertEqual(until_closed(client), b"")
         until_closed(watch)
-        self.assertEqual(until_closed(self.connect(node.http_port, user), b"GET /health/live HTTP/1.0\r\n\r\n"), b"")
+        refused = until_closed(self.connect(node.http_port, user), b"GET /health/live HTTP/1.0\r\n\r\n")
+        self.assertRegex(refused, b"(?s)^HTTP/1.1 401 .*user:n2' is revoked")
 
         self.certs.revoke("n1")
         node.control("POST", "/v1/reload")

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from raftkv.errors import ConfigurationError
+from raftkv.transport import certificate_authority
 from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.certificate_files import read_certificates, read_key
 from raftkv.transport.tls_connection import TlsRefusal
@@ -77,7 +78,9 @@ class LoadTests(TlsTestCase):
         root, key = read_certificates(self.certs.authority_path)[0], rsa.generate_private_key(65537, 2048)
         signer: Any = read_key(self.certs.authority_path)
         subject, day = x509.Name.from_rfc4514_string("CN=middle"), timedelta(days=1)
-        builder = x509.CertificateBuilder(root.subject, subject, key.public_key(), 5, self.now - day, self.now + day)
+        builder = x509.CertificateBuilder(
+            root.subject, subject, key.public_key(), 5, self.now - 9 * day, self.now + day
+        )
         middle = builder.add_extension(x509.BasicConstraints(True, 0), True).sign(signer, SHA256())
         self.certs = self.authority()
         self.certs.authority_path.write_bytes(middle.public_bytes(Encoding.PEM))
@@ -104,6 +107,15 @@ class LoadTests(TlsTestCase):
 
 class ChangeTests(TlsTestCase):
     """Files that change while the node runs."""
+
+    def test_short_lifetime(self) -> None:
+        """A certificate for a day raises the alarm only in the last fifth of its lifetime."""
+        self.patch(certificate_authority, "_LIFE", timedelta(hours=24))  # and an hour before now
+        tls = self.node("n2")
+        self.clock.advance(18.9 * 3600)
+        self.assertEqual(tls.status()["alarms"], [])
+        self.clock.advance(0.2 * 3600)
+        self.assertEqual(tls.status()["alarms"], ["certificate"])
 
     def test_renewal(self) -> None:
         """The alarm begins 30 days before the expiry. A renewal ends it within 10 seconds; connections continue."""
@@ -152,6 +164,7 @@ class ChangeTests(TlsTestCase):
                 port.accept(Client(context, first.tls.session))
                 port.accept(refused := Client(context))
                 port.accept(Client(context, refused.tls.session))
+                self.wait(int(self.tls.handshake_seconds))  # these clients do not close after a refusal
                 found = [(each.received, each.is_lost) for each in port.accepted]
                 self.assertEqual(found, [(b"hello", True), *[(b"", True)] * 4])
         self.assertFalse(good.is_lost)

@@ -159,6 +159,7 @@ class IdentityTests(TlsTestCase):
             [(True, (), ()), (True, ("uri:raftkv:user:alice",), ()), (True, (), ("n1",))],
         )
         foreign = port.accept(Client(self.user("alice", self.authority())))
+        self.wait(int(self.tls.handshake_seconds))  # this client does not close after the alert
         self.assertEqual((foreign.received, foreign.is_lost), (b"", True))
 
     def test_b82_raft_port(self) -> None:

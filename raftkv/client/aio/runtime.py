@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
-import ssl
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -19,6 +18,7 @@ from raftkv.client.http_connections import Connections, Origin, Progress, WireSt
 from raftkv.client.process import this_process
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, monotonic_clock, set_tcp_options
 from raftkv.discovery.certificate_names import certificate_name
+from raftkv.tls import ClientTls
 
 T = TypeVar("T")
 
@@ -31,11 +31,11 @@ class AsyncioRuntime:
     :param tls: for ``https`` addresses; ``None``: trust the system's certificates.
     """
 
-    def __init__(self, *, max_connections: int, connect_timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, *, max_connections: int, connect_timeout_seconds: float, tls: ClientTls | None) -> None:
         self.now = monotonic_clock()
         self._connect_timeout_seconds = connect_timeout_seconds
-        self._tls = tls
-        self._connections = Connections(self._dial, max_idle=max_connections)
+        self._tls = tls or ClientTls()
+        self._connections = Connections(self._dial, max_idle=max_connections, tls=self._tls)
         self._beside: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._until_loop_ends: AsyncGenerator[None] | None = None
@@ -128,7 +128,7 @@ class AsyncioRuntime:
         if self._until_loop_ends is None:
             self._until_loop_ends = self._close_with_loop()
             await anext(self._until_loop_ends)
-        tls = (self._tls or True) if origin.scheme == "https" else None
+        tls = self._tls.context() if origin.scheme == "https" else None
         try:
             async with asyncio.timeout(self._connect_timeout_seconds):
                 if origin.scheme == UNIX_SCHEME:

@@ -13,7 +13,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from twisted.internet.defer import Deferred
 
 from raftkv.client.calls import Calls
-from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
+from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.deferred.http_transport import Requester
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import Discovery, client_source
@@ -39,6 +39,7 @@ from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, Ob
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.reactors import without_global
 from raftkv.client.results import Record
+from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 S = TypeVar("S", bound=Handle[Any])
@@ -250,11 +251,11 @@ class KVClient(CallsHandle):
                 self._runtime_class,
                 without_global(reactor),
                 requester=treq_client,
-                tls=tls_context(tls, ca=ca, cert=cert, key=key),
+                tls=ClientTls(tls, ca=ca, cert=cert, key=key),
             ),
             addresses,
             *more_addresses,
-            source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca),
+            source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca, cert=cert, key=key),
             timeout=timeout,
             attempt_timeout=attempt_timeout,
             connect_timeout=connect_timeout,

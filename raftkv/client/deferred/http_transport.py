@@ -5,7 +5,6 @@ Every failure becomes an :class:`ExchangeFailed`, which says whether a server ma
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Mapping
 from typing import Any, Final, Protocol, cast
 
@@ -25,6 +24,7 @@ from raftkv.client.deferred.reactor_pipes import Dialer
 from raftkv.client.deferred.treq_agent import PooledTreq
 from raftkv.client.http_connections import Connections
 from raftkv.client.runtime import ExchangeFailed
+from raftkv.tls import ClientTls
 
 _HELD_BYTES: Final = 256 * 1024  # buffered by a stream before it pauses its connection
 
@@ -61,13 +61,16 @@ class HTTPTransport:
         requester: Requester | None,
         max_connections: int,
         connect_timeout_seconds: float,
-        tls: ssl.SSLContext | None = None,
+        tls: ClientTls | None = None,
         max_answer_bytes: int = MAX_ANSWER_BYTES,
     ) -> None:
         self._reactor = reactor
         self._max_answer_bytes = max_answer_bytes
+        tls = tls or ClientTls()
         self._dialer = Dialer(reactor, connect_timeout_seconds, tls)
-        self._connections = Connections(self._dialer.dial, max_idle=max_connections, max_answer_bytes=max_answer_bytes)
+        self._connections = Connections(
+            self._dialer.dial, max_idle=max_connections, max_answer_bytes=max_answer_bytes, tls=tls
+        )
         self._for_calls = requester or PooledTreq(self._connections, streams=False)
         self._for_streams = requester or PooledTreq(self._connections, streams=True)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
@@ -17,6 +16,7 @@ from raftkv.client.reactors import expect_running
 from raftkv.client.runtime import set_tcp_options
 from raftkv.client.tls_pipe import TlsPipe
 from raftkv.discovery.certificate_names import certificate_name
+from raftkv.tls import ClientTls
 
 _HELD_BYTES: Final = 256 * 1024  # unread, before a connection is paused
 
@@ -25,10 +25,10 @@ class Dialer:
     """Opens connections.
 
     :param timeout_seconds: for a connection, and again for its TLS handshake.
-    :param tls: for ``https``; ``None``: trust the system's certificates.
+    :param tls: for ``https``.
     """
 
-    def __init__(self, reactor: Any, timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, reactor: Any, timeout_seconds: float, tls: ClientTls) -> None:
         self._reactor = reactor
         self._timeout_seconds = timeout_seconds
         self._tls = tls
@@ -46,6 +46,8 @@ class Dialer:
             return await self._connect(origin)
         except (CancelledError, ConnectingCancelledError):
             raise OSError("no connection in time") from None
+        except OSError:
+            raise
         except Exception as error:  # Twisted's errors have no common base
             raise OSError(str(error) or type(error).__name__) from error
 
@@ -63,8 +65,7 @@ class Dialer:
         if origin.scheme != "https":
             return pipe
         try:
-            self._tls = self._tls or ssl.create_default_context()
-            encrypted = TlsPipe(pipe, self._tls, certificate_name(origin.host, origin.port))
+            encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
             await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(self._timeout_seconds, self._reactor)
         except Exception:
             pipe.close()

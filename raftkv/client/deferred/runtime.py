@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import cached_property
 from inspect import isawaitable
@@ -21,15 +20,20 @@ from raftkv.client.http_call import HTTPRequest
 from raftkv.client.process import this_process
 from raftkv.client.reactors import own_reactor
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, reactor_clock
+from raftkv.tls import ClientTls
 
 T = TypeVar("T")
 _client_log = Logger("raftkv.client")
 
 
-def write_to_twisted(message: str, *, error: BaseException | None = None, **fields: Any) -> None:
+def write_to_twisted(
+    message: str, *, error: BaseException | None = None, is_warning: bool = False, **fields: Any
+) -> None:
     """Write a line to Twisted's log; see :class:`raftkv.client.reporting.WriteLine`."""
     if error is not None:
         _client_log.failure(message, Failure(error), **fields)
+    elif is_warning:
+        _client_log.warn(message, **fields)
     else:
         _client_log.info(message, **fields)
 
@@ -51,7 +55,7 @@ class TwistedRuntime:
         requester: Requester | None = None,
         max_connections: int = 1,
         connect_timeout_seconds: float = 1.0,
-        tls: ssl.SSLContext | None = None,
+        tls: ClientTls | None = None,
     ) -> None:
         self._given_reactor = reactor
         self._requester = requester

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from raftkv.client.addresses import parse_rpc_addresses
 from raftkv.client.calls import KeyCalls, Request
-from raftkv.client.client_credentials import ClientCredentials, FilePath, SecretSource, tls_context
+from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
@@ -53,6 +53,7 @@ from raftkv.client.validation import Pair, Reading, checked_fence
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
+from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -128,9 +129,10 @@ class NativeClient:
         if not isinstance(max_outstanding, int) or max_outstanding < 1:
             raise ValueError(f"max_outstanding: found {max_outstanding!r}, expected at least 1")
         given = [*([addresses] if isinstance(addresses, str) else addresses), *more_addresses]
-        source = client_source(discover, has_tls=bool(tls or ca or cert), ca=ca)
+        source = client_source(discover, has_tls=bool(tls or ca or cert), ca=ca, cert=cert, key=key)
         if source is not None and source.uses_tls:
             tls = tls or True
+        client_tls = ClientTls(None if isinstance(tls, bool) else tls, ca=ca, cert=cert, key=key)
         self._reporter = Reporter(write_to_twisted)
         policy = RetryPolicy(
             timeout_seconds=time_limit("timeout", timeout),
@@ -146,7 +148,7 @@ class NativeClient:
             max_outstanding=max_outstanding,
             follow_leader=follow_leader,
             connect=connect,
-            tls=tls_context(None if tls is True else tls or None, ca=ca, cert=cert, key=key) or bool(tls),
+            tls=client_tls if tls or client_tls.files else None,
             credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             reporter=self._reporter,
@@ -276,7 +278,7 @@ def _make_pipeline(
     max_outstanding: int,
     follow_leader: bool,
     connect: Callable[[str], IStreamClientEndpoint] | None,
-    tls: ssl.SSLContext | bool,
+    tls: ClientTls | None,
     credentials: ClientCredentials,
     random: Random | None,
     reporter: Reporter,
@@ -288,17 +290,16 @@ def _make_pipeline(
         route = DiscoveredRoute(addresses, source, "rpc", follow_leader=follow_leader)
     drawn = SystemRandom() if random is None else random
     now = reactor_clock(reactor)
-    context = ssl.create_default_context() if tls is True else tls
 
     def endpoint(address: str) -> IStreamClientEndpoint:
         expect_running(reactor)
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
         plain = connect(address) if connect else HostnameEndpoint(reactor, host, int(port), connect_timeout_seconds)
-        if not context:
+        if tls is None:
             return plain
         name = certificate_name(host, int(port)) if port.isdigit() else host
-        return TLSEndpoint(plain, context, name, timeout_seconds=connect_timeout_seconds, clock=reactor)
+        return TLSEndpoint(plain, tls, name, timeout_seconds=connect_timeout_seconds, clock=reactor)
 
     def make_connector(
         ready: Callable[[RpcClientProtocol], None], unreachable: Callable[[RaftKVError], None]

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from raftkv.client.addresses import parse_rpc_address_or_none
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
-from raftkv.client.results import NotReached
+from raftkv.client.results import CertificateRefused, NotReached
 from raftkv.client.retry import RetryPolicy, Route, worth_retrying
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.protocols.connecting import ProtocolFactory
@@ -24,6 +24,7 @@ from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
+from raftkv.tls import REFUSED
 
 LEADER_CHECK_SECONDS: Final = 1.0  #: how often the connected node is asked for the leader
 _MAX_HOPS: Final = (
@@ -38,7 +39,7 @@ class LeaderConnector:
     :param connect: makes an endpoint for a ``host:port``.
     :param ready: called with each connection that can be used.
     :param unreachable: called with ``NotReached`` when all addresses have failed; the connector keeps trying. Or with
-        the error of a refused login; then it waits for the next :meth:`want`.
+        the error of a refused login or certificate; then it waits for the next :meth:`want`.
     :ivar logins: for each connection, a number that differs if it may be that of another user.
     :ivar connection: the connection to use; ``None`` while there is none.
     :ivar address: of ``connection``.
@@ -88,6 +89,7 @@ class LeaderConnector:
         self._timer: IDelayedCall | None = None  # for the next attempt
         self._leader_check_timer: IDelayedCall | None = None
         self._failures = 0  # consecutive ones
+        self._refusals: dict[str, str] = {}  # of certificates, by address
         self._hops = 0
         self._stopped = False
 
@@ -175,13 +177,21 @@ class LeaderConnector:
         self._hops = 0
         if self.connection is not None:
             return  # the current connection stays in use
+        if REFUSED in reason:
+            self._refusals[address] = f"{address}: {reason[reason.index(REFUSED) :]}"
+        else:
+            self._refusals.pop(address, None)
+        if address in self._refusals and self._refusals.keys() >= set(self._route.addresses):
+            refusals, self._refusals, self._failures = self._refusals, {}, 0
+            self._unreachable(CertificateRefused(refusals[address]))
+            return
         self._failures += 1
         rounds, left = divmod(self._failures, len(self._route.addresses))
         if left:
             self._connect_next()
             return
         self._timer = self._reactor.callLater(self._policy.backoff_seconds(rounds, self._random), self._connect_next)
-        self._unreachable(NotReached(f"{address}: {reason}"))
+        self._unreachable(NotReached(next(iter(self._refusals.values()), f"{address}: {reason}")))
 
     # -- a connection's life ---------------------------------------------------------------------------------------
 
@@ -245,6 +255,7 @@ class LeaderConnector:
             self._retire()
             self._hops = 0
             self._failures = 0
+            self._refusals.clear()
             self._connecting = None
             self.connection = connection
             self.address = address

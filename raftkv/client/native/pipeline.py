@@ -20,7 +20,7 @@ from twisted.logger import Logger
 from raftkv.client.native.decoding import is_refusal, refused
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.reporting import Reporter
-from raftkv.client.results import ClientClosed, Consistency, NotReached
+from raftkv.client.results import CertificateRefused, ClientClosed, Consistency, NotReached
 from raftkv.client.retry import GiveUp, RetryPolicy, RetryState, Route
 from raftkv.client.session import ClientSession
 from raftkv.errors import (
@@ -415,7 +415,7 @@ class Pipeline:
                 self._send_in_time(request, now)
 
     def _cannot_reach(self, error: RaftKVError) -> None:
-        if isinstance(error, NotReached):
+        if isinstance(error, NotReached) and not isinstance(error, CertificateRefused):
             self._not_reached = error
         elif self.connector.connection is None:
             refused_ones = [*self._unsent, *self._waiting]
@@ -424,7 +424,7 @@ class Pipeline:
             self._refuse(refused_ones, error)
 
     def _refuse(self, requests: Iterable[NativeRequest], error: RaftKVError) -> None:
-        """Fail requests that cannot be sent for lack of a login."""
+        """Fail requests that cannot be sent for lack of a login or a certificate."""
         for request in requests:
             if not request.is_over:
                 self._finish(request, self._call_of(request).abandoned(under_way=False, otherwise=error))

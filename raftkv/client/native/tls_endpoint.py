@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -13,6 +12,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.client.runtime import ExchangeFailed, set_tcp_options
+from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
+from raftkv.tls import ClientTls
 from raftkv.transport.tls_connection import TlsConnection
 
 
@@ -26,16 +27,16 @@ class TLSEndpoint:
     """
 
     def __init__(
-        self, endpoint: IStreamClientEndpoint, context: ssl.SSLContext, host: str, *, timeout_seconds: float, clock: Any
+        self, endpoint: IStreamClientEndpoint, tls: ClientTls, host: str, *, timeout_seconds: float, clock: Any
     ) -> None:
         self._endpoint = endpoint
-        self._context = context
+        self._tls = tls
         self._host = host
         self._timeout_seconds = timeout_seconds
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        factory = Factory.forProtocol(lambda: _ClientConnection(protocolFactory, self._context, self._host))
+        factory = Factory.forProtocol(lambda: _ClientConnection(protocolFactory, self._tls, self._host))
         factory.noisy = False
         connecting: Deferred[Any] = self._endpoint.connect(factory)
         connecting.addCallback(lambda tls: tls.opened)
@@ -48,17 +49,17 @@ class _ClientConnection(TlsConnection):
     :ivar opened: fires with that protocol, or fails with the reason.
     """
 
-    def __init__(self, factory: IProtocolFactory, context: ssl.SSLContext, host: str) -> None:
+    def __init__(self, factory: IProtocolFactory, tls: ClientTls, host: str) -> None:
         super().__init__()
         self.opened: Deferred[IProtocol] = Deferred(self._cancelled)
         self._factory = factory
-        self._context = context
+        self._tls = tls
         self._host = host
 
     def connectionMade(self) -> None:
         super().connectionMade()
         set_tcp_options(self.transport.getHandle() if hasattr(self.transport, "getHandle") else None)
-        self.begin_handshake(self._context, host=self._host)
+        self.begin_handshake(self._tls.context(), host=self._host)
 
     def handshake_done(self) -> None:
         self.protocol = self._factory.buildProtocol(self.transport.getPeer())
@@ -66,8 +67,11 @@ class _ClientConnection(TlsConnection):
         self.opened.callback(self.protocol)
 
     def tls_failed(self, reason: str) -> None:
+        refusal = self._tls.refusal(self.error)
         if not self.opened.called:
-            self.opened.errback(ExchangeFailed(f"no TLS connection: {reason}", maybe_received=False))
+            self.opened.errback(ExchangeFailed(refusal or f"no TLS connection: {reason}", maybe_received=False))
+        elif refusal and isinstance(self.protocol, RpcClientProtocol):  # TLS 1.3 refuses a client after the handshake
+            self.protocol.refusal = refusal
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         super().connectionLost(reason)

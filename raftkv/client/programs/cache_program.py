@@ -284,7 +284,7 @@ class CacheProgram:
                         is_gone = True
                         reporter.refilled(runtime.now(), what, str(error))
                     else:
-                        reporter.failed(runtime.now(), what, str(error))
+                        reporter.failed(runtime.now(), what, error)
                     await runtime.wait(stop, core.policy.backoff_seconds(failures, core.random))
         finally:
             forget()

@@ -21,7 +21,7 @@ from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
-from raftkv.client.results import ClientClosed, UnexpectedAnswer
+from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, check_timeout
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, Stream
 from raftkv.errors import RaftKVError, RequestTimeout, Unauthenticated
@@ -372,6 +372,8 @@ class Engine:
         now = self._parts.runtime.now()
         if broken.timed_out and broken.maybe_received:
             return call.timed_out(now)
+        if broken.is_refusal:
+            return call.refused(now, str(broken))
         return call.broke(now, str(broken), maybe_received=broken.maybe_received)
 
     async def _open_once(self, call: HTTPCall[Any], stop: Flag, limit_seconds: float) -> Stream | RetryAfter | GiveUp:
@@ -383,7 +385,10 @@ class Engine:
         try:
             stream = await self._parts.runtime.open(send, stop)
         except ExchangeFailed as broken:
-            return self.broke(call, broken)
+            retry = self.broke(call, broken)
+            if broken.is_refusal and isinstance(retry, RetryAfter):  # a watch may try for minutes
+                self.reporter.failed(self._parts.runtime.now(), "a watch", CertificateRefused(retry.reason))
+            return retry
         call.heard(stream.headers)
         kind = stream.headers.get("content-type", "").partition(";")[0].strip().lower()
         if stream.status == 200 and kind == "text/event-stream":

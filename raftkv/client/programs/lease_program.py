@@ -159,9 +159,11 @@ class LeaseKeeper:
             self.is_gone = True
             self._report()
             return False
-        except RaftKVError:
+        except RaftKVError as error:
             # Try again, whatever the error: only the time decides whether the lease is lost.
             now = runtime.now()
+            if not self._stop.is_set:
+                self._engine.reporter.failed(now, f"the keepalive of lease {self.id}", error)
             self._next_at = now + self.ttl / (_RETRIES_PER_TTL if now < self._valid_until else KEEPALIVES_PER_TTL)
             return False
         self._valid_until = max(self._valid_until, sent + kept.ttl)
@@ -378,7 +380,7 @@ class RegistrationProgram:
                         is_missing = False  # wait until the keeper notices it too; the next check gets a new lease
                     if not stop.is_set:
                         what = f"the registration of {self._key.decode()!r}"
-                        self._engine.reporter.failed(runtime.now(), what, str(error))
+                        self._engine.reporter.failed(runtime.now(), what, error)
                         await runtime.wait(stop, _PAUSE_SECONDS)
         finally:
             forget()

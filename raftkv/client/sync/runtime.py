@@ -11,7 +11,6 @@ import inspect
 import math
 import os
 import socket
-import ssl
 import sys
 import time
 from collections import deque
@@ -32,6 +31,7 @@ from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
+from raftkv.tls import ClientTls
 
 T = TypeVar("T")
 
@@ -44,13 +44,13 @@ class BlockingRuntime:
     :param tls: for ``https`` addresses; ``None``: trust the system's certificates.
     """
 
-    def __init__(self, *, max_connections: int, connect_timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, *, max_connections: int, connect_timeout_seconds: float, tls: ClientTls | None) -> None:
         self._worker = Worker()
         self.now = self._worker.now
         self._process = this_process()
         self._connect_timeout_seconds = connect_timeout_seconds
-        self._tls = tls
-        self._connections = Connections(self._dial, max_idle=max_connections)
+        self._tls = tls or ClientTls()
+        self._connections = Connections(self._dial, max_idle=max_connections, tls=self._tls)
         self._limits: dict[Job[Any], _Limit] = {}  # of the jobs that carry out an exchange
         self._spawned: dict[Flag, None] = {}  # set when the coroutine has ended
         self._callbacks: dict[Flag, list[BaseException]] = {}  # of each running callback: its end, and its error
@@ -238,15 +238,15 @@ class BlockingRuntime:
                 pipe = _SocketPipe(self, connecting)
                 if origin.scheme != "https":
                     return pipe
-                self._tls = self._tls or ssl.create_default_context()
-                encrypted = TlsPipe(pipe, self._tls, certificate_name(origin.host, origin.port))
+                encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
                 pipe.deadline = deadline
                 await encrypted.handshake()
                 pipe.deadline = math.inf
                 return encrypted
             except OSError as failed:
                 connecting.close()
-                error = failed
+                if not self._tls.refusal(error):  # which says more than the errors of the host's other addresses
+                    error = failed
             except BaseException:
                 connecting.close()
                 raise

@@ -1,0 +1,27 @@
+"""Prints the warnings of the client library, such as a refused keepalive, while a command runs."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import click
+
+from raftkv.cli.printing import json_line, one_line
+
+
+class _StandardError(logging.Handler):
+    def __init__(self, *, as_json: bool) -> None:
+        super().__init__(logging.WARNING)
+        self._as_json = as_json
+
+    def emit(self, record: logging.LogRecord) -> None:
+        text = self.format(record)
+        line = json_line({"warning": text}) if self._as_json else f"warning: {one_line(text)}\n"
+        with suppress(OSError):  # the terminal is gone, and the keepalives have to continue
+            click.echo(line, nl=False, err=True)
+
+
+def print_client_warnings(*, as_json: bool) -> None:
+    """Print them on standard error."""
+    logging.getLogger("raftkv.client").handlers = [_StandardError(as_json=as_json)]
