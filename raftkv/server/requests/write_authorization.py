@@ -12,15 +12,17 @@ from typing import Final, NamedTuple
 
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.accounts import Accounts, User
+from raftkv.kvstore.account_commands import revoke_token
+from raftkv.kvstore.accounts import Accounts, Token, User
 from raftkv.kvstore.authorization import refusal_of
-from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Author, Caller
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, NODE_AUTHOR, Author, Caller
 from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
     ACCOUNT_CONFLICT,
     ADD_TOKEN,
     EXPIRE_TOKENS,
     FREE_NAMESPACE,
+    OK,
     PUT,
     SESSION,
     SET_FEATURE_LEVEL,
@@ -99,7 +101,10 @@ class WriteAuthorization:
             if has_accounts and write.commands and self._allows_plain_put(write, wall_ms):
                 allowed.append(write)
                 continue
-            self._authorize(store, write, wall_ms)
+            if write.feature_level and (token := _renewed_token(store.accounts, write, wall_ms)):
+                _authorize_renewal(write, token)
+            else:
+                self._authorize(store, write, wall_ms)
             if not write.proposed:
                 refused.append(write)
                 continue
@@ -120,7 +125,8 @@ class WriteAuthorization:
         """Return whether other writes must wait until this one is applied."""
         if write.feature_level >= ACCOUNTS_LEVEL > self._store().feature_level:
             return True
-        return any(command[0] in _CHANGING_RIGHTS for command in write.proposed)
+        is_renewal = len(write.proposed) > len(write.commands)
+        return not is_renewal and any(command[0] in _CHANGING_RIGHTS for command in write.proposed)
 
     def _allows_plain_put(self, write: PendingWrite, wall_ms: int) -> bool:
         """Authorize the most frequent write in half the time of :meth:`_authorize`, which decides all other cases."""
@@ -196,6 +202,24 @@ class WriteAuthorization:
         author = (*caller[:3], namespace.number, permissions.is_admin)
         known = self._callers[caller] = _KnownCaller(permissions, namespace, user, author, has_rate)
         return known
+
+
+def _renewed_token(accounts: Accounts, write: PendingWrite, wall_ms: int) -> Token | None:
+    """Return the token if the write is a :func:`~raftkv.kvstore.account_commands.renew_token` of a valid one."""
+    caller, command = write.callers[0][0], write.commands[0]
+    token = accounts.token(caller.token) if command[0] == ADD_TOKEN and len(write.commands) == 1 else None
+    if token is None or token.secret_hash != command[1] or token.has_expired(wall_ms):
+        return None
+    return token if accounts.permissions_of(caller) else None
+
+
+def _authorize_renewal(write: PendingWrite, token: Token) -> None:
+    """Replace a token by itself with a later end. That counts against no rate, since no client has asked for it."""
+    (command,) = write.commands
+    is_later = command[4] > token.expires_ms  # another node may have renewed it meanwhile
+    write.proposed = (revoke_token(token.id), command) if is_later else ()
+    write.authors = ((NODE_AUTHOR, 2),)
+    write.client_results = lambda results: results[1:] or [(OK, True)]
 
 
 def _is_mixed(write: PendingWrite) -> bool:

@@ -22,6 +22,7 @@ from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
+from raftkv.simulation.features.etcd_logins import LoginWorkload
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
@@ -55,7 +56,7 @@ class RightsModel:
             self.tokens = {token: user for token, user in self.tokens.items() if user != name}
         elif code == commands.SET_USER:
             self._is_enabled[name] = not dict(rest[0])["disabled"]
-        elif code == commands.ADD_TOKEN:
+        elif code == commands.ADD_TOKEN and command[6] is None:  # logins have a model of their own
             self.tokens[token_id(name)] = command[5]  # the note
         elif code == commands.REVOKE_TOKEN:
             self.tokens.pop(name, None)
@@ -192,8 +193,9 @@ class AccountWorkload(ClusterObserver):
             raise Violation("applied after all", f"the log has the refused write of {self._writes[min(both)]}")
         for name in sorted(self._cluster.committed_configuration().members):
             store = self._store(name)
-            if store is not None and {token.id for token in store.accounts.tokens()} != set(self._model.tokens):
-                raise Violation("wrong state", f"{name} has {store.accounts.tokens()}, not {self._model.tokens}")
+            tokens = None if store is None else {token.id for token in store.accounts.tokens() if not token.is_login}
+            if tokens is not None and tokens != set(self._model.tokens):
+                raise Violation("wrong state", f"{name} has {sorted(tokens)}, not {self._model.tokens}")
             self._check_usage(name)
 
     def has_freed_namespaces(self) -> bool:
@@ -218,7 +220,7 @@ class AccountWorkload(ClusterObserver):
 
 
 class Accounts(Feature):
-    """Change accounts and namespaces while users write.
+    """Change accounts and namespaces while users write and keep their logins alive.
 
     The reference store knows no accounts. So the run has neither watchers nor corrupted states, and of the other
     clients' results only those for plain keys are checked.
@@ -230,6 +232,7 @@ class Accounts(Feature):
         super().__init__(simulation)
         self._accounts = AccountWorkload(self.cluster, random.Random(f"accounts {simulation.seed}"))
         self.counts = self._accounts.counts
+        self._logins = LoginWorkload(self.cluster, random.Random(f"logins {simulation.seed}"), self.counts)
 
     def prepare(self) -> None:
         self.cluster.starts_empty = False
@@ -238,6 +241,7 @@ class Accounts(Feature):
 
     def start(self) -> None:
         self._accounts.step()
+        self._logins.step()
 
     def recover(self) -> None:
         self.simulation.workload.stop()
@@ -248,6 +252,8 @@ class Accounts(Feature):
         live = self.simulation.liveness
         live.require(self._accounts.has_freed_namespaces, "the keys of removed namespaces are deleted")
         live.require(live.is_in_sync, "all nodes have the same leader and the same log")
+        self._logins.settle(live)
+        live.require(live.is_in_sync, "the cluster is idle")
 
     def check(self) -> None:
         self._accounts.check()
