@@ -170,7 +170,7 @@ def _choose_ports(settings: Mapping[str, Any], reserved: ExitStack) -> dict[str,
             address = section.get(key)
             if isinstance(address, str) and address.endswith(":0"):
                 host = address.removesuffix(":0")
-                port = reserved.enter_context(reserve_port(host.strip("[]"))).getsockname()[1]
+                port = reserve_port(host.strip("[]"), reserved)
                 chosen[key] = f"{host}:{port}"
         return chosen
 

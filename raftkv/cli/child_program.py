@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -11,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +24,7 @@ _NOT_FOUND, _NOT_EXECUTABLE = 127, 126  # exit statuses, as in shells
 # Kills the program if its standard input ends without a second line, which means that this process was killed.
 # Its arguments are a command that kills the children of the program.
 _GUARD = 'read target && { read done || { kill -s KILL -- "$target"; exec "$@" "$target"; }; }'
+_PS_LINE = re.compile(rb"^ *(\d+) +(\d+) +(\d+) +(\S+) +((?:\S+ +){4}\d+)(.*)", re.MULTILINE)  # a time has five words
 
 
 def check_program(program: Sequence[str]) -> None:
@@ -134,7 +137,8 @@ class _Process(NamedTuple):
     parent: int
     group: int
     session: int
-    start_ticks: int  # distinguishes it from a later process with the same id
+    start: bytes  # its time, which distinguishes it from a later process with the same id
+    environment: Callable[[], bytes]
 
 
 class _ProgramProcesses:
@@ -148,9 +152,9 @@ class _ProgramProcesses:
 
     def __init__(self, pid: int, marker: str, session: int) -> None:
         self._pid = pid
-        self._marker = marker.encode()
+        self._marker = f"{marker}=".encode()
         self._session = session
-        self._known: set[tuple[int, int]] = set()  # id and start of each process of the last search
+        self._known: set[tuple[int, bytes]] = set()  # id and start of each process of the last search
 
     def find(self) -> list[int]:
         """Return the ids of those that are running."""
@@ -160,7 +164,7 @@ class _ProgramProcesses:
             (found if self._includes(each) else others.setdefault(each.parent, [])).append(each)
         for each in found:
             found += others.pop(each.pid, ())
-        self._known = {(each.pid, each.start_ticks) for each in found}
+        self._known = {(each.pid, each.start) for each in found}
         return [each.pid for each in found]
 
     def wait(self, may_wait: Callable[[], bool], limit_seconds: float) -> bool:
@@ -183,14 +187,14 @@ class _ProgramProcesses:
             killed.update(reached)
 
     def _includes(self, process: _Process) -> bool:
-        if (process.pid, process.start_ticks) in self._known:
+        if (process.pid, process.start) in self._known:
             return True
         if (process.pid, process.parent) == (self._pid, os.getpid()):
             return True
         if process.session != self._session:
             return False
         try:
-            return process.group == self._pid or self._marker in Path(f"/proc/{process.pid}/environ").read_bytes()
+            return process.group == self._pid or self._marker in process.environment()
         except OSError:  # it has ended, or runs as another user
             return False
 
@@ -206,11 +210,30 @@ def _send(number: int, targets: Sequence[int]) -> list[int]:
 
 
 def _running_processes() -> Iterator[_Process]:
-    for name in filter(str.isdecimal, os.listdir("/proc")):
+    try:
+        names = os.listdir("/proc")
+    except FileNotFoundError:
+        yield from _processes_of_ps()
+        return
+    for name in filter(str.isdecimal, names):
         with suppress(OSError):  # it has ended
             fields = Path(f"/proc/{name}/stat").read_bytes().rpartition(b")")[2].split()
             if fields and (fields[0] != b"Z" or int(fields[17]) > 1):  # a zombie may still have other threads
-                yield _Process(int(name), *map(int, (*fields[1:4], fields[19])))
+                parent, group, session = map(int, fields[1:4])
+                yield _Process(int(name), parent, group, session, fields[19], Path(f"/proc/{name}/environ").read_bytes)
+
+
+def _processes_of_ps() -> Iterator[_Process]:
+    """Do the same without ``/proc``, as on macOS."""
+    columns = [f"-o{name}=" for name in ("pid", "ppid", "pgid", "stat", "lstart", "command")]
+    # "e" appends the environment to the command. In its own session, ps does not get the signals of the terminal.
+    listed = subprocess.run(
+        ["/bin/ps", "axeww", *columns], env={"LC_ALL": "C"}, capture_output=True, check=False, start_new_session=True
+    )
+    for pid, parent, group, state, start, command in _PS_LINE.findall(listed.stdout):
+        with suppress(OSError):  # it has ended
+            if not state.startswith(b"Z"):
+                yield _Process(int(pid), int(parent), int(group), os.getsid(int(pid)), start, partial(bytes, command))
 
 
 def _has_terminal() -> bool:

@@ -15,6 +15,7 @@ from typing import Final
 from raftkv.cli.cluster_checks import Finding, disk_space, ok, problem, warning
 from raftkv.cli.file_checks import all_warnings
 from raftkv.config import Address, NodeConfig
+from raftkv.persistence.disk import sync_file
 from raftkv.transport.descriptors import descriptors_for
 
 _SYNCS: Final = 20
@@ -65,7 +66,7 @@ def _sync_seconds(folder: Path) -> float:
         for _ in range(_SYNCS):
             began = time.perf_counter()
             file.write(bytes(_SYNCED_BYTES))
-            os.fdatasync(file.fileno())
+            sync_file(file.fileno())
             durations.append(time.perf_counter() - began)
     return statistics.median(durations)
 

@@ -7,6 +7,7 @@ signal instead of with status 0; and twistd exits with 0 after an error.
 from __future__ import annotations
 
 import os
+import select
 import signal
 import sys
 import time
@@ -29,7 +30,7 @@ _STEADY_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _STOP_LIMIT_SECONDS: Final = 60.0
 _SWITCH_INTERVAL_SECONDS: Final = 0.0005
 
-#: Returns monotonic seconds that, on Linux, include the time while the machine sleeps. ``time.monotonic`` excludes it,
+#: Returns monotonic seconds that include the time while the machine sleeps. ``time.monotonic`` excludes it,
 #: so a leader that slept would trust an expired lease (B31).
 steady_seconds: Final[Callable[[], float]] = partial(time.clock_gettime, _STEADY_CLOCK)
 
@@ -48,11 +49,14 @@ def install_reactor() -> None:
     """Install the node's reactor, unless another one is installed (``twistd --reactor``)."""
     if "twisted.internet.reactor" in sys.modules:
         return
-    try:
+    if sys.platform == "linux" and hasattr(select, "epoll"):
         from raftkv.daemon.node_reactor import make_reactor
-    except ImportError:
-        return  # no epoll on this system: use Twisted's default
-    installReactor(make_reactor())
+
+        installReactor(make_reactor())
+    elif hasattr(select, "poll"):  # Twisted's default on macOS uses select, which fails beyond 1,024 descriptors
+        from twisted.internet.pollreactor import PollReactor
+
+        installReactor(PollReactor())
 
 
 def use_monotonic_clock(reactor: Any) -> None:

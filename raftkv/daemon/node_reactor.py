@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import errno
 import os
+import select
+import sys
 import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from select import EPOLLET, EPOLLIN
 from typing import Any, Final
 
 from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import Logger
 
+if sys.platform != "linux":
+    raise ImportError("the node's reactor needs Linux")
+
+_EPOLLIN: Final = select.EPOLLIN
 # Private names of Twisted's reactors that are used here.
 _PRIVATE_NAMES: Final = (
     *("_pendingTimedCalls", "_newTimedCalls", "_justStopped"),
@@ -47,7 +52,7 @@ class NodeReactor(EPollReactor):
         self._wake_descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         weakref.finalize(self, os.close, self._wake_descriptor).atexit = False
         if hasattr(self, "_poller"):  # otherwise make_reactor discards this reactor
-            self._poller.register(self._wake_descriptor, EPOLLIN | EPOLLET)
+            self._poller.register(self._wake_descriptor, _EPOLLIN | select.EPOLLET)
 
     def call_soon(self, call: Callable[[], object]) -> None:
         """Call a function after the current events were handled, and before waiting for new ones.
@@ -109,7 +114,7 @@ class NodeReactor(EPollReactor):
             if selectable is None:
                 continue  # the wake descriptor, or closed by the handler of an earlier event
             try:
-                if event == EPOLLIN:
+                if event == _EPOLLIN:
                     self._read(selectable, descriptor)
                 else:
                     self._doReadOrWrite(selectable, descriptor, event)
@@ -128,7 +133,7 @@ class NodeReactor(EPollReactor):
         is_reading = False
         try:
             if selectable.fileno() == -1:
-                self._doReadOrWrite(selectable, descriptor, EPOLLIN)
+                self._doReadOrWrite(selectable, descriptor, _EPOLLIN)
                 return
             why = selectable.doRead()
             is_reading = True

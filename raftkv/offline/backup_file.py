@@ -20,7 +20,7 @@ from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.offline.backup_stream import BackupStream
-from raftkv.persistence.disk import LocalDisk, forget_cached
+from raftkv.persistence.disk import LocalDisk, forget_cached, sync_file
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.snapshot.snapshot_format import TAIL, new_digest
@@ -82,7 +82,7 @@ class BackupFile:
         """
         self._stream.finish(digest)
         with storage_errors("fsync", self._temporary):
-            os.fsync(self._file.fileno())
+            sync_file(self._file.fileno(), only_data=False)
             forget_cached(self._file.fileno())
         self._read_back(digest)
         self._file.close()

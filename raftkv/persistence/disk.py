@@ -16,6 +16,7 @@ import errno
 import fcntl
 import os
 import struct
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -28,8 +29,7 @@ from raftkv.persistence.hard_state import HARD_STATE_FILE
 LOCK_FILE = "lock"
 _ZEROS = bytes(1024 * 1024)
 _NO_FALLOCATE = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
-# macOS has no fdatasync.
-_fdatasync = getattr(os, "fdatasync", os.fsync)
+_NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
 _COPYING: Final = frozenset({"btrfs", "zfs", "bcachefs"})
 _NO_COPIES: Final = 0x00800000  # FS_NOCOW_FL of Linux
 _FLAGS: Final = struct.Struct("I")
@@ -243,7 +243,7 @@ class LocalFile:
             self.write_at(offset, _ZEROS[: length - offset])
 
     def sync(self) -> None:
-        _fdatasync(self._open_descriptor())
+        sync_file(self._open_descriptor())
 
     def forget_cached(self, offset: int = 0, length: int = 0) -> None:
         forget_cached(self._open_descriptor(), offset, length)
@@ -259,16 +259,35 @@ class LocalFile:
         return self._descriptor
 
 
+def sync_file(descriptor: int, *, only_data: bool = True) -> None:
+    """Return when a file or folder would survive a power loss.
+
+    :param only_data: whether its times may be lost.
+    """
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync leaves the data in the cache of the drive
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # Some remote file systems lack it. After any other error, fsync could succeed although the data is lost.
+            if error.errno not in _NO_FULL_SYNC:
+                raise
+    if only_data and hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
+
+
 def forget_cached(descriptor: int, offset: int = 0, length: int = 0) -> None:
     """Remove a synced file, or a range of it, from the page cache, if the system supports it (macOS does not)."""
-    if hasattr(os, "posix_fadvise"):
+    if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
 
 
 def _sync_directory(path: str) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor, only_data=False)
     except OSError as error:
         # Some file systems cannot sync folders, such as squashfs (below which another one may be mounted) and some
         # remote ones. No write has failed, so continue.
@@ -327,6 +346,8 @@ def _has_attribute(path: str, *, set_it: bool = False) -> bool:
 
     :param set_it: whether to set it first, if possible.
     """
+    if sys.platform != "linux":  # the numbers of the requests may mean something else
+        return False
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

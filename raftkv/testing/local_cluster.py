@@ -66,7 +66,7 @@ class LocalCluster:
             resources.callback(self._end_nodes)
 
             def free_address() -> str:
-                return f"127.0.0.1:{resources.enter_context(reserve_port('127.0.0.1')).getsockname()[1]}"
+                return f"127.0.0.1:{reserve_port('127.0.0.1', resources)}"
 
             peers = {name: free_address() for name in self._names}
             for name, address in peers.items():

@@ -6,6 +6,7 @@ import errno
 import os
 import socket
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +22,9 @@ from twisted.python.failure import Failure
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.transport.tls_endpoints import CallingFactory
 
-_CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: process, user, group
+_CREDENTIALS: Final = struct.Struct("iII")  # struct ucred of Linux: process, user, group
+_LOCAL_CREDENTIALS: Final = struct.Struct("IIh16I")  # struct xucred of macOS: version, user, groups with their number
+_SOL_LOCAL: Final = 0
 _FACTS: Final = ConnectionFacts(host="unix", is_control=True)
 
 
@@ -43,7 +46,7 @@ class ControlSocket(Service):
         """Listen. This runs after twistd has changed the user, so the socket belongs to the node's."""
         super().startService()
         try:
-            address = min(str(self._path), os.path.relpath(self._path), key=len)  # at most 107 bytes
+            address = min(str(self._path), os.path.relpath(self._path), key=len)  # at most 107 bytes; 103 on macOS
             if self._path.is_socket() and _is_abandoned(address):
                 self._path.unlink()
             port = _ControlPort(address, self._factory, mode=0o600, reactor=self._reactor)  # type: ignore[arg-type]  # text works
@@ -86,8 +89,7 @@ class _UserCheck(Protocol):
         self._site = site
 
     def makeConnection(self, transport: Any) -> None:
-        credentials = transport.getHandle().getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        _, user, _ = _CREDENTIALS.unpack(credentials)
+        user = _peer_user(transport.getHandle())
         protocol = self._site.buildProtocol(transport.getPeer()) if user in (0, os.geteuid()) else None
         if protocol is None:
             transport.abortConnection()
@@ -95,6 +97,18 @@ class _UserCheck(Protocol):
         transport.connection_facts = _FACTS
         transport.protocol = protocol
         protocol.makeConnection(transport)
+
+
+def _peer_user(connection: socket.socket) -> int | None:
+    """Return the user id of the other side; ``None`` if the system does not report it."""
+    for level, name, layout in (
+        (socket.SOL_SOCKET, "SO_PEERCRED", _CREDENTIALS),
+        (_SOL_LOCAL, "LOCAL_PEERCRED", _LOCAL_CREDENTIALS),
+    ):
+        if hasattr(socket, name):
+            with suppress(OSError):  # on macOS, if the client has gone
+                return int(layout.unpack(connection.getsockopt(level, getattr(socket, name), layout.size))[1])
+    return None
 
 
 def _is_abandoned(address: str) -> bool:

@@ -35,8 +35,13 @@ def raise_limit(wanted: int) -> int:
     target = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     if soft == resource.RLIM_INFINITY or soft >= target:
         return wanted if soft == resource.RLIM_INFINITY else soft
-    resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
-    return target
+    while target > soft:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+            return target
+        except ValueError:  # macOS has a lower limit (kern.maxfilesperproc) than the hard one that it reports
+            target -= target // 8 + 1
+    return soft
 
 
 def peer_connections(limit: int) -> int:

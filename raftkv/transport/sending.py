@@ -15,8 +15,9 @@ from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 
 SILENCE_SECONDS: Final = 60  #: after this time without a response, the other machine has failed
 
-# When and how often the kernel probes an idle connection: first after, interval, number of probes.
-_PROBES: Final = (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+# When and how often the kernel probes an idle connection: first after, interval, number of probes. The first has
+# another name on macOS.
+_PROBES: Final = (("TCP_KEEPIDLE", 30), ("TCP_KEEPALIVE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
 # The only private attribute of Twisted in use: the data that is waiting. Without it, the transport sends.
 _KNOWS_WAITING: Final = hasattr(FileDescriptor(object()), "_tempDataBuffer")  # type: ignore[arg-type]  # no reactor
 # Only these classes: subclasses and TLS do more than send.

@@ -73,7 +73,9 @@ class _Child(LinkToWorker):
         with ExitStack() as ours, ExitStack() as theirs:
 
             def pair(kind: socket.SocketKind) -> tuple[socket.socket, int]:
-                near, far = socket.socketpair(type=kind | socket.SOCK_NONBLOCK)
+                near, far = socket.socketpair(type=kind)
+                near.setblocking(False)
+                far.setblocking(False)
                 return ours.enter_context(near), theirs.enter_context(far).fileno()
 
             (link, far_link), (self.sockets, far_sockets) = pair(socket.SOCK_STREAM), pair(socket.SOCK_DGRAM)

@@ -18,7 +18,7 @@ from twisted.trial.runner import TestLoader
 from tests.functional.processes import ROOT, environment
 from tests.functional.test_client_programs import ClientProgramTests
 
-VERSIONS = ("3.11", "3.12", "3.13")
+VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 
 
 def pythons() -> dict[str, str]:
@@ -84,7 +84,7 @@ def test_suite() -> TestSuite:
     suite = TestSuite()
     for case in _CASES:
         for name in TestLoader().getTestCaseNames(case):
-            # Python 3.13 itself may crash if a child that was forked without its hooks starts a thread.
+            # From 3.13 on, Python itself may crash if a child that was forked without its hooks starts a thread.
             if name != "_fork_without_hooks" or case.version <= "3.12":
                 suite.addTest(case(f"test{name}"))
     return suite

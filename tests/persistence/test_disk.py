@@ -8,6 +8,7 @@ import random
 import subprocess
 import sys
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -266,6 +267,21 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
             self.patch(os, "fsync", self.failing(code))
             self.assertEqual(self.assertRaises(OSError, disk.sync_folder, "").errno, code)
         self.patch(os, "fsync", real)
+
+    def test_full_sync(self) -> None:
+        """A sync on macOS continues with fsync only if the file system lacks ``F_FULLFSYNC``, never after a failure."""
+        plain: list[int] = []
+        self.patch(disk_module, "os", SimpleNamespace(fsync=plain.append))
+
+        def sync(control: Callable[..., None]) -> None:
+            self.patch(disk_module, "fcntl", SimpleNamespace(F_FULLFSYNC=51, fcntl=lambda file, _: control(file)))
+            disk_module.sync_file(7)
+
+        sync(lambda file: None)
+        self.assertRaises(OSError, sync, self.failing(errno.EIO))
+        self.assertEqual(plain, [])
+        sync(self.failing(errno.ENOTSUP))
+        self.assertEqual(plain, [7])
 
     def failing(self, code: int) -> Callable[[int], None]:
         """Return a system call that fails."""

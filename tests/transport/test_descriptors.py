@@ -34,6 +34,18 @@ class LimitTests(SynchronousTestCase):
             done = self.limits(soft, hard)
             self.assertEqual((raise_limit(20_000), done), (result, made))
 
+    def test_hidden_limit(self) -> None:
+        """If the system refuses a limit below the hard one, as macOS does, the process gets nearly the highest one."""
+
+        def set_limit(kind: int, limits: tuple[int, int]) -> None:
+            if limits[0] > highest:
+                raise ValueError("current limit exceeds maximum limit")
+
+        self.limits(256, descriptors.resource.RLIM_INFINITY)
+        self.patch(descriptors.resource, "setrlimit", set_limit)
+        for highest in (10_240, 256):
+            self.assertTrue(0.87 * highest < raise_limit(20_000) <= highest)
+
 
 class QuotaTests(SynchronousTestCase):
     """The descriptors that remain for clients."""
