@@ -70,6 +70,20 @@ class DashboardTests(DashboardTestCase):
         self.click("Save")
         self.see("The value is empty.", f"lease {lease}")
 
+        # JSON that an edit has made invalid is saved only after a question.
+        node.set("motd", '{"debug":false}')
+        self.see("15 bytes, JSON")
+        self.click("Edit")
+        self.fill("Value", '{"debug":true,')
+        self.click("Save")
+        self.see("Save invalid JSON?")
+        browser.press("Escape")
+        self.wait_for("!document.querySelector('dialog')")
+        self.assertEqual(node.get("motd"), '{"debug":false}')
+        self.click("Save", "Save anyway")
+        self.see("14 bytes, text")
+        self.assertEqual(node.get("motd"), '{"debug":true,')
+
         # An address that was typed by hand may be malformed.
         browser.run("location.hash = 'keys/100%'")
         self.see("100%", "This key does not exist")

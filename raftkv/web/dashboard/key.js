@@ -4,7 +4,7 @@ import { linkTo } from "./address.js";
 import { deleteKey, putKey, readKey, readLease, watch } from "./api.js";
 import { bytes, duration, number } from "./format.js";
 import { useRepeated } from "./live.js";
-import { base64Of, bytesOf, editorOf, hexLines, indentedJson } from "./values.js";
+import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake } from "./values.js";
 import { ask, Failure, Message, say, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
@@ -72,6 +72,8 @@ function KeyForm({ name, record, base, onDone, children }) {
   const [state, setState] = useState({});
   const submit = async (event) => {
     event.preventDefault();
+    const mistake = file === null && !editor.isBase64 && indentedJson(editor.text) && jsonMistake(value);
+    if (mistake && !(await ask("Save invalid JSON?", `The value was JSON, and programs may fail to read it now: ${mistake}`, "Save anyway"))) return;
     setState({ isBusy: true });
     const content = file !== null ? { value_base64: file } : editor.stored(value);
     const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];

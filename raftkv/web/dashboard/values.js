@@ -30,18 +30,23 @@ export function editorOf(record) {
   return { text: base64Of(bytesOf(record)), isBase64: true, stored: (edited) => ({ value_base64: edited.replace(/\s/g, "") }) };
 }
 
+/** Return why a text is not JSON, or null if it is. */
+export function jsonMistake(text) {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return error.message;
+  }
+}
+
 /**
  * Return a JSON object or array with line breaks and indentation, null for any other text.
  *
  * Only white space changes: `JSON.stringify` would round large numbers and drop duplicate names.
  */
 export function indentedJson(text) {
-  if (!/^\s*[[{]/.test(text)) return null;
-  try {
-    JSON.parse(text);
-  } catch {
-    return null;
-  }
+  if (!/^\s*[[{]/.test(text) || jsonMistake(text)) return null;
   const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s"{}[\],:]+/g);
   const line = () => "\n" + "  ".repeat(Math.min(depth, 30));
   let depth = 0;
