@@ -33,12 +33,14 @@ class LoadTarget:
 
     :ivar leader: id of the node under load.
     :ivar members: all members of the cluster.
+    :ivar forwarded: the HTTP address that takes all requests if the advertised ones cannot be reached; else empty.
     """
 
     cluster_id: str
     leader: str
     term: int
     members: tuple[Member, ...]
+    forwarded: str = ""
 
     def address(self, via: Via) -> str:
         """Return the leader's address for an interface.
@@ -46,7 +48,7 @@ class LoadTarget:
         :raises NoAddress: it is unknown.
         """
         member = next(each for each in self.members if each.id == self.leader)
-        found = _address(member, via)
+        found = self.forwarded or _address(member, via)
         if not found:
             raise NoAddress(
                 f"{self.leader} leads, but the cluster does not know its {'HTTP' if via == 'http' else 'RPC'} address"
@@ -55,6 +57,8 @@ class LoadTarget:
 
     def others(self, via: Via) -> tuple[str, ...]:
         """Return the known addresses of the other members."""
+        if self.forwarded:
+            return ()
         return tuple(found for each in self.members if each.id != self.leader and (found := _address(each, via)))
 
 

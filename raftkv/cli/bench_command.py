@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final, Literal
 
 import click
@@ -91,7 +92,8 @@ def bench(
     """Measure the throughput and latency of a running cluster.
 
     Sends requests to the leader, writes its own keys, and deletes them at the end, also after Ctrl-C. The exit status
-    is 1 if there were errors.
+    is 1 if there were errors. If the leader's own address cannot be reached, as behind a forwarded port, the requests
+    go to the given node over HTTP.
     """
     _check_prefix(prefix)
     if reads is not None and work != "mixed":
@@ -104,8 +106,7 @@ def bench(
         raise click.UsageError("--requests cannot be combined with --seconds or --warmup")
     if keep and clean:
         raise click.UsageError("--keep and --clean cannot be combined")
-    if connections is None:
-        connections = min(outstanding, _MAX_CONNECTIONS) if via == "http" else 1
+    http_connections = min(connections or _MAX_CONNECTIONS, outstanding)
     load = Load(
         generator="native" if via == "client" else "evenpace" if rate else "closed",
         protocol="http" if via == "http" else "rpc",
@@ -113,7 +114,7 @@ def bench(
         operation=work,
         reads=0.9 if reads is None else reads,
         outstanding=outstanding,
-        connections=min(connections, outstanding),
+        connections=http_connections if via == "http" else min(connections or 1, outstanding),
         value_bytes=value_bytes,
         keys=min(keys, requests or keys),
         warmup_seconds=warmup,
@@ -130,7 +131,9 @@ def bench(
         namespace=calls.settings.namespace,
     )
     plan = BenchPlan(addresses=calls.urls, via=via, load=load, overwrites=overwrite, keeps=keep, as_json=calls.as_json)
-    run = BenchRun(plan, calls)
+    over_http = replace(plan, via="http", load=replace(load, protocol="http", connections=http_connections))
+    needs_rpc = via != "http" and _is_given(click.get_current_context(), "via") and not clean
+    run = BenchRun(plan, calls, None if needs_rpc else over_http)
     raise SystemExit(run.clean() if clean else run.run())
 
 

@@ -55,7 +55,7 @@ class BenchPlan:
         """Return the given addresses and those of all members, so that the cluster is reached if some nodes are
         down."""
         scheme = urlsplit(self.addresses[0]).scheme
-        if scheme == "unix":
+        if scheme == "unix" or target.forwarded:
             return self.addresses
         members = (f"{scheme}://{member.http_addr}" for member in target.members if member.http_addr)
         return tuple(dict.fromkeys((*self.addresses, *members)))
@@ -64,9 +64,10 @@ class BenchPlan:
         """Return the plan as pairs of a heading and a text."""
         load = self.load
         first = "" if load.operation == "put" else "written first, "
+        where = "through" if target.forwarded else "at"
         return [
             ("cluster", f"{target.cluster_id}, {len(target.members)} member{'s' if len(target.members) > 1 else ''}"),
-            ("leader", f"{target.leader} in term {target.term}, at {target.address(self.via)}"),
+            ("leader", f"{target.leader} in term {target.term}, {where} {target.address(self.via)}"),
             ("requests", f"{self.work()}, by {_INTERFACES[self.via]}"),
             ("load", self.pressure()),
             ("duration", self.length()),

@@ -7,6 +7,7 @@ deletes the keys also after a signal.
 from __future__ import annotations
 
 import signal
+import socket
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -14,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from types import FrameType
 from typing import Final, NoReturn
+from urllib.parse import urlsplit
 
 import click
 
@@ -23,6 +25,7 @@ from raftkv.bench.load_target import LeaderPoller, LoadTarget, NoAddress, delete
 from raftkv.bench.measurements import LeaderChange, LoadResults
 from raftkv.cli.bench_output import BenchOutput, BenchPlan, size
 from raftkv.cli.client_calls import ClusterCalls
+from raftkv.cli.member_statuses import status_at
 from raftkv.client import NotReached, UnexpectedAnswer
 from raftkv.client.sync import KVClient
 from raftkv.errors import NoLeader, RaftKVError, TooLarge
@@ -33,6 +36,7 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _UNAUTHORISED: Final = (401, 403)
 _TLS_MODES: Final = ("required", "migrating")
 _NOT_FOUND: Final = 404
+_CONNECT_SECONDS: Final = 3.0
 
 
 class _Abandoned(Exception):
@@ -40,9 +44,13 @@ class _Abandoned(Exception):
 
 
 class BenchRun:
-    """One run of a plan."""
+    """One run of a plan.
 
-    def __init__(self, plan: BenchPlan, calls: ClusterCalls) -> None:
+    :param over_http: the plan to use if the leader's advertised address cannot be reached; ``None`` to fail then.
+    """
+
+    def __init__(self, plan: BenchPlan, calls: ClusterCalls, over_http: BenchPlan | None = None) -> None:
+        self._over_http = over_http
         self._calls = calls
         self._plan = plan
         self._output = BenchOutput(plan)
@@ -84,18 +92,51 @@ class BenchRun:
         """Find the leader; return a client that knows all members."""
         plan = self._plan
         try:
-            with self._calls.client() as first:
+            with self._calls.client(follow_leader=False) as first:
                 target = target_of(first.cluster())
                 if plan.via != "http" and plan.load.tls and first.status().raw.get("tls_mode") not in _TLS_MODES:
                     # A proxy has added TLS to the HTTP port only.
                     self._plan = replace(plan, load=replace(plan.load, tls=False))
-            target.address(plan.via)
-            with self._calls.client_of(plan.urls(target)) as client:
+            if not self._is_reachable(target):
+                target = self._forwarded(target)
+            with self._calls.client_of(plan.urls(target), follow_leader=not target.forwarded) as client:
                 yield client, target
         except NoAddress as error:
             raise click.ClickException(f"{error}; try another --via") from None
         except RaftKVError as error:
             _complain(error, plan.addresses)
+
+    def _is_reachable(self, target: LoadTarget) -> bool:
+        """Return whether the leader's advertised address leads to this cluster from here.
+
+        :raises NoAddress: it is unknown.
+        """
+        via = self._plan.via
+        address = urlsplit(f"//{target.address(via)}")
+        if self._calls.is_control:
+            return True
+        status = status_at(self._calls, f"{self._calls.scheme}://{target.address('http')}", _CONNECT_SECONDS)
+        if status is not None or via == "http":
+            return status is not None and status["cluster_id"] == target.cluster_id
+        try:
+            socket.create_connection((address.hostname, address.port or 0), _CONNECT_SECONDS).close()
+        except OSError:
+            return False
+        return True
+
+    def _forwarded(self, target: LoadTarget) -> LoadTarget:
+        """Change to HTTP at a given address, whose node forwards requests to the leader."""
+        if self._over_http is None:
+            raise click.ClickException(
+                f"the leader {target.leader} cannot be reached at {target.address(self._plan.via)}; "
+                "use --via http, which also works through a forwarded port"
+            )
+        self._plan, self._output = self._over_http, BenchOutput(self._over_http)
+        node = self._calls.connect()
+        node.close()
+        url = urlsplit(node.url)
+        default_port = "" if url.port else ":443" if url.scheme == "https" else ":80"
+        return replace(target, forwarded=url.netloc + default_port)
 
     def _refuse_what_exists(self, client: KVClient) -> None:
         plan = self._plan
@@ -184,8 +225,12 @@ class BenchRun:
         results = self._results
         self._began = time.monotonic() + self._plan.load.warmup_seconds
         with self._running(self._plan.load, target) as generator:
-            client = self._calls.client_of(self._plan.urls(target), timeout=3.0, attempt_timeout=1.0)
-            watch = LeaderPoller(client, target, lambda now: self._leader_changed(generator, now))
+            client = self._calls.client_of(
+                self._plan.urls(target), timeout=3.0, attempt_timeout=1.0, follow_leader=not target.forwarded
+            )
+            watch = LeaderPoller(
+                client, target, lambda now: self._leader_changed(generator, replace(now, forwarded=target.forwarded))
+            )
             watch.start()
             try:
                 has_begun = False

@@ -76,7 +76,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
         yield problem("leader", "there is none, so writes fail", "choose one history" if histories else advice)
     else:
         yield ok("leader", f"{cluster['leader']} leads in term {cluster['term']}")
-    yield _versions(answers)
+    yield _versions(cluster, answers)
     yield from _ports(answers, silent)
     yield from _alarms(answers)
     yield from _encryption(answers)
@@ -101,8 +101,16 @@ def _with_revision(name: str, answers: Statuses) -> str:
     return f"{name} ({answers[name].get('last_index')} log entries, revision {answers[name].get('revision')} applied)"
 
 
-def _versions(answers: Statuses) -> Finding:
+def _versions(cluster: Mapping[str, Any], answers: Statuses) -> Finding:
     versions = {name: status.get("version", "an unknown version") for name, status in answers.items()}
+    if len(set(versions.values())) == 1:  # programs with different formats have had the same version
+        levels = {member["id"]: member.get("feature_level") for member in cluster.get("members", ())}
+        first = [name for name, status in answers.items() if "feature_level" not in status]
+        known = {name: levels[name] for name in answers if levels.get(name) is not None}
+        if 0 < len(first) < len(answers):
+            versions |= {name: f"{versions[name]} without feature levels" for name in first}
+        elif len(set(known.values())) > 1:
+            versions |= {name: f"{versions[name]} with feature level {level}" for name, level in known.items()}
     if len(set(versions.values())) > 1:
         found = ", ".join(f"{name} runs {version}" for name, version in versions.items())
         return warning("versions", found, "finish the upgrade, one node at a time")

@@ -65,7 +65,7 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
     """
     try:
         cluster = _get(calls, "/v1/cluster")
-        statuses = _get(calls, "/v1/cluster/status")
+        statuses = _statuses(calls)
     except Failure as error:
         if is_alone:
             raise
@@ -77,6 +77,16 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         yield problem("cluster", f"the node has not found its cluster: {reason}", advice)
         return
     yield from check_cluster(cluster, statuses)
+
+
+def _statuses(calls: ClusterCalls) -> dict[str, Any]:
+    """Return the status of each member as the given node gets it, which also checks the ports between them."""
+    statuses = _get(calls, "/v1/cluster/status", with_errors=True)
+    if "code" not in (statuses.get("error") or {}):  # a member may be named "error"
+        return statuses
+    from raftkv.cli.member_statuses import member_statuses
+
+    return member_statuses(calls)[1]  # for a node of the first release; it raises any other error
 
 
 def _get(calls: ClusterCalls, path: str, *, with_errors: bool = False) -> dict[str, Any]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -14,13 +13,11 @@ import click
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.failures import Failure, failure_of
+from raftkv.cli.member_statuses import NodeStatus, member_statuses
 from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member
 from raftkv.errors import BadRequest, Forbidden, RaftKVError
 
-NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
-
-_NODE_TIMEOUT_SECONDS = 1.5
 _SNAPSHOT_SECONDS = 600.0
 _TOLERANT_VOTERS = 3  # the fewest of which one can fail
 
@@ -34,9 +31,7 @@ def status(calls: ClusterCalls) -> None:
 
     The exit status is 1 if there is no leader.
     """
-    with calls.client() as client:
-        cluster = client.cluster()
-    nodes = calls.request("GET", "/v1/cluster/status") if calls.is_control else _ask_all(calls, cluster)
+    cluster, nodes = member_statuses(calls)
     if calls.as_json:
         value = {**cluster.raw, "nodes": nodes}
         click.echo(json.dumps(value, indent=2, sort_keys=True))
@@ -47,23 +42,6 @@ def status(calls: ClusterCalls) -> None:
             _print_nodes(cluster, nodes)
     if cluster.leader is None:
         raise SystemExit(1)
-
-
-def _ask_all(calls: ClusterCalls, cluster: Cluster) -> dict[str, NodeStatus | None]:
-    """Return the status that each member reports; ``None`` if it does not answer."""
-
-    def ask(member: Member) -> NodeStatus | None:
-        url = calls.member_urls(cluster).get(member.id)
-        if url is None:
-            return None
-        with calls.client_of([url], timeout=_NODE_TIMEOUT_SECONDS, follow_leader=False) as client:
-            try:
-                return client.status().raw
-            except RaftKVError:
-                return None
-
-    with ThreadPoolExecutor(max(1, len(cluster.members))) as threads:
-        return dict(zip([member.id for member in cluster.members], threads.map(ask, cluster.members), strict=True))
 
 
 def _print_nodes(cluster: Cluster, nodes: Mapping[str, NodeStatus | None]) -> None:

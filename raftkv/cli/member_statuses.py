@@ -1,0 +1,50 @@
+"""Asks the members of a cluster for their status, also if their advertised addresses lead elsewhere from here."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
+
+from raftkv.cli.client_calls import ClusterCalls
+from raftkv.client import Cluster
+from raftkv.errors import NotFound, RaftKVError
+
+NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
+
+_NODE_TIMEOUT_SECONDS: Final = 1.5
+
+
+def member_statuses(calls: ClusterCalls) -> tuple[Cluster, dict[str, NodeStatus | None]]:
+    """Return the cluster, and the status of each member by its id; ``None`` for one that does not answer.
+
+    The given node collects them. Only members that it does not report are asked directly.
+    """
+    with calls.client(follow_leader=False) as client:
+        cluster = client.cluster()
+        try:
+            collected = client.request("GET", "/v1/cluster/status")
+        except NotFound:  # a node of the first release
+            own = client.status()
+            collected = {own.node_id: own.raw}
+
+    def ask(name: str) -> NodeStatus | None:
+        status: NodeStatus | None = collected.get(name)
+        if status is not None or calls.is_control or name not in urls:
+            return status
+        status = status_at(calls, urls[name])
+        return status if status and (status["cluster_id"], status["node_id"]) == (cluster.cluster_id, name) else None
+
+    urls = calls.member_urls(cluster)
+    names = [member.id for member in cluster.members]
+    with ThreadPoolExecutor(max(1, len(names))) as threads:
+        return cluster, dict(zip(names, threads.map(ask, names), strict=True))
+
+
+def status_at(calls: ClusterCalls, url: str, timeout_seconds: float = _NODE_TIMEOUT_SECONDS) -> NodeStatus | None:
+    """Return the status of the node at a URL; ``None`` if none answers."""
+    with calls.client_of([url], timeout=timeout_seconds, follow_leader=False) as client:
+        try:
+            return client.status().raw
+        except RaftKVError:
+            return None

@@ -1,0 +1,64 @@
+"""Commands that ask all members: through a forwarded port, and during an upgrade."""
+
+from __future__ import annotations
+
+import json
+
+from tests.functional.commands import CommandTestCase
+from tests.functional.processes import Node, free_port
+from tests.released.programs import FIRST_RELEASE, released_program
+
+
+class ForwardedPortTests(CommandTestCase):
+    """``status`` and ``bench``."""
+
+    def bench(self, node: Node, *more: str) -> tuple[str, str]:
+        """Run a short load without errors; return its interface and address."""
+        done = self.raftkv("bench", "-a", node.url, "--requests", "5", "--json", *more)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        result = json.loads(done.stdout)
+        return result["via"], result["address"]
+
+    def test_unreachable_addresses(self) -> None:
+        """One follower shows all members, and takes the load."""
+        peers = {name: f"127.0.0.1:{free_port()}" for name in ("n1", "n2")}
+        nodes = [self.make_node(name, peers=peers, httpAdvertisedAddr=f"127.0.0.1:{free_port()}") for name in peers]
+        for node in nodes:
+            node.start()
+        self.wait_ready(*nodes)
+        follower = next(node for node in nodes if node is not self.leader(nodes))
+        self.wait_until(lambda: "no answer" not in self.call(f"status -a {follower.url}"), "all members", 10)
+        self.assertEqual(self.bench(follower, "--via", "http"), ("http", f"127.0.0.1:{follower.http_port}"))
+
+    def test_other_cluster_at_the_addresses(self) -> None:
+        """A cluster on this machine is not taken for the remote one, which advertises the same addresses."""
+        local = self.make_node("local")
+        addresses = {f"{port}AdvertisedAddr": local.settings[f"{port}Addr"] for port in ("http", "rpc")}
+        remote = self.make_node("remote", **addresses)
+        local.start()
+        remote.start()
+        self.wait_ready(local, remote)
+        self.assertEqual(
+            json.loads(self.call(f"status -a {remote.url} --json"))["nodes"]["remote"]["node_id"], "remote"
+        )
+        self.assertEqual(self.bench(remote), ("http", f"127.0.0.1:{remote.http_port}"))
+        self.assertIn("use --via http", self.call(f"bench -a {remote.url} --via native", status=1))
+        self.assertEqual(local.status()["revision"], 0)
+
+
+class UpgradeTests(CommandTestCase):
+    """Nodes of the first release cannot report their status through another member."""
+
+    def test_half_finished(self) -> None:
+        """``status`` shows both nodes, and ``doctor`` the upgrade, whichever node is asked."""
+        peers = {name: f"127.0.0.1:{free_port()}" for name in ("old", "new")}
+        old, new = (self.make_node(name, peers=peers) for name in peers)
+        old.start(first_path=released_program(FIRST_RELEASE))
+        new.start()
+        self.wait_ready(old, new, limit_seconds=120)
+        for node in (old, new):
+            self.assertNotIn("no answer", self.call(f"status -a {node.url}"))
+            checks = json.loads(self.raftkv("doctor", "-a", node.url, "--json").stdout)["checks"]
+            found = {check["check"]: check for check in checks}
+            self.assertEqual(found["members"]["result"], "ok")
+            self.assertIn("finish the upgrade", found["versions"]["advice"])
