@@ -84,6 +84,7 @@ class LayeringTests(SynchronousTestCase):
         "membership": {"discovery", "errors", "interfaces", "raft", "protocols", "config"},
         "offline": {
             "engine",
+            "etcd",
             "errors",
             "reading",
             "interfaces",

@@ -16,15 +16,18 @@ import click
 from raftkv.cli.argument_parsing import InputFile, check_text
 from raftkv.cli.backup_download import Progress, fetch
 from raftkv.cli.client_calls import cluster_options, json_option, take_calls
+from raftkv.cli.etcd_backups import etcd_facts, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.printing import counted, progress_bar
+from raftkv.cli.printing import cell_text, counted, progress_bar
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts
 from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore, temporary_engine
 from raftkv.offline.backup_stream import BackupStream, spooled
+from raftkv.offline.etcd_import import ImportedState
+from raftkv.offline.etcdctl_files import is_from_etcd, without_padding
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import Keyring
@@ -104,7 +107,7 @@ def _output(file: str) -> Iterator[BackupFile | BackupStream]:
 
 
 @contextmanager
-def _stages() -> Iterator[Progress]:
+def _stages(*, in_bytes: bool = True) -> Iterator[Progress]:
     """Show one progress bar after another."""
     bars: dict[str, Callable[[int, int | None], None]] = {}
     with ExitStack() as stack:
@@ -113,7 +116,7 @@ def _stages() -> Iterator[Progress]:
             if stage not in bars:
                 stack.close()
                 bars.clear()
-                bars[stage] = stack.enter_context(progress_bar(stage, in_bytes=True))
+                bars[stage] = stack.enter_context(progress_bar(stage, in_bytes=in_bytes))
             bars[stage](done, total)
 
         yield show
@@ -124,17 +127,20 @@ def _stages() -> Iterator[Progress]:
 @key_file_option
 @json_option
 def status(file: str, keys_path: str | None, as_json: bool) -> None:
-    """Verify every byte of the backup in FILE and describe it; - is standard input.
+    """Verify every byte of the backup in FILE and describe it; - is standard input. FILE can be a snapshot of etcd.
 
     The exit status is 0 if it is valid, and 1 if it is damaged, not a backup, or its key is missing.
     """
-    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, progress_bar("checking") as progress:
-        facts = backup_facts(place, lambda what, done, of: progress(done, of))
+    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, _stages(in_bytes=False) as progress:
+        if is_from_etcd(place):
+            facts = etcd_facts(place, progress)
+        else:
+            facts = backup_facts(without_padding(place, progress), progress)
     if as_json:
         _print_json(facts)
         return
     for name, value in facts.items():
-        shown = ", ".join(value) if isinstance(value, list) else value
+        shown = ", ".join(value) if isinstance(value, list) else cell_text(value)
         click.echo(f"{name.replace('_', ' '):<17}{shown}")
     click.echo("the backup is valid")
 
@@ -171,6 +177,11 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
     default="",
     help="Any text, the same for all nodes. Use a new one to restore a backup again for the same peers.",
 )
+@click.option(
+    "--skip-unsupported",
+    is_flag=True,
+    help="Leave out the keys, roles and users of etcd's snapshot that raftkv cannot store, and list them.",
+)
 @json_option
 def restore_(
     file: str | None,
@@ -180,13 +191,14 @@ def restore_(
     to_time: str | None,
     margin: int,
     token: str,
+    skip_unsupported: bool,
     as_json: bool,
 ) -> None:
     """Create the data directory of one node of a NEW cluster from the backup in FILE.
 
     Run it for each node of the new cluster, with the same FILE, options and raft.peers, and then start all nodes.
     - is standard input. Without FILE, a snapshot in the archive is used. Encrypted files need encryption.keyFile in the
-    configuration.
+    configuration. FILE can be a snapshot of etcd, or the file member/snap/db of a stopped etcd.
     """
     if to_revision is not None and to_time is not None:
         raise click.UsageError("--to-revision and --to-time cannot be combined")
@@ -195,48 +207,51 @@ def restore_(
     if file is None and not archives:
         raise click.UsageError("expected a FILE, or an --archive with a snapshot")
     target = ReplayTarget(revision=to_revision, time_ms=None if to_time is None else _milliseconds(to_time))
-    with _plain_errors(), progress_bar("restoring") as progress:
+    with _plain_errors(), ExitStack() as stack:
+        progress = stack.enter_context(_stages(in_bytes=False))
         config = load_config(config_path)
         for warning in config.warnings:
             click.echo(f"Warning: {warning}", err=True)
         keyring = keyring_of(config.encryption_key_file)
-        disk = _new_directory(config)
-        with ExitStack() as stack:
-            stack.callback(disk.release)
+        disk = LocalDisk(config.data_dir)
+        refuse_used(disk)  # before minutes are spent on the backup
+        stack.callback(disk.release)
+        base = None if file is None else stack.enter_context(_input(file, keyring))
+        rebuilt: RebuiltState
+        if base is not None and is_from_etcd(base):
+            if archives:
+                raise click.UsageError("--archive cannot be combined with a snapshot of etcd")
+            rebuilt = stack.enter_context(imported(base, config, progress, skip_unsupported=skip_unsupported))
+            disk.prepare()
+        else:
+            disk.prepare()
+            refuse_used(disk)  # again with the lock, before the engine writes to the directory
             rebuilt = rebuild_state(
-                base=None if file is None else stack.enter_context(_input(file, keyring)),
+                base=base and without_padding(base, progress),
                 archives=[LocalDisk(path, read_only=True) for path in archives],
                 target=target,
                 engine=stack.enter_context(temporary_engine(config)),
                 keyring=keyring,
-                progress=lambda what, done, of: progress(done, of),
+                progress=progress,
             )
-            made = restore(
-                disk,
-                rebuilt,
-                config=config,
-                margin=margin,
-                token=token,
-                make_id=lambda: secrets.token_hex(16),
-                settings=LogSettings(keyring=keyring),
-            )
+        made = restore(
+            disk,
+            rebuilt,
+            config=config,
+            margin=margin,
+            token=token,
+            make_id=lambda: secrets.token_hex(16),
+            settings=LogSettings(keyring=keyring),
+        )
     facts = _restored_facts(config, rebuilt, made)
+    if isinstance(rebuilt, ImportedState):
+        facts |= {"closed": not rebuilt.store.accounts.is_open, "users_without_login": rebuilt.without_login}
+        for warning in import_warnings(rebuilt, config):
+            click.echo(f"Warning: {warning}", err=True)
     if as_json:
         _print_json(facts)
     else:
         click.echo(_restored_text(facts))
-
-
-def _new_directory(config: NodeConfig) -> LocalDisk:
-    """Return the data directory, locked; it is checked before minutes are spent on the backup."""
-    disk = LocalDisk(config.data_dir)
-    disk.prepare()
-    try:
-        refuse_used(disk)
-    except BaseException:
-        disk.release()
-        raise
-    return disk
 
 
 def _restored_facts(config: NodeConfig, rebuilt: RebuiltState, made: RestoredDirectory) -> dict[str, Any]:

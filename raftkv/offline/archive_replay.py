@@ -14,6 +14,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from raftkv.engine.commit_files import load_into_table
@@ -38,11 +39,15 @@ Progress = Callable[[str, int, int], None]  #: called with the current step, its
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredFile:
-    """A file on a disk, and the keys to read it with."""
+    """A file on a disk, and the keys to read it with.
+
+    :ivar size_bytes: of a snapshot that is followed by padding; otherwise 0.
+    """
 
     disk: IDisk
     file: str
     keyring: Keyring = NO_KEYS
+    size_bytes: int = 0
 
     @property
     def path(self) -> str:
@@ -58,7 +63,7 @@ class StoredFile:
 
         :raises raftkv.errors.StorageError: it is not a snapshot, or cannot be read.
         """
-        return open_reader(SnapshotReader, self.disk, self.file, self.keyring)
+        return open_reader(partial(SnapshotReader, size_bytes=self.size_bytes), self.disk, self.file, self.keyring)
 
     def open_entries(self) -> ArchiveReader:
         """Open it as an archive file.

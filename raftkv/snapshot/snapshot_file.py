@@ -83,17 +83,20 @@ class FramedFile:
     :param head: the format of the head.
     :param tail_bytes: length of the tail.
     :param keyring: needed for the frames only.
+    :param size_bytes: where it ends, if padding follows.
     :ivar label: of its key; empty if it is not encrypted.
     :ivar head: the metadata in the head.
     :ivar tail: the bytes of the tail, which begins at ``tail_offset``.
     """
 
-    def __init__(self, file: IFile, *, path: str, head: HeadFormat, tail_bytes: int, keyring: Keyring) -> None:
+    def __init__(
+        self, file: IFile, *, path: str, head: HeadFormat, tail_bytes: int, keyring: Keyring, size_bytes: int = 0
+    ) -> None:
         self._keyring = keyring
         self._file = file
         self.path = path
         with storage_errors("read", path):
-            self.size_bytes = file.size()
+            self.size_bytes = size_bytes or file.size()
         fixed = self.read_raw(0, FIXED_BYTES)
         self._first_frame = FIXED_BYTES + head.body_bytes(fixed, path)
         self.head = head.decode(fixed, self.read_raw(FIXED_BYTES, self._first_frame - FIXED_BYTES), path)
@@ -149,8 +152,8 @@ class SnapshotReader(FramedFile):
     :raises raftkv.errors.CorruptData: head or tail is damaged.
     """
 
-    def __init__(self, file: IFile, *, path: str, name: str, keyring: Keyring = NO_KEYS) -> None:
-        super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size, keyring=keyring)
+    def __init__(self, file: IFile, *, path: str, name: str, keyring: Keyring = NO_KEYS, size_bytes: int = 0) -> None:
+        super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size, keyring=keyring, size_bytes=size_bytes)
         self._expected = decode_tail(self.tail, path, self.tail_offset)
         self.info = describe(name, decode_head(self.head), self._expected, self.size_bytes, key_id_of(self.label))
 

@@ -8,6 +8,8 @@ ARCHIVE = "raftkv/snapshot/log_archive.py"
 ARCHIVING = "raftkv/server/snapshots/log_archiver.py"
 BACKUPS = "raftkv/server/snapshots/snapshot_backups.py"
 BACKUP_FILE = "raftkv/offline/backup_file.py"
+ETCD_IMPORT = "raftkv/offline/etcd_import.py"
+ETCD_SNAPSHOT = "raftkv/offline/etcd_snapshot.py"
 FILES = "raftkv/snapshot/snapshot_directory.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
@@ -25,6 +27,27 @@ RESTORING_TESTS = ("tests.offline.test_backup_restore",)
 ROTA_TESTS = ("tests.server.test_snapshot_schedule",)
 
 MUTANTS = (
+    Mutant(
+        name="closed-etcd-opened",
+        rule="The snapshot of an etcd with authentication gives a closed cluster.",
+        reference="our design",
+        edits=(Edit(ETCD_IMPORT, "[set_open(False)] if source.is_closed else []", "[]"),),
+        hints=("tests.cli.test_etcd_backups",),
+    ),
+    Mutant(
+        name="etcd-user-becomes-anonymous",
+        rule="The roles of etcd's user named anonymous are not given to all clients.",
+        reference="our design",
+        edits=(Edit(ETCD_IMPORT, "if name == OPEN_ANONYMOUS.name:", "if False:"),),
+        hints=("tests.cli.test_etcd_backups",),
+    ),
+    Mutant(
+        name="etcd-compacted-revision-forgotten",
+        rule="The revision of etcd's snapshot includes deletions that were compacted.",
+        reference="our design",
+        edits=(Edit(ETCD_SNAPSHOT, 'in (b"finishedCompactRev", b"scheduledCompactRev"):', "in ():"),),
+        hints=("tests.offline.test_etcd_snapshot",),
+    ),
     Mutant(
         name="backup-without-a-barrier",
         rule="A backup has everything that was acknowledged before the request.",

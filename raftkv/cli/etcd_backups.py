@@ -1,0 +1,108 @@
+"""What ``raftkv snapshot status`` and ``restore`` report about a snapshot of etcd, and when they refuse it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+
+from raftkv.cli.failures import Failure
+from raftkv.config import Limits, NodeConfig
+from raftkv.offline.accounts_file import initial_commands
+from raftkv.offline.archive_replay import Progress, StoredFile
+from raftkv.offline.etcd_import import ImportedState, import_state
+from raftkv.offline.etcd_snapshot import EtcdSnapshot, open_etcd_snapshot
+
+_NAMED: Final = 10  # of the unsupported objects, or of the users without a login
+
+
+class _Unsupported:
+    """Counts what raftkv cannot store, and keeps the first descriptions."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._first: list[str] = []
+
+    def add(self, description: str) -> None:
+        self.count += 1
+        if self.count <= _NAMED:
+            self._first.append(description)
+
+    def __str__(self) -> str:
+        more = [f"and {self.count - _NAMED:,} more"] if self.count > _NAMED else []
+        return "".join(f"\n  {line}" for line in (*self._first, *more))
+
+
+def etcd_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
+    """Read a complete snapshot of etcd, and return its properties."""
+    unsupported = _Unsupported()
+    with _opened(place, progress) as source:
+        import_state(source, limits=Limits(), unsupported=unsupported.add)
+    if unsupported.count:
+        click.echo(f"Warning: with the default limits, raftkv cannot store:{unsupported}", err=True)
+    return {
+        "format": "etcd",
+        "revision": source.revision,
+        "keys": source.key_count,
+        "leases": len(source.leases),
+        "users": len(source.users),
+        "roles": len(source.roles),
+        "closed": source.is_closed,
+        "unsupported": unsupported.count,
+        "bytes": source.size_bytes,
+        "checksum": source.checksum,
+    }
+
+
+@contextmanager
+def imported(
+    place: StoredFile, config: NodeConfig, progress: Progress, *, skip_unsupported: bool
+) -> Iterator[ImportedState]:
+    """Yield the state of a snapshot of etcd for a node.
+
+    :raises Failure: something would be left out, and that was not allowed.
+    """
+    unsupported = _Unsupported()
+    # The node would ignore this setting, since its cluster has data.
+    initial = initial_commands(config.auth_initial) if config.auth_initial else ()
+    with _opened(place, progress) as source:
+        report = _print_skipped if skip_unsupported else unsupported.add
+        state = import_state(source, limits=config.limits, unsupported=report, initial_accounts=initial)
+        if unsupported.count:
+            advice = "Change them in etcd, raise the limits, or leave them out with --skip-unsupported."
+            raise Failure(f"nothing was restored, because raftkv cannot store:{unsupported}\n{advice}", "conflict")
+        yield state
+
+
+def import_warnings(state: ImportedState, config: NodeConfig) -> Iterator[str]:
+    """Yield what the operator has to do about the accounts."""
+    if state.store.accounts.is_open:
+        yield (
+            "the new cluster is open to all clients, since etcd's authentication was not enabled. If etcd demanded "
+            "client certificates, configure the nodes to demand them too"
+        )
+    if names := state.without_login:
+        more = f" and {len(names) - _NAMED:,} more (--json lists all)" if len(names) > _NAMED else ""
+        socket = config.control_socket_path or "CONTROL_SOCKET"
+        yield (
+            f"etcd's passwords cannot be imported, so these users cannot log in: {', '.join(names[:_NAMED])}{more}. "
+            f"When the nodes run, use 'raftkv user set NAME -a unix:{socket}' with --password or --certificate"
+        )
+
+
+@contextmanager
+def _opened(place: StoredFile, progress: Progress) -> Iterator[EtcdSnapshot]:
+    with open_etcd_snapshot(place, progress) as source:
+        if not source.has_checksum:
+            click.echo(
+                "Warning: the file has no checksum, so damage within keys and values cannot be noticed. A member's "
+                "file lacks its last writes unless etcd was stopped cleanly; prefer 'etcdctl snapshot save'",
+                err=True,
+            )
+        yield source
+
+
+def _print_skipped(description: str) -> None:
+    click.echo(f"Warning: skipped the {description}", err=True)

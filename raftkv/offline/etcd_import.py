@@ -1,0 +1,162 @@
+"""Turns the content of etcd's database into a state for a new cluster.
+
+Leases and accounts are created by ordinary commands. The records keep their revisions, which no command can do, and
+stay in etcd's file until the snapshot of the new cluster is written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from raftkv.config import Limits
+from raftkv.errors import BadRequest, ConfigurationError, TooLarge
+from raftkv.etcd.etcd_messages import PermissionType
+from raftkv.kvstore import Store, digest
+from raftkv.kvstore.account_commands import set_open, set_role, set_user
+from raftkv.kvstore.accounts import OPEN_ANONYMOUS
+from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.command_checks import CommandChecker
+from raftkv.kvstore.commands import OK, Command, grant, pack_batch, put, set_feature_level
+from raftkv.kvstore.digest import Record
+from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.leases import Leases
+from raftkv.kvstore.records import Records
+from raftkv.kvstore.rights import ADMIN_ROLE, READ, WRITE, Grant
+from raftkv.offline.archive_replay import RebuiltState
+from raftkv.offline.etcd_snapshot import EtcdSnapshot
+
+_ROOT_ROLE: Final = b"root"  # has all rights in etcd, whatever its permissions are
+_RIGHTS: Final[dict[int, tuple[str, ...]]] = {
+    PermissionType.READ: (READ,),
+    PermissionType.WRITE: (WRITE,),
+    PermissionType.READWRITE: (READ, WRITE),
+}
+_ENTRY_COMMANDS: Final = 1000
+
+Unsupported = Callable[
+    [str], None
+]  #: called for each key, role and user that is left out, with its name and the reason
+
+
+@dataclass(slots=True, kw_only=True)
+class _KeySums:
+    count: int = 0
+    weight: int = 0  # in the digest
+    feature_level: int = 0
+
+
+@dataclass(slots=True, kw_only=True)
+class ImportedState(RebuiltState):
+    """A state from etcd. Its records can only be captured, and only while the file is open.
+
+    :ivar without_login: the users that have neither a password nor a certificate.
+    """
+
+    without_login: list[str] = field(default_factory=list)
+
+
+def import_state(
+    source: EtcdSnapshot, *, limits: Limits, unsupported: Unsupported, initial_accounts: Sequence[Command] = ()
+) -> ImportedState:
+    """Return the state with everything that raftkv can store.
+
+    :param initial_accounts: the commands of ``auth.initial``, which change and add to etcd's accounts.
+    :raises raftkv.errors.ConfigurationError: the source is closed, but no administrator can be imported.
+    :raises raftkv.errors.CorruptData: the file is damaged.
+    """
+    sums = _KeySums()
+    for key, record in _storable(source, limits, "checking the keys", unsupported):
+        sums.count += 1
+        sums.weight += digest.token(key) * digest.weight(record)
+        sums.feature_level = max(sums.feature_level, level_of(put(key, record[0])))
+
+    class ImportedRecords(Records):
+        def __init__(self, leases: Leases) -> None:
+            super().__init__(leases)
+            self.begin_anew(source.revision)
+            self.weight = sums.weight
+
+        def __len__(self) -> int:
+            return sums.count
+
+        def capture(self) -> Iterator[tuple[bytes, Record]]:
+            return _storable(source, limits, "writing the keys", lambda _: None)
+
+    commands = [*_account_commands(source, unsupported), *initial_accounts]
+    commands += [set_open(False)] if source.is_closed else []
+    commands += [grant(ttl_seconds * 1000, lease) for lease, ttl_seconds in source.leases.items() if lease > 0]
+    commands.insert(0, set_feature_level(max([sums.feature_level, *map(level_of, commands)])))
+    store = Store(ImportedRecords)
+    for index, first in enumerate(range(0, len(commands), _ENTRY_COMMANDS), 1):
+        for result in store.apply(index, pack_batch(0, 0, commands[first : first + _ENTRY_COMMANDS])):
+            if result[0] != OK:
+                raise ConfigurationError(f"{source.path}: the accounts cannot be imported: {result[1]}")
+    users = [user for user in store.accounts.users() if user.name != OPEN_ANONYMOUS.name]
+    return ImportedState(
+        store=store,
+        cluster_id=source.checksum[:32],  # etcd has its id only in its log
+        term=1,
+        base=source.path,
+        without_login=[user.name for user in users if not user.password_hash and not user.certificates],
+    )
+
+
+def _storable(
+    source: EtcdSnapshot, limits: Limits, stage: str, unsupported: Unsupported
+) -> Iterator[tuple[bytes, Record]]:
+    """Yield the records that a node would accept from a client."""
+    checker = CommandChecker(limits)
+    for key, record in source.records(stage):
+        lease = record[4]
+        try:
+            checker.check(put(key, record[0]))
+            if lease < 0:
+                raise BadRequest(f"lease: expected a positive id, got {lease}")
+        except TooLarge as error:
+            setting = "limits.maxKeyBytes" if len(key) > limits.max_key_bytes else "limits.maxValueBytes"
+            unsupported(f"key {_quoted(key)}: {error} ({setting})")
+        except BadRequest as error:
+            unsupported(f"key {_quoted(key)}: {str(error).removeprefix('key: ')}")
+        else:
+            # A key whose lease is missing never expires in etcd either.
+            yield key, record if not lease or lease in source.leases else (*record[:4], 0)
+
+
+def _account_commands(source: EtcdSnapshot, unsupported: Unsupported) -> Iterator[Command]:
+    """Yield the roles and users. Passwords are left out: etcd's hashes are bcrypt, and raftkv's are Argon2."""
+    # By etcd's name. A role that is left out must not turn into a built-in one of the same name.
+    roles = {_ROOT_ROLE: ADMIN_ROLE.name}
+    for role in source.roles:
+        if role.name != _ROOT_ROLE:
+            name = role.name.decode(errors="replace")
+            try:
+                yield set_role(name, filter(None, map(_grant, role.permissions)))
+                roles[role.name] = name
+            except BadRequest as error:
+                unsupported(f"role {_quoted(role.name)}: {error}")
+    for user in source.users:
+        name = user.name.decode(errors="replace")
+        try:
+            if name == OPEN_ANONYMOUS.name:  # its roles would be given to all clients
+                raise BadRequest(f"name: the user {name} is built in")
+            yield set_user(name, roles=[roles[role] for role in user.roles if role in roles])
+        except BadRequest as error:
+            unsupported(f"user {_quoted(user.name)}: {error}")
+
+
+def _grant(permission: Any) -> Grant | None:
+    """Return the grant for a permission; ``None`` if that allows nothing."""
+    start, end, rights = permission.key, permission.range_end, _RIGHTS.get(permission.permType)
+    if end == b"\0":
+        start, end = b"" if start == b"\0" else start, b""
+    elif not end:
+        end = start + b"\0"
+    elif end <= start:
+        return None
+    return Grant(DEFAULT_NAMESPACE, start, end, rights) if rights else None
+
+
+def _quoted(name: bytes) -> str:
+    return repr(name[:200].decode(errors="backslashreplace")).replace("\\\\x", "\\x") + "..." * (len(name) > 200)

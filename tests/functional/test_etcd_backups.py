@@ -1,0 +1,35 @@
+"""``etcdctl snapshot save``, followed by ``raftkv snapshot restore``."""
+
+from __future__ import annotations
+
+import json
+
+from tests.functional.backup_test_case import BackupTestCase
+from tests.functional.etcdctl import EtcdctlTestCase
+
+
+class EtcdBackupTests(EtcdctlTestCase, BackupTestCase):
+    """All keys are compared through etcdctl, with their revisions, versions and leases."""
+
+    etcd_version = "3.5"
+
+    def records(self, node):
+        return json.loads(self.etcdctl([node], "get", "", "--prefix", "-w", "json"))["kvs"]
+
+    def assert_restored(self, source, **settings):
+        lease = self.etcdctl([source], "lease", "grant", "600").split()[1]
+        for command in ("put a 1", "put a 2", f"put leased 3 --lease {lease}", "put gone 4", "del gone"):
+            self.etcdctl([source], *command.split())
+        self.etcdctl([source], "put", "large", data="".join(f"{number**5:x}" for number in range(40_000)))
+        self.assertIn("Snapshot saved", self.etcdctl([source], "snapshot", "save", str(self.folder / "backup")))
+        self.assertEqual(self.facts(self.run_command("status", "backup", "--json"))["keys"], 3)
+        restored = self.make_node("restored", **settings)
+        self.facts(self.run_command("restore", "backup", "--config", restored.path.name, "--json"))
+        restored.start()
+        self.wait_ready(restored)
+        self.assertEqual(self.records(restored), self.records(source))
+        self.assertIn("TTL(600)", self.etcdctl([restored], "lease", "keep-alive", "--once", lease))
+
+    def test_from_etcd(self):
+        """A node starts with the state of a real etcd."""
+        self.assert_restored(self.start_etcd())
