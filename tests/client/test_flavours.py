@@ -12,7 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 import raftkv
 import raftkv.client.aio
 import raftkv.client.sync
-from raftkv.client.calls import Calls, KeyCalls
+from raftkv.client.calls import Calls
+from raftkv.client.key_calls import KeyCalls
 
 # The blocking client first: it must not need an event loop either.
 WITHOUT_TWISTED = """

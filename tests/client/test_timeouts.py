@@ -11,7 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import NativeClient, Put
-from raftkv.client.calls import Calls, KeyCalls
+from raftkv.client.calls import Calls
+from raftkv.client.key_calls import KeyCalls
 from raftkv.client.programs.lock_program import ElectionProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours

@@ -33,7 +33,7 @@ MUTANTS = (
         name="update-drops-lease",
         rule="An update keeps the lease of its key.",
         reference="our design",
-        edits=(Edit("raftkv/client/calls.py", "lease=old.lease or None", "lease=None"),),
+        edits=(Edit("raftkv/client/key_calls.py", "lease=old.lease or None", "lease=None"),),
         hints=("tests.client.test_update",),
     ),
 )

@@ -1,4 +1,4 @@
-"""``NativeClient``, which lists the calls of :class:`raftkv.client.calls.KeyCalls` as the flavours do."""
+"""``NativeClient``, which lists the calls of :class:`raftkv.client.key_calls.KeyCalls` as the flavours do."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 
 from raftkv.client.addresses import parse_rpc_addresses
-from raftkv.client.calls import KeyCalls, Request
 from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
+from raftkv.client.encoder import Request
 from raftkv.client.handles import documented, returns
+from raftkv.client.key_calls import KeyCalls
 from raftkv.client.model import (
     FenceLike,
     LeaseInfo,

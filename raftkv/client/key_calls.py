@@ -1,0 +1,602 @@
+"""The methods for keys, ranges, transactions and leases, which all clients have, written once: the signature, the
+documentation, and the checks of the arguments.
+
+A call passes the checked arguments to an :class:`~raftkv.client.encoder.Encoder`, and sends the request that it gets.
+To add a call, write it here and in the encoders, and list it in the ``client.py`` of ``aio``, ``deferred``, ``sync``
+and ``native``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Any, Final, TypeVar
+
+from raftkv.client.encoder import Encoder, Request
+from raftkv.client.model import (
+    Counter,
+    DeletedRange,
+    FenceLike,
+    GrantedLease,
+    LeaseInfo,
+    LeaseLike,
+    Page,
+    RevokedLease,
+    TransactionResult,
+)
+from raftkv.client.programs.bulk_program import (
+    BulkProgram,
+    OnProgress,
+    lines_of_pages,
+    parts_of_lines,
+)
+from raftkv.client.programs.iteration import ItemIteration, PageIteration
+from raftkv.client.requests import Compare, Transaction, TransactionOperation
+from raftkv.client.results import (
+    Consistency,
+    Deleted,
+    Record,
+    Written,
+    key_bytes,
+    text_bytes,
+    value_bytes,
+)
+from raftkv.client.retry import RetryPolicy
+from raftkv.client.runtime import Flag, Runtime
+from raftkv.client.validation import (
+    KeysAndValues,
+    Pair,
+    Reading,
+    checked_addend,
+    checked_condition,
+    checked_fence,
+    checked_keys,
+    checked_pairs,
+    checked_reading,
+    checked_ttl,
+    deleted_edges,
+    lease_number,
+    positive,
+    range_edges,
+    seconds_number,
+)
+from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, RequestTimeout
+
+T = TypeVar("T")
+
+# A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
+_UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
+
+
+class KeyCalls:
+    """The methods that the HTTP clients and the native client share.
+
+    They raise at once if an argument is invalid. The flavours turn that into the failure of the call.
+    """
+
+    _encoder: Encoder
+    _sender: Any
+
+    def _runtime(self) -> Runtime:
+        raise NotImplementedError
+
+    def _retrying(self) -> tuple[RetryPolicy, Random]:
+        raise NotImplementedError
+
+    def _send_until(self, request: Request[T], timeout: float | None, stop: Flag) -> Awaitable[T]:
+        """Send a request, and cancel it when a flag is set."""
+        raise NotImplementedError
+
+    def _get_many(
+        self, keys: Iterator[bytes], reading: Reading, progress: OnProgress | None, timeout: float | None
+    ) -> Awaitable[list[Record | None]]:
+        """Split a bulk call into requests, whose size depends on the port. Likewise :meth:`_put_many`."""
+        raise NotImplementedError
+
+    def _put_many(
+        self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
+    ) -> Awaitable[list[Written]]:
+        raise NotImplementedError
+
+    # -- one key -------------------------------------------------------------------------------------------------------
+
+    def get(
+        self,
+        key: str | bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[str | None]:
+        """Read a value as text; ``None`` if the key does not exist.
+
+        A value that is not UTF-8 raises :exc:`~raftkv.client.ValueNotText`; :meth:`get_bytes` reads any value.
+
+        :param consistency: ``"linearizable"``, ``"lease"``, or ``"stale"`` to read the node's local state.
+        :param max_stale: for ``"stale"``: the maximum age of the state that is read, in seconds.
+        :param revision: read the key as of this revision.
+        :param timeout: seconds for this call, including retries, at most 600; ``None``: the client's. Every call has
+            this parameter.
+        """
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.get_text(key_bytes(key), reading).send(self._sender, timeout)
+
+    def get_bytes(
+        self,
+        key: str | bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[bytes | None]:
+        """Read a value as bytes; ``None`` if the key does not exist. The parameters are those of :meth:`get`."""
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.get_bytes(key_bytes(key), reading).send(self._sender, timeout)
+
+    def get_record(
+        self,
+        key: str | bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Record | None]:
+        """Read a value and its revisions; ``None`` if the key does not exist. Parameters as for :meth:`get`."""
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.get_record(key_bytes(key), reading).send(self._sender, timeout)
+
+    def set(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        if_mod_revision: int | None = None,
+        if_exists: bool = False,
+        if_absent: bool = False,
+        lease: LeaseLike | None = None,
+        ttl: float | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Written]:
+        """Set a key. Completes once a majority has the write on disk; retries apply it only once.
+
+        Without ``lease`` or ``ttl``, a key that had an expiry loses it.
+
+        :param if_mod_revision: compare-and-set: only if this is the key's ``mod_revision``; 0: only if the key does not
+            exist.
+        :param if_exists: only if the key exists.
+        :param if_absent: only if the key does not exist.
+        :param lease: a lease, or its ID. The key is deleted when the lease ends.
+        :param ttl: delete the key after so many seconds, with a new lease for this key only.
+        :param lock: a lock (or a leadership) that must still be held.
+        :raises raftkv.errors.PreconditionFailed: the condition does not hold.
+        :raises raftkv.errors.LeaseNotFound: the lease does not exist, or has ended.
+        :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
+        """
+        if lease is not None and ttl is not None:
+            raise BadRequest("ttl: give either lease or ttl, not both")
+        return self._encoder.put(
+            key_bytes(key),
+            value_bytes(value),
+            checked_condition(if_mod_revision, if_exists, if_absent),
+            None if lease is None else lease_number(lease),
+            checked_ttl(ttl),
+            checked_fence(lock),
+        ).send(self._sender, timeout)
+
+    def delete(
+        self,
+        key: str | bytes,
+        *,
+        if_mod_revision: int | None = None,
+        if_exists: bool = False,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Deleted]:
+        """Delete a key. Completes once a majority has the delete on disk. A missing key is not an error.
+
+        :param if_mod_revision: compare-and-delete: only if this is the key's ``mod_revision``.
+        :param if_exists: raise an error if the key does not exist.
+        :param lock: a lock that must still be held.
+        :raises raftkv.errors.PreconditionFailed: the condition does not hold.
+        :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
+        """
+        if if_mod_revision == 0:
+            raise BadRequest("if_mod_revision: found 0, which means a missing key; there would be nothing to delete")
+        condition = checked_condition(if_mod_revision, if_exists)
+        return self._encoder.delete(key_bytes(key), condition, checked_fence(lock)).send(self._sender, timeout)
+
+    def increment(
+        self,
+        key: str | bytes,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Counter]:
+        """Add to the decimal number that is the key's value. A missing key counts as 0.
+
+        :param by: the increment, which may be negative.
+        :param ttl: if this call creates the key, delete it after so many seconds.
+        :param lock: a lock that must still be held.
+        :raises raftkv.errors.Conflict: the value is not a number, or the sum exceeds 64 bits.
+        """
+        request = self._encoder.increment(key_bytes(key), checked_addend(by), checked_ttl(ttl), checked_fence(lock))
+        return request.send(self._sender, timeout)
+
+    async def update(
+        self,
+        key: str | bytes,
+        function: Callable[[str | None], str | bytes | Awaitable[str | bytes]],
+        *,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Record:
+        """Replace a text value by a function of it, atomically; return the new record. The key keeps its lease.
+
+        If another client writes the key meanwhile, the function is called again after a short random pause.
+
+        :param function: gets the value, or ``None`` if the key does not exist. If it raises, nothing is written.
+        :param lock: a lock that must still be held.
+        :param timeout: seconds for each request, and after which no further attempt starts; ``None``: the client's.
+        :raises raftkv.errors.RequestTimeout: with the outcome ``not_applied`` if other clients were always faster.
+        """
+        runtime, (policy, random) = self._runtime(), self._retrying()
+        started, conflicts = runtime.now(), 0
+        while True:
+            old = await self.get_record(key, timeout=timeout)
+            old = old or Record(key=key_bytes(key).decode(), value=b"", create_revision=0, mod_revision=0, version=0)
+            text = old.text if old.version else None
+            value = value_bytes(await runtime.interruptible(partial(function, text), Flag()))
+            try:
+                written = await self.set(
+                    key, value, if_mod_revision=old.mod_revision, lease=old.lease or None, lock=lock, timeout=timeout
+                )
+            except (PreconditionFailed, LeaseNotFound) as error:  # the key ends with its lease
+                conflicts += 1
+                pause = _UPDATE_POLICY.backoff_seconds(conflicts, random)
+                if runtime.now() + pause >= started + (timeout or policy.timeout_seconds):
+                    message = f"update of {old.key!r}: another client wrote the key during all {conflicts} attempts"
+                    raise RequestTimeout(message, "not_applied") from error
+                await runtime.wait(Flag(), pause)
+            else:
+                created = old.create_revision or written.revision
+                return replace(
+                    old, value=value, create_revision=created, mod_revision=written.revision, version=old.version + 1
+                )
+
+    # -- many keys -----------------------------------------------------------------------------------------------------
+
+    def get_many(
+        self,
+        keys: Iterable[str | bytes],
+        *,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[list[Record | None]]:
+        """Read many keys. The result has a record for each, in order; ``None`` for keys that do not exist.
+
+        Each read has the given consistency, but they are not read at the same revision.
+
+        :param progress: as for :meth:`put_many`; likewise ``timeout``.
+        """
+        return self._get_many(checked_keys(keys), checked_reading(consistency, max_stale), progress, timeout)
+
+    def put_many(
+        self,
+        items: KeysAndValues,
+        *,
+        lease: LeaseLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[list[Written]]:
+        """Set many keys, given as a mapping or as pairs. The result has an element for each, in order.
+
+        It is not atomic, unlike :meth:`transaction`: it fails with the first error, and other keys may have been set.
+
+        :param lease: attach all keys to this lease.
+        :param progress: called after each request, with the number of finished keys and the number of all keys.
+        :param timeout: seconds for each request; ``None``: the client's.
+        """
+        return self._put_many(checked_pairs(items), None if lease is None else lease_number(lease), progress, timeout)
+
+    def export_lines(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        revision: int | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> ItemIteration[str]:
+        """Iterate over the records of a range at one revision, each as a line of JSON with its line end.
+
+        :param progress: as for :meth:`put_many`; the other parameters are those of :meth:`range`.
+        """
+        read_page = partial(self.page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
+        return lines_of_pages(read_page, self._runtime, progress)
+
+    def import_lines(
+        self,
+        lines: Iterable[str | bytes],
+        *,
+        lock: FenceLike | None = None,
+        progress: OnProgress | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
+        """Set the keys in lines of :meth:`export_lines`, without their revisions and leases; return their number.
+
+        :param lines: such as an open file, which is read as needed.
+        :param lock: a lock that must still be held, for each request.
+        :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
+        :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
+        """
+        fence = checked_fence(lock)
+
+        def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
+            return self._send_until(self._encoder.put_together(pairs, fence), timeout, stop)
+
+        return BulkProgram(self._runtime(), send, progress).stream(parts_of_lines(lines))
+
+    # -- transactions and history --------------------------------------------------------------------------------------
+
+    def transaction(
+        self,
+        *,
+        compare: Sequence[Compare] = (),
+        success: Sequence[TransactionOperation] = (),
+        failure: Sequence[TransactionOperation] = (),
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[TransactionResult]:
+        """Run one of two lists of operations atomically.
+
+        :param compare: the conditions.
+        :param success: the operations to run if all conditions hold.
+        :param failure: the operations to run otherwise.
+        :param lock: a lock that must still be held.
+        :raises raftkv.errors.BadRequest: it has more operations than the servers allow, or writes a key twice.
+        :raises raftkv.errors.TooLarge: it writes or reads more bytes than the servers allow.
+        :raises raftkv.errors.AnswerNotKept: it was applied, but its result was lost.
+        """
+        whole = Transaction(compare=compare, success=success, failure=failure)
+        return self._encoder.transaction(whole, checked_fence(lock)).send(self._sender, timeout)
+
+    def compact(self, revision: int, *, timeout: float | None = None) -> Awaitable[int]:
+        """Discard the history before a revision; return the oldest revision that can still be read.
+
+        :raises raftkv.errors.Compacted: this revision was compacted before.
+        """
+        return self._encoder.compact(positive("revision", revision)).send(self._sender, timeout)
+
+    # -- ranges --------------------------------------------------------------------------------------------------------
+
+    def range(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        reverse: bool = False,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        page_size: int = 500,
+        timeout: float | None = None,
+    ) -> ItemIteration[Record]:
+        """Iterate over the records of a range in key order, all at the same revision.
+
+        :param prefix: the common prefix of the keys; or ``start`` and ``end`` (``start <= key < end``, either may be
+            omitted). Without any of the three: all keys.
+        :param reverse: from the last key to the first.
+        :param revision: read the range as of this revision.
+        :param page_size: records per request.
+        :param timeout: seconds for each request; ``None``: the client's.
+        :raises raftkv.errors.Compacted: (while iterating) the revision of the first page was compacted.
+        """
+        return ItemIteration(
+            lambda token: self.page(
+                prefix=prefix,
+                start=start,
+                end=end,
+                limit=page_size,
+                continue_from=token,
+                reverse=reverse,
+                revision=revision,
+                consistency=consistency,
+                timeout=timeout,
+            ),
+            lambda page: page.records,
+        )
+
+    def keys(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        reverse: bool = False,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        page_size: int = 1000,
+        timeout: float | None = None,
+    ) -> ItemIteration[str]:
+        """Iterate over the keys of a range, without their values. The parameters are those of :meth:`range`."""
+        return ItemIteration(
+            lambda token: self.page(
+                prefix=prefix,
+                start=start,
+                end=end,
+                limit=page_size,
+                continue_from=token,
+                reverse=reverse,
+                keys_only=True,
+                revision=revision,
+                consistency=consistency,
+                timeout=timeout,
+            ),
+            lambda page: page.keys,
+        )
+
+    def pages(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        delimiter: str | None = None,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        page_size: int = 500,
+        timeout: float | None = None,
+    ) -> PageIteration[Page]:
+        """Iterate over a range page by page, each with its folders and the number of keys in the range.
+
+        :param keys_only: omit the values.
+        :param delimiter: such as ``"/"``: group the keys that contain it after the prefix into folders, one level deep.
+        """
+        return PageIteration(
+            lambda token: self.page(
+                prefix=prefix,
+                start=start,
+                end=end,
+                limit=page_size,
+                continue_from=token,
+                reverse=reverse,
+                keys_only=keys_only,
+                delimiter=delimiter,
+                revision=revision,
+                consistency=consistency,
+                timeout=timeout,
+            )
+        )
+
+    def page(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        limit: int | None = None,
+        continue_from: str | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        delimiter: str | None = None,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Page]:
+        """Read one page of a range, for programs that keep the position themselves, such as a web page with "next".
+
+        :param limit: the maximum number of keys and folders; ``None``: no limit.
+        :param continue_from: ``next`` of the previous page. Only ``limit`` may differ from the previous call.
+        """
+        return self._encoder.page(
+            range_edges(prefix, start, end),
+            checked_reading(consistency, max_stale, revision),
+            limit=None if limit is None else positive("limit", limit),
+            continue_from=None if continue_from is None else text_bytes(continue_from, "continue_from").decode("utf-8"),
+            reverse=reverse,
+            keys_only=keys_only,
+            delimiter=None if delimiter is None else key_bytes(delimiter, "delimiter"),
+        ).send(self._sender, timeout)
+
+    def count(
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
+        """Count the keys of a range. The parameters are those of :meth:`range` and :meth:`get`."""
+        reading = checked_reading(consistency, max_stale, revision)
+        return self._encoder.count(range_edges(prefix, start, end), reading).send(self._sender, timeout)
+
+    def delete_prefix(
+        self, prefix: str | bytes, *, lock: FenceLike | None = None, timeout: float | None = None
+    ) -> Awaitable[DeletedRange]:
+        """Delete all keys with a prefix, in one revision; an empty prefix deletes all keys.
+
+        :param lock: a lock that must still be held.
+        """
+        edges = deleted_edges("prefix", prefix, None, None)
+        return self._encoder.delete_range(edges, checked_fence(lock)).send(self._sender, timeout)
+
+    def delete_range(
+        self,
+        *,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[DeletedRange]:
+        """Delete the keys from ``start`` up to, but not including, ``end``, in one revision; either may be omitted.
+
+        :param lock: a lock that must still be held.
+        """
+        edges = deleted_edges("prefix", None, start, end)
+        return self._encoder.delete_range(edges, checked_fence(lock)).send(self._sender, timeout)
+
+    # -- leases --------------------------------------------------------------------------------------------------------
+
+    def grant_lease(self, ttl: float, *, timeout: float | None = None) -> Awaitable[GrantedLease]:
+        """Grant a lease that the client does not keep alive.
+
+        :param ttl: seconds after which it ends.
+        """
+        return self._encoder.grant_lease(seconds_number("ttl", ttl)).send(self._sender, timeout)
+
+    def keep_alive(self, lease: LeaseLike, *, timeout: float | None = None) -> Awaitable[GrantedLease]:
+        """Reset the remaining time of a lease to its time to live.
+
+        :raises raftkv.errors.LeaseNotFound: the lease has ended.
+        """
+        return self._encoder.keep_alive(lease_number(lease)).send(self._sender, timeout)
+
+    def revoke_lease(self, lease: LeaseLike, *, timeout: float | None = None) -> Awaitable[RevokedLease]:
+        """End a lease, and with it all its keys and locks.
+
+        :raises raftkv.errors.LeaseNotFound: the lease has ended already.
+        """
+        return self._encoder.revoke_lease(lease_number(lease)).send(self._sender, timeout)
+
+    def lease_info(
+        self, lease: LeaseLike, *, limit: int | None = None, timeout: float | None = None
+    ) -> Awaitable[LeaseInfo]:
+        """Read the remaining time and the keys of a lease.
+
+        :param limit: the maximum number of keys to return; ``None`` is 1,000.
+        :raises raftkv.errors.LeaseNotFound: the lease has ended.
+        """
+        request = self._encoder.lease_info(lease_number(lease), None if limit is None else positive("limit", limit))
+        return request.send(self._sender, timeout)
+
+    def leases(self, *, page_size: int = 500, timeout: float | None = None) -> ItemIteration[LeaseInfo]:
+        """Iterate over all leases.
+
+        :param timeout: seconds for each request; ``None``: the client's.
+        """
+        return ItemIteration(
+            lambda token: self._encoder.leases(page_limit(page_size), token).send(self._sender, timeout),
+            lambda page: page.leases,
+        )
+
+
+def page_limit(page_size: int | None) -> int:
+    """Check the size of a page of leases or locks."""
+    return 500 if page_size is None else positive("limit", page_size)
