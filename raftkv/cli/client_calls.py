@@ -325,12 +325,12 @@ def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> C
 def _parse_lock(context: click.Context, parameter: click.Parameter, given: str | None) -> Fence | None:
     if not given:
         return None
-    name, _, token = given.rpartition("=")
-    if not name or not token.isdecimal():
-        raise click.BadParameter(f"expected NAME=TOKEN, such as nightly=42, found {given!r}", context, parameter)
-    from raftkv.client import Fence
+    from raftkv.client.environment import parse_fence
 
-    return Fence(name=name, token=int(token))
+    try:
+        return parse_fence(given)
+    except ValueError as error:
+        raise click.BadParameter(str(error), context, parameter) from None
 
 
 lock_option = click.option(

@@ -14,6 +14,7 @@ from raftkv.client import operations
 from raftkv.client.key_calls import KeyCalls, page_limit
 from raftkv.client.model import (
     EventType,
+    FenceLike,
     LeaseLike,
     LockInfo,
     Unlocked,
@@ -42,17 +43,19 @@ from raftkv.client.runtime import Flag, Runtime, seconds_or_forever
 from raftkv.client.validation import (
     Pair,
     Reading,
+    checked_fence,
     service_instance,
 )
 
 
 class Calls(KeyCalls):
-    """The methods of the HTTP clients."""
+    """The methods of the HTTP clients; the keywords are those of :class:`raftkv.client.KVClient`."""
 
     _encoder = operations
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, *, lock: FenceLike | None = None) -> None:
         self._engine = self._sender = engine
+        self._fence = checked_fence(lock)
 
     def _runtime(self) -> Runtime:
         return self._engine.runtime
@@ -75,7 +78,7 @@ class Calls(KeyCalls):
         self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
     ) -> Awaitable[list[Written]]:
         def send(part: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
-            return self._send_until(operations.put_together(part, None, lease), timeout, stop)
+            return self._send_until(operations.put_together(part, self._fence, lease), timeout, stop)
 
         return BulkProgram(self._runtime(), send, progress).collect(parts_of_pairs(pairs))
 

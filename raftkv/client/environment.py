@@ -9,10 +9,12 @@ from typing import Any
 
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
+from raftkv.client.model import Fence
 from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
 
 # A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
 _GROUPS = (("addresses", "discover"), ("token", "user", "password"))
+_PLACE = ("addresses", "discover", "namespace")  # with another one, the name of the lock means something else
 _FILES = ("ca", "cert", "key")
 
 
@@ -37,5 +39,21 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
     else:
         addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
         found["addresses"] = [node_url(address, scheme) for address in addresses]
+    if (lock := variables.get("RAFTKV_LOCK")) and given.keys().isdisjoint((*_PLACE, "lock")):
+        try:
+            found["lock"] = parse_fence(lock)
+        except ValueError as error:
+            raise ValueError(f"RAFTKV_LOCK: {error}") from None
     replaced = {name for group in _GROUPS if not given.keys().isdisjoint(group) for name in group}
     return {name: value for name, value in found.items() if value is not None and name not in replaced} | dict(given)
+
+
+def parse_fence(text: str) -> Fence:
+    """Return the lock in the form of ``RAFTKV_LOCK``.
+
+    :raises ValueError: it is malformed.
+    """
+    name, _, token = text.rpartition("=")
+    if not name or not token.isdecimal():
+        raise ValueError(f"expected NAME=TOKEN, such as nightly=42, found {text!r}")
+    return Fence(name=name, token=int(token))

@@ -21,7 +21,7 @@ from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.discovered_route import ClientSource, Discovery, client_source
 from raftkv.client.environment import client_keywords
 from raftkv.client.http_call import Core
-from raftkv.client.model import Fence
+from raftkv.client.model import Fence, FenceLike
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.lease_program import LeaseKeeper, LeaseProgram
@@ -303,6 +303,7 @@ class ClientHandle(CallsHandle):
         password: SecretSource | None = None,
         token: SecretSource | None = None,
         namespace: str | None = None,
+        lock: FenceLike | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -320,7 +321,7 @@ class ClientHandle(CallsHandle):
             random=random,
             entropy=entropy,
         )
-        super().__init__(engine, Calls(engine))
+        super().__init__(engine, Calls(engine, lock=lock))
 
 
 def make_engine(

@@ -46,6 +46,7 @@ from raftkv.client.results import (
 from raftkv.client.retry import RetryPolicy
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import (
+    CheckedFence,
     KeysAndValues,
     Pair,
     Reading,
@@ -78,6 +79,7 @@ class KeyCalls:
 
     _encoder: Encoder
     _sender: Any
+    _fence: CheckedFence = None  # of writes that name no lock
 
     def _runtime(self) -> Runtime:
         raise NotImplementedError
@@ -186,7 +188,7 @@ class KeyCalls:
             checked_condition(if_mod_revision, if_exists, if_absent),
             None if lease is None else lease_number(lease),
             checked_ttl(ttl),
-            checked_fence(lock),
+            checked_fence(lock) or self._fence,
         ).send(self._sender, timeout)
 
     def delete(
@@ -209,7 +211,9 @@ class KeyCalls:
         if if_mod_revision == 0:
             raise BadRequest("if_mod_revision: found 0, which means a missing key; there would be nothing to delete")
         condition = checked_condition(if_mod_revision, if_exists)
-        return self._encoder.delete(key_bytes(key), condition, checked_fence(lock)).send(self._sender, timeout)
+        return self._encoder.delete(key_bytes(key), condition, checked_fence(lock) or self._fence).send(
+            self._sender, timeout
+        )
 
     def increment(
         self,
@@ -227,7 +231,9 @@ class KeyCalls:
         :param lock: a lock that must still be held.
         :raises raftkv.errors.Conflict: the value is not a number, or the sum exceeds 64 bits.
         """
-        request = self._encoder.increment(key_bytes(key), checked_addend(by), checked_ttl(ttl), checked_fence(lock))
+        request = self._encoder.increment(
+            key_bytes(key), checked_addend(by), checked_ttl(ttl), checked_fence(lock) or self._fence
+        )
         return request.send(self._sender, timeout)
 
     async def update(
@@ -340,7 +346,7 @@ class KeyCalls:
         :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
         :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
         """
-        fence = checked_fence(lock)
+        fence = checked_fence(lock) or self._fence
 
         def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
             return self._send_until(self._encoder.put_together(pairs, fence), timeout, stop)
@@ -369,7 +375,7 @@ class KeyCalls:
         :raises raftkv.errors.AnswerNotKept: it was applied, but its result was lost.
         """
         whole = Transaction(compare=compare, success=success, failure=failure)
-        return self._encoder.transaction(whole, checked_fence(lock)).send(self._sender, timeout)
+        return self._encoder.transaction(whole, checked_fence(lock) or self._fence).send(self._sender, timeout)
 
     def compact(self, revision: int, *, timeout: float | None = None) -> Awaitable[int]:
         """Discard the history before a revision; return the oldest revision that can still be read.
@@ -535,7 +541,7 @@ class KeyCalls:
         :param lock: a lock that must still be held.
         """
         edges = deleted_edges("prefix", prefix, None, None)
-        return self._encoder.delete_range(edges, checked_fence(lock)).send(self._sender, timeout)
+        return self._encoder.delete_range(edges, checked_fence(lock) or self._fence).send(self._sender, timeout)
 
     def delete_range(
         self,
@@ -550,7 +556,7 @@ class KeyCalls:
         :param lock: a lock that must still be held.
         """
         edges = deleted_edges("prefix", None, start, end)
-        return self._encoder.delete_range(edges, checked_fence(lock)).send(self._sender, timeout)
+        return self._encoder.delete_range(edges, checked_fence(lock) or self._fence).send(self._sender, timeout)
 
     # -- leases --------------------------------------------------------------------------------------------------------
 

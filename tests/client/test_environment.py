@@ -10,7 +10,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.connection_settings import ConnectionSettings
-from raftkv.client import Discovery, Unauthenticated, sync
+from raftkv.client import Discovery, Fence, LockNotHeld, Put, Unauthenticated, sync
 from raftkv.client.environment import client_keywords
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
@@ -43,6 +43,13 @@ class KeywordTests(SynchronousTestCase):
         self.assertEqual(keywords(discover="dns:a.test", addresses="b"), {"addresses": ["http://b:8080"]})
         given = {"discover": "dns:a.test", "user": "ann", "password": "secret", "tls": object()}
         self.assertEqual(keywords(given, addresses="b", token="rkv_a", ca="f"), given)
+
+    def test_lock(self) -> None:
+        """The lock of the command counts only for its cluster and namespace, and can be turned off."""
+        self.assertEqual(keywords(lock="a=b=7")["lock"], Fence(name="a=b", token=7))
+        for given in ({"lock": None}, {"addresses": "b"}, {"discover": "dns:a.test"}, {"namespace": "other"}):
+            self.assertIsNone(keywords(given, lock="a=7").get("lock"))
+        self.assertIn("RAFTKV_LOCK", str(self.assertRaises(ValueError, keywords, lock="a")))
 
     def test_invalid(self) -> None:
         """An invalid address is refused, without its password."""
@@ -82,6 +89,28 @@ class ClientTests(FlavouredTestCase):
         self.fails(Unauthenticated, lambda: client.get("k"))
         tokens = [seen.request.headers["authorization"] for seen in self.cluster.seen]
         self.assertEqual(tokens, ["Bearer rkv_old", "Bearer rkv_new"])
+
+    def test_under_a_lock(self) -> None:
+        """Like those of the command, all writes fail once the lock of ``raftkv lock`` is lost, unless they name one."""
+        lock = self.run_call(self.client.lock("job").acquire)
+        variables = {"RAFTKV_ADDRESSES": self.cluster.addresses[0], "RAFTKV_LOCK": f"job={lock.token}"}
+        options = {"reactor": self.driver.reactor} if hasattr(self.driver, "reactor") else {}
+        with mock.patch.dict(os.environ, variables, clear=True):
+            client = type(self.client).from_env(**options)
+        self.addCleanup(self.run_call, client.close)
+        writes = (
+            *(lambda: client.set("k", "1"), lambda: client.increment("k"), lambda: client.update("k", lambda _: "3")),
+            *(lambda: client.put_many({"k": "4"}), lambda: client.import_lines(['{"key": "k", "value": "5"}'])),
+            *(lambda: client.transaction(success=[Put("k", "6")]), lambda: client.delete("k")),
+            *(lambda: client.delete_prefix("k"), lambda: client.delete_range(start="k", end="l")),
+        )
+        for write in writes:
+            self.run_call(write)
+        self.run_call(lock.release)
+        for write in writes:
+            self.fails(LockNotHeld, write)
+        self.run_call(lock.acquire)
+        self.run_call(lambda: client.set("k", "v", lock=lock))
 
 
 in_all_flavours(globals(), ClientTests)

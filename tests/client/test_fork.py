@@ -8,11 +8,15 @@ import copy
 import os
 import pickle
 import ssl
+import subprocess
+import sys
 import threading
+from pathlib import Path
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+import raftkv
 from raftkv.client import KVClient, NativeClient, aio, sync
 from raftkv.client.programs import cache_program
 from raftkv.client.runtime import Flag
@@ -143,6 +147,22 @@ class AsyncioForkTests(ForkTests):
 
     driver_class = AsyncioDriver
 
+    def test_cache(self) -> None:
+        """A read in a child never returns the parent's copy. After ``start`` the cache is current there."""
+        flags = self.enter(self.client.cache("flags/"))
+
+        def read() -> Any:
+            refusal = str(self.assertRaises(Conflict, len, flags))
+            self.run_call(flags.start)
+            written = self.run_call(lambda: self.client.set("flags/a", "child"))
+            self.run_call(lambda: flags.wait_for(written.revision))
+            return "await its start()" in refusal, flags["a"]
+
+        self.assertEqual(self.in_child(read).result(), (True, "child"))
+        self.run_call(lambda: flags.wait_for(1))
+        self.assertEqual(flags["a"], "child")
+        self.leave(flags)
+
 
 class BlockingForkTests(ForkTests):
     """Blocking."""
@@ -232,6 +252,39 @@ class BlockingForkTests(ForkTests):
 
 
 del ForkTests, ForkTestCase
+
+
+TWISTED_WORKER = """
+import os, sys
+from twisted.internet import defer, task
+from raftkv.client import KVClient
+
+client = KVClient(sys.argv[1])
+flags = client.cache("flags/")
+
+async def work():
+    await flags.start()
+    await flags.wait_for((await client.set("flags/a", "child")).revision)
+    print(flags["a"])
+
+if os.fork():
+    os.wait()
+else:
+    task.react(lambda _: defer.ensureDeferred(work()))
+"""
+
+
+class TwistedForkTests(SynchronousTestCase):
+    """A fork before the reactor runs."""
+
+    def test_cache(self) -> None:
+        """A cache that the parent has made is started in the worker, and is current there."""
+        cluster = FakeCluster(1)
+        self.addCleanup(cluster.close)
+        command = [sys.executable, "-c", TWISTED_WORKER, cluster.addresses[0]]
+        root = Path(raftkv.__file__).parents[1]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, cwd=root)
+        self.assertEqual(done.stdout, "child\n", done.stderr)
 
 
 class PickleTests(SynchronousTestCase):

@@ -131,6 +131,21 @@ class CancelledTests(ClientTestCase):
         taking = lock.acquire()
         self.check_asks_again(taking, self.treq.last)
 
+    def test_never_confirmed(self) -> None:
+        """If each grant comes too late to be used, the attempts end after ``wait`` and ``timeout``."""
+        refusals = {404: "lease_not_found", 403: "forbidden"}
+        for status, code in refusals.items():
+            began, taking = self.clock.seconds(), self.client.lock("l", ttl=1, wait=2, timeout=5).acquire()
+            while not taking.called and self.clock.seconds() < began + 60:
+                self.clock.advance(0.7)
+                self.grant(self.treq.last, 7)
+                self.treq.last.answer(status, {"error": {"code": code, "message": "", "outcome": "not_applied"}})
+                if self.treq.last.method == "DELETE":
+                    self.answer_release()
+                self.clock.advance(0.1)
+            self.error_of(taking, errors.RequestTimeout)
+            self.assertTrue(7 <= self.clock.seconds() - began < 8)
+
     def test_not_given_back_while_held(self) -> None:
         """A cancelled request does not release the lock that the program holds with the same lease."""
         holding = self.client.lock("l", lease=5).acquire()

@@ -31,7 +31,7 @@ from raftkv.client.handles import (
     make_engine,
     returns,
 )
-from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
+from raftkv.client.model import Event, FenceLike, Leader, LeaseInfo, LockInfo, Page
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
@@ -215,6 +215,7 @@ class KVClient(CallsHandle):
     :param user: log in with ``password``, which can be a function, at the first call and whenever the login has ended.
     :param token: a token, or a function that returns one and is called again after it was refused.
     :param namespace: of all keys, leases and locks.
+    :param lock: a lock that must still be held for each write of keys that names no other one.
     :param treq_client: a treq client to send requests with, such as :class:`treq.testing.StubTreq` in tests.
     :param random: for the back-off.
     :param entropy: returns random bytes for the client ID, by which the servers recognise repeated writes.
@@ -243,6 +244,7 @@ class KVClient(CallsHandle):
         password: SecretSource | None = None,
         token: SecretSource | None = None,
         namespace: str | None = None,
+        lock: FenceLike | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -266,7 +268,7 @@ class KVClient(CallsHandle):
             entropy=entropy,
             write=write_to_twisted,
         )
-        super().__init__(engine, Calls(engine))
+        super().__init__(engine, Calls(engine, lock=lock))
 
     get = deferred(Calls.get)
     get_bytes = deferred(Calls.get_bytes)

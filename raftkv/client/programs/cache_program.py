@@ -166,8 +166,10 @@ class CacheProgram:
     def _current(self) -> _Copy:
         if self._process is this_process() and (copy := self._copy) is not None:  # in this order, see start()
             return copy
-        if self.run_blocking is None or not self._is_inherited:
+        if not self._is_inherited:
             raise Conflict("the cache is not filled in this process; use 'with', or start() first")
+        if self.run_blocking is None:
+            raise Conflict("the cache was filled before a fork; await its start() once in this process")
         self.run_blocking(self._start_if_inherited)
         return self._current()
 

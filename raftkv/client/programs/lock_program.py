@@ -45,6 +45,7 @@ from raftkv.errors import (
     LockHeld,
     LockNotHeld,
     RaftKVError,
+    RequestTimeout,
 )
 
 L = TypeVar("L")
@@ -234,6 +235,7 @@ class LockProgram:
     async def _acquire(self, persists: bool) -> None:
         now = self._engine.runtime.now
         deadline = now() + self._wait_seconds
+        timeout = self._timeout or self._engine.core.policy.timeout_seconds
         while True:
             wait = max(0.0, min(deadline - now(), MAX_WAIT_SECONDS))
             try:
@@ -250,6 +252,9 @@ class LockProgram:
                     raise
             except _NotConfirmed:
                 pass
+            if now() >= deadline + timeout:
+                message = f"the lock {self._lock_name!r} was granted, but its lease could not be confirmed in time"
+                raise RequestTimeout(message, "unknown")  # it was given back, or ends with its lease
             # The place in the queue, or the lock, was lost. Pause, to avoid a busy loop if the node responds at once.
             await self._engine.runtime.wait(self._engine.closing, _PAUSE_SECONDS)
 
