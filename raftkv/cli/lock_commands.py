@@ -104,6 +104,9 @@ _ttl = click.option(
     metavar="TIME",
     help="Others can take over after this time if this process dies.  [default: 10 seconds]",
 )
+_label = click.option(
+    "--label", callback=check_text, help="Names the holder; empty for none.  [default: host name and process id]"
+)
 _wait = click.option(
     "--wait", type=Duration(), metavar="TIME", help="Give up after this time; 0: at once.  [default: never]"
 )
@@ -114,6 +117,7 @@ _wait = click.option(
 @_program
 @_ttl
 @_wait
+@_label
 @click.option("--list", "lists", is_flag=True, help="Only list the locks that are held.")
 @click.option("--release", is_flag=True, help="Only take the lock from its holder.")
 @cluster_command
@@ -123,6 +127,7 @@ def lock(
     program: tuple[str, ...],
     ttl: float,
     wait: float | None,
+    label: str | None,
     lists: bool,
     release: bool,
 ) -> None:
@@ -136,14 +141,14 @@ def lock(
     check_program(program)
     with calls.client(all_members=not lists and not release) as client:
         if name is None:
-            calls.show_rows(map(asdict, client.locks()), ("name", "token", "lease", "remaining", "waiting"))
+            calls.show_rows(map(asdict, client.locks()), ("name", "token", "lease", "remaining", "waiting", "label"))
         elif release:
             result = client.unlock(name)
             calls.show({"name": name, **asdict(result)}, "released" if result.released else "not held")
         else:
-            if wait != 0 and sys.stderr.isatty() and client.lock_info(name).is_held:
-                calls.note(f"Waiting for the lock {name!r} …")
-            held = client.lock(name, ttl=ttl, wait=wait).acquire()
+            if wait != 0 and sys.stderr.isatty() and (info := client.lock_info(name)).is_held:
+                calls.note(f"Waiting for the lock {name!r}{f', which {info.label!r} holds' if info.label else ''} …")
+            held = client.lock(name, ttl=ttl, wait=wait, label=label).acquire()
             _hold(calls, held, held.release, program, ttl)
 
 
@@ -153,6 +158,7 @@ def lock(
 @click.option("--value", help="What to publish as the leader, such as an address.  [default: the host name]")
 @_ttl
 @_wait
+@_label
 @click.option("--leader", is_flag=True, help="Only print the leader's value; the exit status is 1 without a leader.")
 @click.option("--observe", is_flag=True, help="Only print the value of each leader; an empty line for none.")
 @cluster_command
@@ -163,6 +169,7 @@ def elect(
     value: str | None,
     ttl: float,
     wait: float | None,
+    label: str | None,
     leader: bool,
     observe: bool,
 ) -> None:
@@ -186,12 +193,13 @@ def elect(
             if wait != 0 and sys.stderr.isatty() and (found := election.info().leader):
                 calls.note(f"{found.text!r} leads; waiting to be elected …")
             published = socket.gethostname() if value is None else os.fsencode(value)
-            held = election.campaign(published, ttl=ttl, wait=wait).campaign()
+            held = election.campaign(published, ttl=ttl, wait=wait, label=label).campaign()
             _hold(calls, held, held.resign, program, ttl)
 
 
 def _show_leader(calls: ClusterCalls, name: str, leader: Leader | None) -> None:
-    fields = leader and {**value_fields(leader.value), "token": leader.token, "lease": leader.lease}
+    label = {"label": leader.label} if leader and leader.label else {}
+    fields = leader and {**value_fields(leader.value), "token": leader.token, "lease": leader.lease, **label}
     calls.show({"name": name, "leader": fields}, one_line(leader.value) if leader else "")
 
 

@@ -53,7 +53,8 @@ class Calls(KeyCalls):
 
     _encoder = operations
 
-    def __init__(self, engine: Engine, *, lock: FenceLike | None = None) -> None:
+    def __init__(self, engine: Engine, *, lock: FenceLike | None = None, label: str | None = None) -> None:
+        self._label = label
         self._engine = self._sender = engine
         self._fence = checked_fence(lock)
 
@@ -201,6 +202,7 @@ class Calls(KeyCalls):
         ttl: float = 10.0,
         wait: float | None = 60.0,
         lease: LeaseLike | None = None,
+        label: str | None = None,
         timeout: float | None = None,
     ) -> LockProgram:
         """Make a lock that is acquired at the start of a ``with`` block, kept alive, and released at its end.
@@ -209,13 +211,15 @@ class Calls(KeyCalls):
         :param wait: seconds to wait for the lock before :exc:`raftkv.errors.LockHeld` is raised; ``None``: no limit.
             Locks are granted in the order of the requests.
         :param lease: hold the lock with this lease instead of a new one.
+        :param label: names the holder, in at most 256 bytes; ``""``: no label; ``None``: the client's.
         :param timeout: seconds for the calls that acquire and release the lock, in addition to ``wait``; ``None``: the
             client's.
         """
+        label = self._label if label is None else label
         return LockProgram(
             self._engine,
             ask=lambda seconds: operations.lock(
-                name, ttl=None if lease is not None else ttl, lease=lease, wait=seconds
+                name, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
             ),
             give_back=lambda token: operations.unlock(name, token=token),
             lock_name=key_bytes(name, "name").decode("utf-8"),
@@ -249,7 +253,7 @@ class Calls(KeyCalls):
 
     def election(self, name: str | bytes) -> ElectionProgram:
         """Return an election, to campaign in or to observe. This sends nothing."""
-        return ElectionProgram(self._engine, name)
+        return ElectionProgram(self._engine, name, self._label)
 
     # -- the cluster -------------------------------------------------------------------------------------------------
 

@@ -304,6 +304,7 @@ class ClientHandle(CallsHandle):
         token: SecretSource | None = None,
         namespace: str | None = None,
         lock: FenceLike | None = None,
+        label: str | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -321,7 +322,7 @@ class ClientHandle(CallsHandle):
             random=random,
             entropy=entropy,
         )
-        super().__init__(engine, Calls(engine, lock=lock))
+        super().__init__(engine, Calls(engine, lock=lock, label=label))
 
 
 def make_engine(

@@ -197,6 +197,7 @@ class LockInfo:
 
     :ivar token: the holder's token; ``None`` if the lock is free, like ``lease`` and ``remaining`` (seconds).
     :ivar waiting: the number of clients that wait for it.
+    :ivar label: names the holder; ``None`` if it has none.
     """
 
     name: str
@@ -204,6 +205,7 @@ class LockInfo:
     lease: int | None
     remaining: float | None
     waiting: int
+    label: str | None = field(default=None, compare=False)
 
     @property
     def is_held(self) -> bool:
@@ -241,12 +243,14 @@ class Leader:
     :ivar token: the revision at which it was elected; larger than the token of every previous leader.
     :ivar lease: the ID of the lease that holds the leadership.
     :ivar remaining: the remaining time of the lease, in seconds; ``None`` if it was not requested.
+    :ivar label: names the leader; ``None`` if it has none, and in the results of ``observe``.
     """
 
     value: bytes
     token: int
     lease: int
     remaining: float | None = field(default=None, compare=False)
+    label: str | None = field(default=None, compare=False)
 
     @property
     def text(self) -> str:

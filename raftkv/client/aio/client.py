@@ -160,6 +160,7 @@ class Election(ElectionHandle):
         value: str | bytes,
         *,
         ttl: float = 10.0,
+        label: str | None = None,
         timeout: float | None = None,
     ) -> T:
         """Run ``work`` as the leader: wait to be elected, run it, resign.
@@ -168,9 +169,9 @@ class Election(ElectionHandle):
 
         :param work: called with the leadership.
         :param value: the value to publish.
-        :param ttl: as for :meth:`campaign`; likewise ``timeout``.
+        :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return await self._program.lead(work, value, ttl=ttl, leadership=Leadership, timeout=timeout)
+        return await self._program.lead(work, value, ttl=ttl, leadership=Leadership, label=label, timeout=timeout)
 
 
 class KVClient(ClientHandle):

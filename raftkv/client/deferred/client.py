@@ -178,6 +178,7 @@ class Election(ElectionHandle):
         value: str | bytes,
         *,
         ttl: float = 10.0,
+        label: str | None = None,
         timeout: float | None = None,
     ) -> Deferred[T]:
         """Run ``work`` as the leader: wait to be elected, run it, resign.
@@ -186,9 +187,11 @@ class Election(ElectionHandle):
 
         :param work: called with the leadership.
         :param value: the value to publish.
-        :param ttl: as for :meth:`campaign`; likewise ``timeout``.
+        :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return Deferred.fromCoroutine(self._program.lead(work, value, ttl=ttl, leadership=Leadership, timeout=timeout))
+        return Deferred.fromCoroutine(
+            self._program.lead(work, value, ttl=ttl, leadership=Leadership, label=label, timeout=timeout)
+        )
 
 
 class KVClient(CallsHandle):
@@ -216,6 +219,7 @@ class KVClient(CallsHandle):
     :param token: a token, or a function that returns one and is called again after it was refused.
     :param namespace: of all keys, leases and locks.
     :param lock: a lock that must still be held for each write of keys that names no other one.
+    :param label: names this program as the holder of its locks; ``""``: no label; ``None``: host and process id.
     :param treq_client: a treq client to send requests with, such as :class:`treq.testing.StubTreq` in tests.
     :param random: for the back-off.
     :param entropy: returns random bytes for the client ID, by which the servers recognise repeated writes.
@@ -245,6 +249,7 @@ class KVClient(CallsHandle):
         token: SecretSource | None = None,
         namespace: str | None = None,
         lock: FenceLike | None = None,
+        label: str | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -268,7 +273,7 @@ class KVClient(CallsHandle):
             entropy=entropy,
             write=write_to_twisted,
         )
-        super().__init__(engine, Calls(engine, lock=lock))
+        super().__init__(engine, Calls(engine, lock=lock, label=label))
 
     get = deferred(Calls.get)
     get_bytes = deferred(Calls.get_bytes)

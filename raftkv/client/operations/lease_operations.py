@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Callable
 from typing import Any
+from urllib.parse import quote
 
 from raftkv.client.answers import Answer, Fields, fields_of
 from raftkv.client.model import (
@@ -31,7 +34,7 @@ from raftkv.client.operations.operation import (
     texts,
     value_fields,
 )
-from raftkv.client.results import key_bytes, value_bytes
+from raftkv.client.results import key_bytes, text_bytes, value_bytes
 from raftkv.client.validation import lease_number, positive, seconds_number
 
 ELECTIONS = "elections/"  #: the prefix of the locks and keys of all elections
@@ -144,15 +147,21 @@ def _read_page(answer: Answer) -> LeasePage:
 
 
 def lock(
-    name: str | bytes, *, ttl: float | None = None, lease: LeaseLike | None = None, wait: float = 0.0
+    name: str | bytes,
+    *,
+    ttl: float | None = None,
+    lease: LeaseLike | None = None,
+    wait: float = 0.0,
+    label: str | None = "",
 ) -> Operation[HeldLock]:
     """Acquire a lock.
 
     :param ttl: the time to live of the new lease, in seconds.
     :param lease: hold it with this lease instead.
     :param wait: seconds to wait for it.
+    :param label: names the holder; ``None``: host and process id.
     """
-    return _ask("/v1/locks/", name, {}, ttl=ttl, lease=lease, wait=wait)
+    return _ask("/v1/locks/", name, {}, ttl=ttl, lease=lease, wait=wait, label=label)
 
 
 def unlock(name: str | bytes, *, token: int | None = None) -> Operation[Unlocked]:
@@ -197,12 +206,14 @@ def campaign(
     ttl: float | None = None,
     lease: LeaseLike | None = None,
     wait: float = 0.0,
+    label: str | None = "",
 ) -> Operation[HeldLock]:
     """Campaign in an election; the parameters are those of :func:`lock`.
 
     :param value: the value to publish once elected.
     """
-    return _ask("/v1/elections/", name, dict(value_fields(value_bytes(value))), ttl=ttl, lease=lease, wait=wait)
+    document = dict(value_fields(value_bytes(value)))
+    return _ask("/v1/elections/", name, document, ttl=ttl, lease=lease, wait=wait, label=label)
 
 
 def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[int]:
@@ -255,6 +266,7 @@ def _ask(
     ttl: float | None,
     lease: LeaseLike | None,
     wait: float,
+    label: str | None,
 ) -> Operation[HeldLock]:
     encoded = key_bytes(name, "name")
     number = 0 if lease is None else lease_number(lease)
@@ -267,7 +279,7 @@ def _ask(
     return Operation(
         method="POST",
         target=path + path_segment(encoded),
-        headers=JSON_HEADERS,
+        headers={**JSON_HEADERS, **_label_header(label)},
         body=json_body(document),
         read=_read_held,
         is_write=True,
@@ -278,6 +290,14 @@ def _ask(
         queues=wait <= 0,
         wait_seconds=wait,
     )
+
+
+def _label_header(label: str | None) -> dict[str, str]:
+    """Return the header for a label. Older nodes ignore it; they would refuse a field."""
+    if label is None:
+        return {"X-Label": quote(f"{socket.gethostname()}:{os.getpid()}", safe=":", errors="replace") + ";default"}
+    encoded = text_bytes(label, "label")
+    return {"X-Label": quote(encoded, safe=":")} if encoded else {}
 
 
 def _read_held(answer: Answer) -> HeldLock:
@@ -297,6 +317,7 @@ def _read_lock_info(body: Fields) -> LockInfo:
         lease=body.integer("lease") if body.has("lease") else None,
         remaining=body.number("remaining") if body.has("remaining") else None,
         waiting=body.integer("waiting"),
+        label=body.text("label") if body.has("label") else None,
     )
 
 
@@ -325,4 +346,5 @@ def _read_leader(body: Fields) -> Leader:
         token=body.integer("token"),
         lease=body.integer("lease"),
         remaining=body.number("remaining") if body.has("remaining") else None,
+        label=body.text("label") if body.has("label") else None,
     )

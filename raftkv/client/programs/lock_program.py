@@ -292,9 +292,13 @@ class _NotConfirmed(Exception):
 
 
 class ElectionProgram:
-    """One election."""
+    """One election.
 
-    def __init__(self, engine: Engine, name: str | bytes) -> None:
+    :param label: the client's.
+    """
+
+    def __init__(self, engine: Engine, name: str | bytes, label: str | None = None) -> None:
+        self._label = label
         self._engine = engine
         self._name = key_bytes(name, "name")
 
@@ -305,6 +309,7 @@ class ElectionProgram:
         ttl: float = 10.0,
         wait: float | None = None,
         lease: LeaseLike | None = None,
+        label: str | None = None,
         timeout: float | None = None,
     ) -> LockProgram:
         """Campaign at the start of a ``with`` block. Its body runs once elected, and its end resigns.
@@ -313,12 +318,14 @@ class ElectionProgram:
         :param ttl: seconds after which another candidate can be elected if this program stops.
         :param wait: seconds to wait for the election; ``None``: no limit.
         :param lease: lead with this lease instead of a new one.
+        :param label: names the leader, as for a lock.
         :param timeout: seconds for the calls that campaign and resign, in addition to ``wait``; ``None``: the client's.
         """
+        label = self._label if label is None else label
         return LockProgram(
             self._engine,
             ask=lambda seconds: operations.campaign(
-                self._name, value, ttl=None if lease is not None else ttl, lease=lease, wait=seconds
+                self._name, value, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
             ),
             give_back=lambda token: operations.resign(self._name, token=token),
             lock_name=ELECTIONS + self._name.decode("utf-8"),
@@ -335,6 +342,7 @@ class ElectionProgram:
         *,
         ttl: float,
         leadership: Callable[[Engine, LockProgram], L],
+        label: str | None = None,
         timeout: float | None = None,
     ) -> T:
         """Run ``work`` while elected, as often as it takes to complete.
@@ -345,7 +353,7 @@ class ElectionProgram:
         :return: the result of work that completed before its leadership was lost.
         """
         while True:
-            lock = self.campaign(value, ttl=ttl, timeout=timeout)
+            lock = self.campaign(value, ttl=ttl, label=label, timeout=timeout)
             handle = leadership(self._engine, lock)  # kept here, since the lock is released when it is collected
             try:
                 await lock.enter()

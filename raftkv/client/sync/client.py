@@ -173,7 +173,13 @@ class Election(ElectionHandle):
     observe = returns(Leaders, ElectionProgram.observe)
 
     def lead(
-        self, work: Callable[[Leadership], T], value: str | bytes, *, ttl: float = 10.0, timeout: float | None = None
+        self,
+        work: Callable[[Leadership], T],
+        value: str | bytes,
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
     ) -> T:
         """Run ``work`` as the leader: wait to be elected, run it, resign.
 
@@ -182,11 +188,11 @@ class Election(ElectionHandle):
 
         :param work: called with the leadership.
         :param value: the value to publish.
-        :param ttl: as for :meth:`campaign`; likewise ``timeout``.
+        :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
         return run(
             self._engine,
-            lambda: self._program.lead(work, value, ttl=ttl, leadership=Leadership, timeout=timeout),
+            lambda: self._program.lead(work, value, ttl=ttl, leadership=Leadership, label=label, timeout=timeout),
         )
 
 
