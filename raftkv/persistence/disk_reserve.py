@@ -86,6 +86,11 @@ class DiskReserve:
             kept = min(present, self._log_share_bytes) - log_bytes
             return self._shrink(present, max(0, kept))
 
+    def charge_log(self, log_bytes: int) -> None:
+        """Take a new segment from the log's part if the disk is full: the free space is then the other part."""
+        if not self.is_whole and self._log_bytes:
+            self.release(log_bytes)
+
     def write_with_reserve(self, write: Callable[[], T]) -> T:
         """Write a small file; if the disk is full, release reserved space and try again.
 

@@ -128,6 +128,7 @@ class SegmentedLog:
     :param identity: of the log; segments of another one are refused.
     :param release_reserve: called with the size of a new segment if the disk is full; releases reserved space, and
         returns whether there was any.
+    :param charge_reserve: called with the size of each new segment, before it is created.
     :ivar terms: of the entries in the segments, including staged ones.
     :ivar reader: reads entries, in any thread.
     :ivar lost_term: see :class:`~raftkv.persistence.log_segment.SegmentHeader`.
@@ -140,9 +141,11 @@ class SegmentedLog:
         settings: LogSettings,
         *,
         release_reserve: Callable[[int], bool] = lambda log_bytes: False,
+        charge_reserve: Callable[[int], object] = bool,
     ) -> None:
         self._disk = disk
         self._release_reserve = release_reserve
+        self._charge_reserve = charge_reserve
         self._identity = identity
         self._salt = log_salt(identity)
         self._settings = settings
@@ -523,6 +526,7 @@ class SegmentedLog:
         After a failed attempt nothing of the file is left, so repeating it is safe. Another program may take the
         released space first, so this is a loop.
         """
+        self._charge_reserve(header.capacity)
         while True:
             try:
                 return _create_segment(self._disk, header)

@@ -79,7 +79,7 @@ class Storage:
         :meth:`recover` only.
     :param settings: of the log.
     :param progress: called during recovery with bytes read and total bytes.
-    :param release_reserve: see :class:`~raftkv.persistence.segmented_log.SegmentedLog`.
+    :param release_reserve: see :class:`~raftkv.persistence.segmented_log.SegmentedLog`; likewise ``charge_reserve``.
     """
 
     def __init__(
@@ -93,9 +93,11 @@ class Storage:
         settings: LogSettings,
         progress: Progress,
         release_reserve: Callable[[int], bool] = lambda log_bytes: False,
+        charge_reserve: Callable[[int], object] = bool,
     ) -> None:
         self._disk = disk
         self._release_reserve = release_reserve
+        self._charge_reserve = charge_reserve
         self._queued_bytes = 0  # size of the entries that are queued or being written
         self._worker = worker
         self._reader = reader
@@ -126,7 +128,11 @@ class Storage:
     def _recover(self) -> Recovered:
         self._hard_state = HardStateFile(self._disk)
         self._log = log = SegmentedLog(
-            self._disk, self._identity, self._settings, release_reserve=self._release_reserve
+            self._disk,
+            self._identity,
+            self._settings,
+            release_reserve=self._release_reserve,
+            charge_reserve=self._charge_reserve,
         )
         loaded = log.recover(self._progress, durable_batch=self._hard_state.newest.log_batch)
         self._check_hard_state(self._hard_state, log)

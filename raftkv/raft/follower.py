@@ -55,6 +55,14 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
     )
 
 
+def report_room(state: ServerState) -> None:
+    """Tell the leader our disk space now: until its next heartbeat, it could accept more than we can store."""
+    if state.leader is not None:
+        state.send(
+            HeartbeatResponse(term=state.current_term, sender=state.node_id, to=state.leader, room=state.room.level)
+        )
+
+
 def accept_snapshot(state: ServerState, message: InstallSnapshot) -> None:
     """Replace the log by a snapshot, whose file is on our disk, unless the log has its last entry (section 7)."""
     snapshot = message.snapshot

@@ -15,7 +15,7 @@ from raftkv.errors import InvariantViolation, NotLeader
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.disk_condition import LogRoom, Room
 from raftkv.raft.election import ElectionState
-from raftkv.raft.follower import accept_entries, accept_heartbeat, accept_snapshot
+from raftkv.raft.follower import accept_entries, accept_heartbeat, accept_snapshot, report_room
 from raftkv.raft.leadership import LeaderState
 from raftkv.raft.log import OnDisk
 from raftkv.raft.messages import (
@@ -431,6 +431,8 @@ class RaftNode:
         """
         if self._state.room.note(room, budget):
             self._state.events.append(f"disk space: {room.name.lower()}")
+            if room is Room.NONE and self._leadership is None:
+                report_room(self._state)
 
     def resign(self) -> tuple[Message, ...]:
         """Give up leadership because this process is about to end.
@@ -584,6 +586,11 @@ class RaftNode:
         """Whether our disk has no space except the reserve."""
         return self._state.room.level is Room.NONE
 
+    @property
+    def holds_entry_back(self) -> bool:
+        """Whether an entry did not fit since the last measurement."""
+        return self._state.room.held_back_bytes is not None
+
     def lacks_room_within(self, budget: LogRoom) -> bool:
         """Return whether the refused entry does not fit into ``budget``, the result of the latest measurement."""
         return self._state.room.lacks(budget)
@@ -675,6 +682,15 @@ class RaftNode:
         state.events.append(f"leader {peer} is gone: it has closed its connections")
         self._become_follower(term=state.current_term, leader=None)
         self._election.start_early_election()
+
+    def spared_peers(self) -> list[str]:
+        """Return the peers that lag and get no entries from this leader, because their disks are full."""
+        return [] if self._leadership is None else self._leadership.replication.spared_peers()
+
+    def offer_snapshot_to_spared(self) -> None:
+        """Send our newest snapshot to those of them that lack it."""
+        if self._leadership is not None:
+            self._leadership.replication.offer_snapshot_to_spared()
 
     def report_snapshot(self, peer: str, index: int, delivered: bool) -> None:
         """Report the end of a snapshot transfer.

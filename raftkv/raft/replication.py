@@ -210,6 +210,23 @@ class Replication:
         """
         return progress.room is Room.NONE and not self.lacks_room
 
+    def spared_peers(self) -> list[str]:
+        """Return the active peers that lag, get no entries, and are not receiving a snapshot."""
+        return [
+            peer
+            for peer, progress in self.peers.items()
+            if self._is_spared(progress)
+            and progress.recent_active
+            and progress.match_index < self._state.commit_index
+            and progress.state is not ProgressState.SNAPSHOT
+        ]
+
+    def offer_snapshot_to_spared(self) -> None:
+        """Send our newest snapshot to the spared peers that lack it. It may take less space than what they have."""
+        for peer in self.spared_peers():
+            if self.peers[peer].match_index < self._state.log.snapshot_index:
+                self._send_snapshot(peer, "has a full disk")
+
     # -- sending -----------------------------------------------------------------------------------------------------
 
     def heartbeat(self, peer: str, *, read_round: int, lease: bool = False) -> None:
@@ -358,10 +375,13 @@ class Replication:
     def _offer_snapshot(self, peer: str, progress: PeerProgress) -> None:
         # Not to a peer that is down or has a full disk.
         if progress.recent_active and progress.room is not Room.NONE:
-            state = self._state
-            progress.snapshot_needed(state.log.snapshot_index)
-            state.snapshot_peers.append(peer)
-            state.events.append(f"{peer} needs entry {progress.next_index}, which was compacted: sending a snapshot")
+            self._send_snapshot(peer, f"needs entry {progress.next_index}, which was compacted")
+
+    def _send_snapshot(self, peer: str, reason: str) -> None:
+        state = self._state
+        self.peers[peer].snapshot_needed(state.log.snapshot_index)
+        state.snapshot_peers.append(peer)
+        state.events.append(f"{peer} {reason}: sending a snapshot")
 
 
 def _was_replaced(peer: str, before: Configuration, now: Configuration) -> bool:

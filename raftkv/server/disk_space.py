@@ -193,7 +193,8 @@ class DiskSpaceMonitor:
             # log, and it can use the part of the reserve that is not the log's.
             self._calls.run(self._reserve.release).addErrback(self._failed)
             level = Room.NONE
-        if level is Room.NONE and found.kept_bytes and self._snapshot_lacks_room():
+        # A waiting entry comes first: the delete that makes the snapshot smaller may be behind it.
+        if level is Room.NONE and found.kept_bytes and self._snapshot_lacks_room() and not self._node.holds_entry_back:
             self._give_up_for_a_snapshot(found)
         else:
             self._take(found, level)

@@ -245,6 +245,7 @@ def _recover_data(config: NodeConfig, environment: Environment) -> _Data:
             settings=replace(environment.log_settings, cache_bytes=config.log_cache_bytes // SPARE_CACHE_DIVISOR),
             progress=environment.progress,
             release_reserve=reserve.release,
+            charge_reserve=reserve.charge_log,
         )
     )
     recovered = storage.recover()
@@ -674,6 +675,7 @@ def _complete_parts(
         disk=data.disk,
         calls=data.calls,
         seconds=context.clock.seconds,
+        reserve_bytes=context.config.disk_reserve_bytes,
     )
     backups = Backups(
         reclaimer=reclaimer,

@@ -26,6 +26,7 @@ TRANSFERS = "raftkv/server/snapshots/snapshot_transfers.py"
 CORE = ("tests.raft.test_disk_space",)
 DOOR = ("tests.server.test_full_disk_writes",)
 RESERVES = ("tests.persistence.test_disk_reserve",)
+REMEDY = ("tests.simulation.test_full_disk_remedy",)
 WATCH = ("tests.server.test_disk_space_monitor",)
 
 MUTANTS = (
@@ -413,5 +414,19 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(SNAPSHOTTER, "self.has_failed = self._lacked_room = True", "self._lacked_room = True"),),
         hints=("tests.server.test_snapshotter",),
+    ),
+    Mutant(
+        name="snapshot-before-a-waiting-entry",
+        rule="An entry that waits gets the log's part of the reserve, also if a snapshot lacks space.",
+        reference="B50",
+        edits=(Edit(DISKSPACE, " and not self._node.holds_entry_back:", ":"),),
+        hints=REMEDY,
+    ),
+    Mutant(
+        name="full-follower-left-behind",
+        rule="A follower with a full disk gets the state after a delete.",
+        reference="B50",
+        edits=(Edit(REPLICATION, 'self._send_snapshot(peer, "has a full disk")', "pass"),),
+        hints=REMEDY,
     ),
 )

@@ -27,7 +27,7 @@ class StandInNode:
     def __init__(self) -> None:
         self.told: list[tuple[Room, LogRoom | None]] = []
         self.looks_begun = 0
-        self.wants_look = self.falls_short = False
+        self.wants_look = self.falls_short = self.holds_entry_back = False
         self.room = DiskRoom()
 
     @property

@@ -29,6 +29,7 @@ class SpaceReclaimer:
 
     :param engine: ``None`` without one.
     :param calls: runs blocking functions on the disk.
+    :param reserve_bytes: what a member with a full disk is expected to have for a snapshot.
     """
 
     _log = Logger()
@@ -44,7 +45,9 @@ class SpaceReclaimer:
         disk: IDisk,
         calls: BlockingCalls,
         seconds: Callable[[], float],
+        reserve_bytes: int,
     ) -> None:
+        self._reserve_bytes = reserve_bytes
         self._node = node
         self._store = store
         self._snapshotter = snapshotter
@@ -56,6 +59,7 @@ class SpaceReclaimer:
         self._seconds = seconds
         self._working = DeferredLock()
         self._next_seconds = 0.0
+        self._next_offer_seconds = 0.0
         self._seen_count = 0  # of saved states
         self._finished_count = -1  # the same, when no more could be freed
 
@@ -72,6 +76,21 @@ class SpaceReclaimer:
             return
         if self._has_shrunk() or (self._is_wasteful() and snapshotter.taken != self._finished_count):
             self._working.run(lambda: ensureDeferred(self._reclaim())).addErrback(self._not_reclaimed)
+        elif now >= self._next_offer_seconds and self._node.spared_peers() and self._fits_into_reserve():
+            self._next_offer_seconds = now + self._settings.interval_seconds
+            self._working.run(lambda: ensureDeferred(self._offer_state())).addErrback(self._not_reclaimed)
+
+    def _fits_into_reserve(self) -> bool:
+        size_bytes = self._engine.copy_bytes if self._engine else self._snapshotter.states.size_bytes
+        return (size_bytes or 0) < self._reserve_bytes
+
+    async def _offer_state(self) -> None:
+        """Send the present state to followers with full disks. They get no entries, so no delete reaches them."""
+        if self._store().applied_index > self._node.snapshot_index:
+            await self._snapshotter.save_again()
+        if self._fits_into_reserve():
+            self._snapshotter.send_at_least(self._node.snapshot_index)
+            self._node.offer_snapshot_to_spared()
 
     def _has_shrunk(self) -> bool:
         forgotten_bytes, relief_bytes = self._snapshotter.forgotten_bytes, self._settings.relief_bytes
