@@ -233,9 +233,20 @@ class Access:
             return store  # it has neither accounts nor namespaces
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
 
-    def watch(self, request: WatchRequest, receiver: WatchReceiver, *, is_request: bool = True) -> IWatch:
-        """Return a watch. Its beginning counts as a read, unless it is only a step of another request."""
-        return GuardedWatch(self._local, self.rights, request, receiver, self._rate_refusal if is_request else None)
+    def watch(
+        self,
+        request: WatchRequest,
+        receiver: WatchReceiver,
+        *,
+        is_request: bool = True,
+        for_write: Command | None = None,
+    ) -> IWatch:
+        """Return a watch. Its beginning counts as a read, unless it is only a step of another request.
+
+        :param for_write: a write that waits for a lock; the watch also ends when this write loses its right.
+        """
+        count = self._rate_refusal if is_request else None
+        return GuardedWatch(self._local, self.rights, request, receiver, count, for_write)
 
     def revision(self) -> int:
         return self._key_value.revision()

@@ -14,16 +14,24 @@ from raftkv.kvstore.rights import LOCK, READ
 from raftkv.watches import IWatch, WatchEvent, WatchReceiver, WatchRequest
 
 
+def recorded_refusal(rights: CallerRights, command: Command) -> RaftKVError | None:
+    """Record and return why a write that waits for a lock may not continue, according to this node's state."""
+    refusal = rights.command_refusal(command)
+    return refusal and rights.refused(refusal, LOCK, command_fields(command))
+
+
 class GuardedWatch:
     """Stands between a watch (:class:`~raftkv.watches.IWatch`) and its receiver, and has the methods of both.
 
     Watches of an open cluster are guarded too, since it can be closed while they last.
 
     :param count: counts the beginning against a rate, and returns the refusal; ``None`` if it does not count.
+    :param for_write: the write that waits by means of this watch, which also needs its rights.
     """
 
     __slots__ = (
-        *("_count", "_is_over", "_local", "_prefix", "_receiver", "_request", "_rights", "_wants_progress", "_watch"),
+        *("_count", "_for_write", "_is_over", "_local", "_prefix", "_receiver", "_request", "_rights"),
+        *("_wants_progress", "_watch"),
     )
 
     def __init__(
@@ -33,8 +41,10 @@ class GuardedWatch:
         request: WatchRequest,
         receiver: WatchReceiver,
         count: Callable[[], RaftKVError | None] | None,
+        for_write: Command | None,
     ) -> None:
         self._count = count
+        self._for_write = for_write
         self._local = local
         self._rights = rights
         self._request = request
@@ -58,6 +68,8 @@ class GuardedWatch:
             if error is not None:
                 raise error
             namespace = self._rights.require_range(READ, self._request.start, self._request.end)
+            if self._for_write is not None and (lost := recorded_refusal(self._rights, self._for_write)):
+                raise lost
         except RaftKVError as refusal:
             self.ended(refusal)
             return
@@ -78,6 +90,8 @@ class GuardedWatch:
             self._rights.refused(error, READ, range_fields(self._request.start, self._request.end))
         elif self._rights.existing_namespace().prefix != self._prefix:
             error = NotFound(f"the namespace {self._rights.namespace_name!r} was deleted")
+        elif self._for_write is not None:
+            error = recorded_refusal(self._rights, self._for_write)
         if error is not None:
             self.cancel()
             self._receiver.ended(error)
@@ -157,6 +171,6 @@ class GuardedWait:
             self._local.confirm(self._check_again)  # the leader may have used accounts that are newer than ours
 
     def _check_again(self, error: RaftKVError | None) -> None:
-        if self._done is not None and (refusal := self._rights.command_refusal(self._command)) is not None:
+        if self._done is not None and (refusal := recorded_refusal(self._rights, self._command)) is not None:
             self._give_up()
-            self._settle(self._rights.refused(refusal, LOCK, command_fields(self._command)))
+            self._settle(refusal)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from itertools import islice
 from typing import Any, Final
 
 from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
 from raftkv.config import Limits
 from raftkv.interfaces import Command, Record, Result
-from raftkv.kvstore.authorization import lease_refusal
 from raftkv.kvstore.callers import ANONYMOUS_USER
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right, scans_of
+from raftkv.kvstore.lease_rights import lease_refusal
 from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
 from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
@@ -32,6 +33,7 @@ _UNCHECKED: Final = frozenset(
         "will_continue",
     )
 )
+_CHECKED_FOR_COUNT: Final = 1_000  # leases, in about 10 ms
 
 
 class PermittedState:
@@ -94,20 +96,32 @@ class PermittedState:
         return self._store.lease(lease) if lease in self._holders or self._has_lease(lease) else None
 
     def lease_keys(self, lease: int, after: bytes = b"", *, limit: int) -> list[bytes]:
+        """Leave out the keys without any right, which an administrator has attached."""
         if not self._has_lease(lease):
             return []
-        namespace = self._rights.existing_namespace()
-        return [*map(namespace.strip, self._store.lease_keys(lease, namespace.prefix + after, limit=limit))]
+        allows, namespace = self._require_leases().allows_key, self._rights.existing_namespace()
+        keys = map(namespace.strip, self._store.lease_keys_from(lease, namespace.prefix + after + b"\0"))
+        shown = (key for key in keys if allows(WRITE, namespace.name, key) or allows(READ, namespace.name, key))
+        return [*islice(shown, limit)]
 
     def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
-        """Return the client's own leases; for an administrator, all leases of the namespace."""
+        """Return the client's own leases; for an administrator, all leases of the namespace.
+
+        One that the client may not see looks expired. So a listing omits it, and a page still takes limited work.
+        """
         numbers = self._own_leases()
         place = bisect_right(numbers, after)
-        return [*filter(None, map(self._store.lease, numbers[place : place + limit]))]
+        found = filter(None, map(self._store.lease, numbers[place : place + limit]))
+        return [LeaseView(each.lease, 0, 0, 0) if self._is_hidden(each.lease) else each for each in found]
 
     @property
     def lease_count(self) -> int:
-        return len(self._own_leases())
+        """Of a user with very many leases, it may include some that the client may not see."""
+        numbers = self._own_leases()
+        return len(numbers) - sum(map(self._is_hidden, numbers[:_CHECKED_FOR_COUNT]))
+
+    def _is_hidden(self, lease: int) -> bool:
+        return lease_refusal(self._store, self._rights.caller, lease) is not None
 
     def _own_leases(self) -> list[int]:
         permissions, user = self._require_leases(), self._rights.caller.user
@@ -115,7 +129,7 @@ class PermittedState:
         return self._store.owned_leases(self._rights.existing_namespace().number, users)
 
     def _has_lease(self, lease: int) -> bool:
-        """Return whether a lease may exist in the namespace; raise the refusal if it belongs to another user."""
+        """Return whether a lease may exist in the namespace; raise the refusal if the client may not see it."""
         self._require_leases()
         result = lease_refusal(self._store, self._rights.caller, lease)
         if result is not None and result[0] == LEASE_NOT_FOUND:

@@ -12,6 +12,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from raftkv.access.guarded_requests import recorded_refusal
 from raftkv.errors import BadRequest, Compacted, RaftKVError
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, Resume, callback
 from raftkv.etcd.etcd_errors import UNKNOWN, EtcdError
@@ -94,16 +95,19 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
     get = commands.get(key)
     result = await call.write(commands.transaction([is_repeat], [get], [commands.put(key, value, lease=lease), get]))
     created = result[3][-1][1][TARGET_CREATE_REVISION]
+    candidacy = commands.put(key, b"")  # stands for the right that the wait needs
     try:
         while True:
             state = await call.barrier()
+            if refusal := recorded_refusal(call.store.rights, candidacy):
+                raise refusal
             revision, own = state.revision, state.get(key)
             if own is None or own[TARGET_CREATE_REVISION] != created:
                 raise EtcdError(UNKNOWN, "mutex: session is expired")
             earlier = await _contender(call, name, before=created) if created > 1 else None
             if earlier is None:
                 return {"name": name, "key": key, "rev": created, "lease": lease}
-            await _NextChange(call, key_range(earlier["key"], b""), after=revision).wait()
+            await _NextChange(call, key_range(earlier["key"], b""), after=revision, for_write=candidacy).wait()
     except (EtcdError, RaftKVError):
         await _withdraw(call, name, key, created)
         raise
@@ -156,10 +160,12 @@ async def _contender(call: EtcdCall, name: bytes, *, revision: int = 0, before: 
 class _NextChange:
     """Waits for one change in a range. Implements :class:`raftkv.watches.WatchReceiver`."""
 
-    def __init__(self, call: EtcdCall, keys: tuple[bytes, bytes], *, after: int) -> None:
+    def __init__(
+        self, call: EtcdCall, keys: tuple[bytes, bytes], *, after: int, for_write: commands.Command | None = None
+    ) -> None:
         self._call = call
         request = WatchRequest(start=keys[0], end=keys[1], from_revision=after + 1)
-        self._watch = call.store.watch(request, self, is_request=False)
+        self._watch = call.store.watch(request, self, is_request=False, for_write=for_write)
 
     async def wait(self) -> int:
         """Return the revision of the change, or the oldest revision if the change may have been compacted."""

@@ -17,6 +17,7 @@
 ``accounts``          users, roles, tokens and namespaces; ``account_commands``, ``account_changes`` and
                       ``account_documents`` have their commands, the effects of these, and their JSON form
 ``rights``            the rights that roles grant; ``authorization`` compares them with those that a command needs
+``lease_rights``      who may use a lease
 ``namespaces``        the prefixes of keys; ``quotas`` and ``rate_limits`` have the limits
 ``callers``           the callers of writes and the authors of revisions
 ``digest``            a 64-bit digest of the state, to compare nodes

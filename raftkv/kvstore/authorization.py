@@ -1,4 +1,4 @@
-"""Decides whether a caller may execute a command: the rights that it needs, and the leases that it may use.
+"""Decides whether a caller may execute a command: the rights that it needs. ``lease_rights`` decides on leases.
 
 The leader calls this before it proposes a write, and every node for the reads that it serves. It is never called when
 an entry is applied, since a later version with a corrected rule would then reach another state.
@@ -8,17 +8,10 @@ from __future__ import annotations
 
 from raftkv.kvstore import commands
 from raftkv.kvstore.accounts import Accounts
-from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
-from raftkv.kvstore.command_table import ROWS, leases_of
-from raftkv.kvstore.commands import (
-    FORBIDDEN,
-    FOREIGN_LEASE,
-    LEASE_NOT_FOUND,
-    NAMESPACE_NOT_FOUND,
-    UNAUTHENTICATED,
-    Command,
-    Result,
-)
+from raftkv.kvstore.callers import Caller
+from raftkv.kvstore.command_table import ROWS
+from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, UNAUTHENTICATED, Command, Result
+from raftkv.kvstore.lease_rights import refusal_for_leases
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, LOCK, RANGE_RIGHTS, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
 
@@ -72,12 +65,7 @@ def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
         return refusal
     if accounts.namespace(caller.namespace) is None:
         return (NAMESPACE_NOT_FOUND, caller.namespace)
-    for lease in leases_of(command):
-        # Whether the lease exists is decided when the command is applied.
-        refusal = lease_refusal(store, caller, lease)
-        if refusal is not None and refusal[0] != LEASE_NOT_FOUND:
-            return refusal
-    return None
+    return refusal_for_leases(store, caller, command)
 
 
 def _missing(permissions: Permissions, namespace: str, command: Command) -> Result | None:
@@ -107,31 +95,3 @@ def _is_for_own_token(accounts: Accounts, caller: Caller, command: Command) -> b
     used = accounts.token(caller.token)
     is_within = used is None or used.roles is None or (roles is not None and set(roles) <= set(used.roles))
     return bool(user == caller.user and is_within)
-
-
-def lease_refusal(store: Store, caller: Caller, lease: int) -> Result | None:
-    """Return the result that refuses to renew, revoke or show a lease, or to attach to it; ``None`` if that is allowed.
-
-    A lease belongs to the user that created it. One of ``anonymous`` is shared by all users with the rights to its keys
-    and locks, so that programs keep their leases when they get credentials.
-    """
-    permissions = store.accounts.permissions_of(caller)
-    if permissions is None:
-        return (UNAUTHENTICATED, caller.user)
-    name = caller.namespace
-    if not permissions.has_any(WRITE, name) and not permissions.has_any(LOCK, name):
-        return (FORBIDDEN, WRITE, name, None, b"")
-    owner, namespace = store.lease_owner(lease), store.accounts.namespace(name)
-    if owner is None or namespace is None or owner[1] != namespace.number:
-        return (LEASE_NOT_FOUND, lease)
-    if owner[0] != ANONYMOUS_USER:
-        is_allowed = owner[0] == caller.user or permissions.is_admin
-    elif permissions.has_every_key or store.is_lease_changing(lease):
-        is_allowed = permissions.has_every_key  # the holdings may lack keys that a failing transaction puts back
-    else:
-        is_allowed = all(
-            permissions.allows_key(right, name, namespace.strip(key))
-            for right, keys in zip((WRITE, LOCK), store.lease_holdings(lease), strict=True)
-            for key in keys
-        )
-    return None if is_allowed else (FOREIGN_LEASE, lease)

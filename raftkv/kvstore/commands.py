@@ -148,7 +148,7 @@ ACCOUNT_CONFLICT: Final = 16  # [2] (ACCOUNT_CONFLICT, reason)
 # [2] Refusals. Sessions do not keep them, so the command can be sent again.
 UNAUTHENTICATED: Final = 17  # (UNAUTHENTICATED, user): the user or the token is not valid any more
 FORBIDDEN: Final = 18  # (FORBIDDEN, right, namespace, start, end), see :func:`missing_right`
-FOREIGN_LEASE: Final = 19  # (FOREIGN_LEASE, lease): it belongs to another user
+FOREIGN_LEASE: Final = 19  # (FOREIGN_LEASE, lease[, right]): another user's, or it has a key or lock without the right
 NAMESPACE_NOT_FOUND: Final = 20  # (NAMESPACE_NOT_FOUND, name)
 RATE_EXCEEDED: Final = 21  # (RATE_EXCEEDED, whose limit, requests per second, seconds to wait)
 QUOTA_EXCEEDED: Final = 22  # (QUOTA_EXCEEDED, namespace, field, limit)
@@ -519,6 +519,12 @@ def _error_of_level_2(result: Result) -> errors.RaftKVError:
         return errors.Unauthenticated()
     if status == FORBIDDEN:
         return missing_right(*details)
+    if status == FOREIGN_LEASE and len(details) > 1:
+        lease, right = details
+        message = (
+            f"the request needs the right {right} on all {'locks' if right == 'lock' else 'keys'} of lease {lease}"
+        )
+        return errors.MissingRight(message, {"right": right})
     if status == FOREIGN_LEASE:
         return errors.MissingRight(f"lease: {result[1]} belongs to another user", {"right": "admin"})
     if status == NAMESPACE_NOT_FOUND:

@@ -147,8 +147,7 @@ class LeasesAndLocks:
             if self._records.reads_much:
                 yield from self.budget.spend_reads(self._records.read_work)
         elif deleted:
-            runs = yield from self.leases.sorted_keys(lease, self.budget)
-            yield from self._records.remove_runs(runs, self.budget)
+            yield from self._records.remove_runs(self.leases.key_runs(lease), self.budget)
             yield from self._records.commit_open(self.budget)
         if self.leases.get(lease) is not None:  # a lease of kind OF_KEY has ended with its key
             self.leases.drop(lease)

@@ -12,7 +12,6 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
-from itertools import islice
 from typing import Final
 
 from raftkv.kvstore import digest
@@ -25,6 +24,8 @@ Lease = tuple[int, int, int]  #: time to live in milliseconds, deadline in clust
 GRANTED: Final = 0  # created by a client
 OF_KEY: Final = 1  # created by a put for its key; ends when it has neither a key nor a ticket
 OF_LOCK: Final = 2  # created for the ticket with the same number; ends with it
+
+_FEW_KEYS: Final = 64  # so many are sorted for each request
 
 PackedLease = tuple[int, int, int, int]  #: its number, then the lease
 _Owner = tuple[int, int, int]  # numbers of a lease or ticket, its user and its namespace
@@ -77,7 +78,17 @@ class Leases:
     :ivar owners: number, user and namespace of each lease and ticket, except those of ``anonymous`` in ``default``.
     """
 
-    __slots__ = ("_by_number", "_counts", "_deadlines", "_keys", "changing", "named_by_tickets", "owners", "weight")
+    __slots__ = (
+        "_by_number",
+        "_counts",
+        "_deadlines",
+        "_keys",
+        "_ordered",
+        "changing",
+        "named_by_tickets",
+        "owners",
+        "weight",
+    )
 
     def __init__(self) -> None:
         self.weight = 0
@@ -86,6 +97,7 @@ class Leases:
         self._counts: Counter[tuple[int, int]] = Counter()  # by namespace and kind
         self._by_number: dict[int, Lease] = {}
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
+        self._ordered: dict[int, OrderedKeys] = {}  # the same keys, for leases that have had many
         self.changing: set[int] = set()
         self._deadlines = Deadlines(self._deadline_of)
 
@@ -116,20 +128,15 @@ class Leases:
         lease = self._by_number.get(number)
         return lease is not None and lease[1] > now_ms
 
-    def sorted_keys(self, number: int, budget: WorkBudget) -> Steps[Iterable[list[bytes]]]:
-        """Return the keys of a lease in order, as lists."""
-        keys = self.unordered_keys(number)
-        if len(keys) <= budget.portion_keys:
-            return [sorted(keys)]
-        ordered, rest = OrderedKeys(), iter(keys)
-        while portion := list(islice(rest, budget.portion_keys)):
-            for key in portion:
-                ordered.add(key)
-            yield from budget.spend(len(portion))
-        return ordered.drain()
+    def key_runs(self, number: int, start: bytes = b"") -> Iterable[list[bytes]]:
+        """Return the keys of a lease from ``start`` on in order, as lists. The keys may change between two lists."""
+        ordered = self._ordered.get(number)
+        if ordered is not None:
+            return ordered.runs(start, None)
+        return [sorted([key for key in self._keys.get(number, ()) if key >= start])]
 
     def unordered_keys(self, number: int) -> Collection[bytes]:
-        """Return the keys of a lease in any order: sorting a million to return the first few would be a pause."""
+        """Return the keys of a lease in any order."""
         return self._keys.get(number, ())
 
     def key_count(self, number: int) -> int:
@@ -200,8 +207,13 @@ class Leases:
         keys = self._keys.get(number)
         if keys is None:
             self._keys[number] = {key}
-        else:
-            keys.add(key)
+            return
+        keys.add(key)
+        if (ordered := self._ordered.get(number)) is not None:
+            ordered.add(key)
+        elif len(keys) > _FEW_KEYS:
+            ordered = self._ordered[number] = OrderedKeys()
+            ordered.extend(sorted(keys))
 
     def detach(self, number: int, key: bytes) -> None:
         """Remove a key from a lease; :meth:`remove_without_key` must follow."""
@@ -210,6 +222,9 @@ class Leases:
         self.changing.add(number)
         if not keys:
             del self._keys[number]
+            self._ordered.pop(number, None)
+        elif (ordered := self._ordered.get(number)) is not None:
+            ordered.remove(key)
 
     def remove_without_key(self) -> None:
         """End a command: remove the leases that were created for a key and have lost it."""
@@ -264,7 +279,7 @@ class Leases:
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` leases of a state that is no longer used; return whether more are left."""
-        for mapping in (self._by_number, self._keys):
+        for mapping in (self._by_number, self._keys, self._ordered):
             for _ in range(min(limit, len(mapping))):
                 mapping.popitem()
         return bool(self._by_number or self._keys)

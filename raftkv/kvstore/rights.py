@@ -88,6 +88,14 @@ class Permissions:
         """Return whether a right is granted to one key or lock."""
         return self.allows(right, namespace, key, key + b"\x00")
 
+    def granted_until(self, right: str, namespace: str, key: bytes) -> bytes | None:
+        """Return the end of the granted range with a key: ``b""`` for no upper end, ``None`` without the right."""
+        if self.has_every_key:
+            return b""
+        starts, ends = self._ranges.get((right, namespace), ([], []))
+        place = bisect_right(starts, key)
+        return ends[place - 1] if place and not b"" < ends[place - 1] <= key else None
+
     def has_any(self, right: str, namespace: str) -> bool:
         """Return whether a right is granted to any key of a namespace."""
         return self.has_every_key or (right, namespace) in self._ranges

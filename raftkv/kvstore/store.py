@@ -7,6 +7,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Iterator
 from heapq import nsmallest
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeader
@@ -20,7 +21,7 @@ from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
-from raftkv.kvstore.locks import Locks
+from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, TicketView
 from raftkv.kvstore.records import Records
@@ -480,11 +481,10 @@ class Store:
         """Return whether an entry between two steps has added or removed keys of a lease."""
         return lease in self._leases_and_locks.leases.changing
 
-    def lease_holdings(self, lease: int) -> tuple[Collection[bytes], Collection[bytes]]:
-        """Return the keys of a lease, and the names of the locks that it holds or waits for, in any order."""
+    def lease_tickets(self, lease: int) -> list[Ticket]:
+        """Return the tickets for the locks that a lease holds or waits for."""
         locks = self._leases_and_locks.locks
-        names = [ticket.name for ticket in map(locks.get, locks.of_lease(lease)) if ticket is not None]
-        return self._leases_and_locks.leases.unordered_keys(lease), names
+        return [*filter(None, map(locks.get, locks.of_lease(lease)))]
 
     def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
         """Return up to ``limit`` leases with numbers greater than ``after``, in order."""
@@ -494,7 +494,11 @@ class Store:
 
     def lease_keys(self, lease: int, after: bytes = b"", *, limit: int) -> list[bytes]:
         """Return up to ``limit`` keys of a lease after the key ``after``, in order."""
-        return nsmallest(limit, (key for key in self._leases_and_locks.leases.unordered_keys(lease) if key > after))
+        return [*islice(self.lease_keys_from(lease, after + b"\0"), limit)]
+
+    def lease_keys_from(self, lease: int, start: bytes) -> Iterator[bytes]:
+        """Return the keys of a lease from ``start`` on, in order. The store must not change meanwhile."""
+        return chain.from_iterable(self._leases_and_locks.leases.key_runs(lease, start))
 
     @property
     def last_number(self) -> int:

@@ -133,6 +133,29 @@ class RightsTests(EtcdTestCase):
         self.native(account_commands.revoke_token(token_id(sha256(b"app").digest())))
         self.assertEqual([error and error.args for error in stream.ends], [(14, "etcdserver: invalid auth token")])
 
+    def test_candidate_without_right(self) -> None:
+        """A candidate that loses only the right to write stops waiting, and does not become the leader."""
+        first = self.call("Campaign", name=b"app/e", value=b"root").leader
+        self.use("app")
+        waiting = self.begin("Campaign", name=b"app/e", value=b"app")
+        self.wait(lambda: self.replica(self.node).state().count(b"app/", b"app0") == 2)
+        self.run_for(0.5)
+        self.native(account_commands.set_role("app", [APP._replace(rights=("read",))], []))
+        self.wait(lambda: waiting)
+        self.assertEqual(str(waiting[0]), DENIED)
+        self.native(commands.delete(first.key))
+        self.assert_fails(2, "election: no leader", "Leader", name=b"app/e")
+
+    def test_lease_without_right(self) -> None:
+        """After the right to a key is lost, its owner can neither see, renew nor revoke the lease."""
+        self.use("app")
+        self.call("Lock", name=b"app/lock", lease=self.call("LeaseGrant", ID=8, TTL=1000).ID)
+        self.native(account_commands.set_role("app", [APP._replace(start=b"app/m")], []))
+        self.assert_fails(7, DENIED, "LeaseRevoke", ID=8)
+        self.assert_fails(7, DENIED, "LeaseTimeToLive", ID=8, keys=True)
+        self.assertEqual(str(self.open("LeaseKeepAlive", {"ID": 8}).ends[0]), DENIED)
+        self.assertEqual([*self.call("LeaseLeases").leases], [])
+
     def test_quotas(self) -> None:
         """Quotas and rates apply."""
         self.native(account_commands.set_namespace("default", max_keys=1))

@@ -10,7 +10,6 @@ from raftkv.kvstore.account_commands import (
     free_namespace,
     remove_namespace,
 )
-from raftkv.kvstore.authorization import lease_refusal
 from raftkv.kvstore.callers import ANONYMOUS, Caller
 from raftkv.kvstore.commands import (
     OK,
@@ -25,6 +24,7 @@ from raftkv.kvstore.commands import (
     transaction,
     unlock,
 )
+from raftkv.kvstore.lease_rights import lease_refusal
 from tests.kvstore.accounts_test_case import (
     CONTROL,
     KEYS,

@@ -133,7 +133,7 @@ MUTANTS = (
         name="key-of-a-lease-stays",
         rule="The end of a lease deletes its keys.",
         reference="our design",
-        edits=(Edit(LEASE_COMMANDS, "remove_runs(runs, self.budget)", "remove_runs([], self.budget)"),),
+        edits=(Edit(LEASE_COMMANDS, "self.leases.key_runs(lease), self.budget", "[], self.budget"),),
         hints=LEASE_TESTS,
     ),
     Mutant(

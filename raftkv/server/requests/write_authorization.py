@@ -29,6 +29,7 @@ from raftkv.kvstore.commands import (
     UNAUTHENTICATED,
 )
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.lease_rights import ends_changing_lease
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, client_result, stored_command
 from raftkv.kvstore.rights import WRITE, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
@@ -55,7 +56,7 @@ class Decisions(NamedTuple):
 
     :ivar allowed: to be proposed; at least one command of each is allowed.
     :ivar refused: with a refusal for each command.
-    :ivar waiting: to be authorized after the entries that may change rights.
+    :ivar waiting: to be authorized after the entries that may change rights, or the keys of a lease that they end.
     """
 
     allowed: list[PendingWrite]
@@ -84,7 +85,7 @@ class WriteAuthorization:
         """Sort writes, and set the fields that say what to propose for each."""
         store = self._store()
         has_accounts = store.feature_level >= ACCOUNTS_LEVEL
-        is_settled = store.applied_index >= self.unsettled_index
+        is_settled, is_applying = store.applied_index >= self.unsettled_index, store.is_applying
         if self._version is not store.accounts.version:
             self._callers, self._version = {}, store.accounts.version
         decisions = allowed, refused, waiting = Decisions([], [], [])
@@ -95,7 +96,7 @@ class WriteAuthorization:
                 if caller is NODE or (is_settled and caller[0] <= ANONYMOUS_USER and caller[3] == DEFAULT_NAMESPACE):
                     allowed.append(write)  # without accounts, these callers have all rights to keys
                     continue
-            if not is_settled:
+            if not is_settled or (is_applying and _ends_changing_lease(store, write)):
                 waiting.append(write)
                 continue
             if has_accounts and write.commands and self._allows_plain_put(write, wall_ms):
@@ -220,6 +221,11 @@ def _authorize_renewal(write: PendingWrite, token: Token) -> None:
     write.proposed = (revoke_token(token.id), command) if is_later else ()
     write.authors = ((NODE_AUTHOR, 2),)
     write.client_results = lambda results: results[1:] or [(OK, True)]
+
+
+def _ends_changing_lease(store: Store, write: PendingWrite) -> bool:
+    callers = (caller for caller, count in write.callers for _ in range(count))
+    return any(map(partial(ends_changing_lease, store), callers, write.commands))
 
 
 def _is_mixed(write: PendingWrite) -> bool:

@@ -1,0 +1,192 @@
+"""Decides who may use a lease: its owner, as far as it has the present rights to the keys and locks of the lease.
+
+Renewing a lease keeps them, and ending it deletes them, so both are writes to each of them. The reasons for the rules
+are in ``docs/decisions/replicated-accounts.md``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftkv.kvstore.accounts import Accounts, User
+from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, Caller
+from raftkv.kvstore.command_table import leases_of
+from raftkv.kvstore.commands import (
+    FORBIDDEN,
+    FOREIGN_LEASE,
+    LEASE_NOT_FOUND,
+    REVOKE,
+    UNAUTHENTICATED,
+    UNLOCK,
+    Command,
+    Result,
+    innermost,
+)
+from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.read_results import LockView
+from raftkv.kvstore.rights import LOCK, WRITE, Permissions
+from raftkv.kvstore.store import Store
+
+
+def refusal_for_leases(store: Store, caller: Caller, command: Command) -> Result | None:
+    """Return the result that refuses a command because of what it does to leases; ``None`` if that is allowed."""
+    inner = innermost(command)
+    if inner[0] == UNLOCK:
+        return _release_refusal(store, caller, inner)
+    for lease in leases_of(inner):
+        # Whether the lease exists is decided when the command is applied.
+        refusal = lease_refusal(store, caller, lease, revokes=inner[0] == REVOKE)
+        if refusal is not None and refusal[0] != LEASE_NOT_FOUND:
+            return refusal
+    return None
+
+
+def lease_refusal(store: Store, caller: Caller, lease: int, *, revokes: bool = False) -> Result | None:
+    """Return the result that refuses to renew, revoke or show a lease, or to attach to it; ``None`` if that is allowed.
+
+    Only its creator and administrators may use a lease. One of ``anonymous`` is shared by all users, so that programs
+    keep their leases when they get credentials.
+    """
+    permissions = store.accounts.permissions_of(caller)
+    if permissions is None:
+        return (UNAUTHENTICATED, caller.user)
+    name = caller.namespace
+    if not permissions.has_any(WRITE, name) and not permissions.has_any(LOCK, name):
+        return (FORBIDDEN, WRITE, name, None, b"")
+    owner, namespace = store.lease_owner(lease), store.accounts.namespace(name)
+    if owner is None or namespace is None or owner[1] != namespace.number:
+        return (LEASE_NOT_FOUND, lease)
+    if owner[0] not in (caller.user, ANONYMOUS_USER) and not permissions.is_admin:
+        return (FOREIGN_LEASE, lease)
+    if permissions.has_every_key:
+        return None
+    if owner[0] != caller.user and store.is_lease_changing(lease):
+        return (FOREIGN_LEASE, lease)  # it may lack keys that a failing transaction puts back
+    user = store.accounts.user_by_number(caller.user) if owner[0] == caller.user and not revokes else None
+    return _holdings_refusal(store, permissions, namespace, lease, user)
+
+
+def ends_changing_lease(store: Store, caller: Caller, command: Command) -> bool:
+    """Return whether a command must be authorized later, since it would end a lease whose keys are unknown.
+
+    A long transaction may have removed keys from the lease, and puts them back if it fails.
+    """
+    inner = innermost(command)
+    if inner[0] not in (REVOKE, UNLOCK):
+        return False
+    permissions, namespace = store.accounts.permissions_of(caller), store.accounts.namespace(caller.namespace)
+    if permissions is None or permissions.has_every_key or namespace is None:
+        return False
+    if inner[0] == REVOKE:
+        return store.is_lease_changing(inner[2])
+    lock = _released_lock(store, namespace, inner)
+    return lock is not None and lock.lease == lock.ticket and store.is_lease_changing(lock.lease)
+
+
+def _release_refusal(store: Store, caller: Caller, command: Command) -> Result | None:
+    """Releasing a lock deletes the holder's key, and ends the lease that was created for the lock."""
+    permissions, namespace = store.accounts.permissions_of(caller), store.accounts.namespace(caller.namespace)
+    if permissions is None or permissions.has_every_key or namespace is None:
+        return None  # the rights to the name of the lock decide
+    lock = _released_lock(store, namespace, command)
+    if lock is None:
+        return None
+    if lock.lease == lock.ticket:
+        is_owner = store.lease_owner(lock.lease) == (caller.user, namespace.number)
+        user = store.accounts.user_by_number(caller.user) if is_owner else None
+        return _holdings_refusal(store, permissions, namespace, lock.lease, user)
+    for ticket in store.lease_tickets(lock.lease):
+        if ticket.token == lock.token and not _may_write(permissions, namespace, ticket.key):
+            return (FOREIGN_LEASE, lock.lease, WRITE)
+    return None
+
+
+def _released_lock(store: Store, namespace: Namespace, command: Command) -> LockView | None:
+    """Return the lock that an ``UNLOCK`` would take from its holder."""
+    _, _, name, token, ticket = command
+    lock = store.lock(namespace.key(name))
+    return lock if lock is not None and token in (0, lock.token) and ticket in (0, lock.ticket) else None
+
+
+def _holdings_refusal(
+    store: Store, permissions: Permissions, namespace: Namespace, lease: int, owner: User | None
+) -> Result | None:
+    """Check the rights to the locks and keys of a lease. The refusal does not reveal their names.
+
+    :param owner: if given, the keys that others have attached to this user's lease need no right.
+    """
+    for ticket in store.lease_tickets(lease):
+        if not permissions.allows_key(LOCK, namespace.name, namespace.strip(ticket.name)):
+            return (FOREIGN_LEASE, lease, LOCK)
+        if not _may_write(permissions, namespace, ticket.key):
+            return (FOREIGN_LEASE, lease, WRITE)
+    keys = _unwritable_keys(store, permissions, namespace, lease)
+    if owner is not None:
+        keys = _possibly_attached_by(owner, store, namespace, lease, keys)
+    return None if next(keys, None) is None else (FOREIGN_LEASE, lease, WRITE)
+
+
+def _may_write(permissions: Permissions, namespace: Namespace, holder_key: bytes) -> bool:
+    return not holder_key or permissions.allows_key(WRITE, namespace.name, namespace.strip(holder_key))
+
+
+def _unwritable_keys(store: Store, permissions: Permissions, namespace: Namespace, lease: int) -> Iterator[bytes]:
+    """Yield stored keys of a lease. Each granted range is skipped in one step, however many keys it has."""
+    keys = store.lease_keys_from(lease, b"")
+    while (key := next(keys, None)) is not None:
+        end = permissions.granted_until(WRITE, namespace.name, namespace.strip(key))
+        if end is None:
+            yield key
+        elif end:
+            keys = store.lease_keys_from(lease, namespace.prefix + end)
+        else:
+            return
+
+
+def _possibly_attached_by(
+    owner: User, store: Store, namespace: Namespace, lease: int, keys: Iterator[bytes]
+) -> Iterator[bytes]:
+    """Leave out the keys that the owner of a lease has certainly not attached.
+
+    The state does not say who has attached a key, so there are two other proofs: the history names an administrator as
+    the author, or the owner's user has lacked the right to the key ever since it was written.
+    """
+    accounts, changed_revision = store.accounts, None
+    all_roles = accounts.permissions(owner.number)
+    for key in keys:
+        record = store.get(key)
+        if record is None or record[4] != lease:
+            continue  # a long transaction is attaching it
+        if _is_by_other_administrator(store, record[2], owner):
+            continue
+        if all_roles is None or all_roles.allows_key(WRITE, namespace.name, namespace.strip(key)):
+            yield key
+            continue
+        if changed_revision is None:
+            changed_revision = _last_change_of_rights(accounts, owner, store.revision)
+        if record[2] <= changed_revision:
+            yield key
+
+
+def _is_by_other_administrator(store: Store, revision: int, owner: User) -> bool:
+    accounts, first_revision = store.accounts, store.authors.first_revision
+    if first_revision is None or revision < first_revision:
+        return False
+    name = store.authors.of(revision)[2][0]
+    author = accounts.user(name)
+    if author is None:
+        return name == accounts.name_of(CONTROL_USER)
+    permissions = accounts.permissions(author.number)
+    return author.number != owner.number and permissions is not None and permissions.is_admin
+
+
+def _last_change_of_rights(accounts: Accounts, user: User, revision: int) -> int:
+    """Return a revision after which the audit trail shows no change of a user or its roles; at most ``revision``."""
+    relevant = {("set_user", user.name), *(("set_role", role) for role in user.roles)}
+    if user.number == ANONYMOUS_USER:
+        relevant.add(("close", ""))
+    for change in sorted(accounts.changes.rows.values(), reverse=True):
+        revision = change.revision
+        if (change.action, change.name) in relevant:
+            break
+    return revision
