@@ -5,6 +5,7 @@
 - an operator's action is a function with ``@action`` in ``actions.py``;
 - a client or a continuous check is a function with ``@background`` in ``clients.py`` or ``monitors.py``;
 - another client library is a class in ``connections.py``, which then writes, watches and holds locks like the others;
+- with accounts, what a tenant can use up belongs in ``greedy_tenant.py``, and a credential in ``modest_tenant.py``;
 - a property of the cluster that the seed draws is a field of ``Setup`` in ``cluster_setup.py``;
 - a row of the table is a name from ``counted``.
 """

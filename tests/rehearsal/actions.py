@@ -21,7 +21,7 @@ from tests.rehearsal.cluster_setup import CALL_SECONDS, DISK_BYTES, ENGINES, HIS
 from tests.rehearsal.connections import EtcdConnection
 from tests.rehearsal.journal import Fault
 from tests.rehearsal.ledger import Batch
-from tests.rehearsal.monitors import KEY_FILE, PERMANENT_ALARMS
+from tests.rehearsal.monitors import KEY_FILE
 from tests.rehearsal.scenario import Rehearsal, action
 
 _TIMEOUT = ("--timeout", 3 * CALL_SECONDS)
@@ -288,7 +288,7 @@ def lose_key_file(run: Rehearsal) -> None:
 
 
 def _alarms(run: Rehearsal, node: Node) -> set[str]:
-    return set(run.cluster.call(node, "GET", "/v1/status")["alarms"]) - PERMANENT_ALARMS
+    return set(run.cluster.call(node, "GET", "/v1/status")["alarms"]) - run.cluster.setup.tenant_alarms
 
 
 def _wait_for_no_alarm(run: Rehearsal) -> None:

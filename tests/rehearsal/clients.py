@@ -11,8 +11,8 @@ from typing import Any
 
 from raftkv import errors
 from tests.rehearsal.cluster import FULL_DISK
-from tests.rehearsal.cluster_setup import HISTORY_SECONDS, LOCK_SECONDS
-from tests.rehearsal.connections import CONNECTIONS, Held
+from tests.rehearsal.cluster_setup import HISTORY_SECONDS, LOCK_SECONDS, LOGIN_SECONDS
+from tests.rehearsal.connections import CONNECTIONS, LOST_LOGIN, Held
 from tests.rehearsal.journal import counted
 from tests.rehearsal.ledger import Stored
 from tests.rehearsal.scenario import Rehearsal, background
@@ -54,7 +54,7 @@ def start_clients(run: Rehearsal) -> None:
 
 
 @contextmanager
-def _judged(run: Rehearsal, what: str) -> Iterator[None]:
+def judged(run: Rehearsal, what: str) -> Iterator[None]:
     """Record the error of a call as a fault, unless the manual announces it for what the operator is doing."""
     journal, began = run.journal, time.monotonic()
     try:
@@ -66,7 +66,7 @@ def _judged(run: Rehearsal, what: str) -> Iterator[None]:
         if isinstance(error, errors.LockNotHeld | errors.LeaseNotFound):
             journal.late("a healthy client lost its lock", message, LOCK_SECONDS)
         elif isinstance(error, errors.Unauthenticated):
-            journal.fault("a healthy client lost its login", message)
+            journal.late(LOST_LOGIN, message, LOGIN_SECONDS)
         elif journal.was_disturbed(FULL_DISK, since=began) and isinstance(
             error, errors.DiskFull | errors.OutcomeUnknown
         ):
@@ -85,7 +85,7 @@ def write(run: Rehearsal, connection: Any, prefix: str, random: Random) -> None:
     while run.pause(random.uniform(0, 2 * _WRITE_PAUSE_SECONDS)):
         number += 1
         key, value = f"{prefix}{number % _KEYS}", random.randbytes(random.choice((16, 200, 8000)))
-        with _judged(run, f"{connection.name} on {key}"):
+        with judged(run, f"{connection.name} on {key}"):
             known = run.ledger.revision
             if problem := run.ledger.problem(key, connection.get(key), known):
                 run.journal.fault("an acknowledged write is lost", f"{connection.name}: {problem}")
@@ -106,7 +106,7 @@ def watch(run: Rehearsal, connection: Any) -> None:
         last, heard = run.ledger.revision, time.monotonic()
         if not last:
             continue
-        with _judged(run, f"{connection.name} watch"):
+        with judged(run, f"{connection.name} watch"):
             try:
                 for event in connection.watch(PREFIX, last + 1):
                     if problem := _problem_of_event(run, event, last):
@@ -131,7 +131,7 @@ def _problem_of_event(run: Rehearsal, event: Stored, last: int) -> str | None:
 def contend(run: Rehearsal, connection: Any, lock: _Lock, random: Random) -> None:
     """Acquire a lock again and again, and hold it for a moment or for longer than its time to live."""
     while run.pause(random.uniform(1, 3)):
-        with _judged(run, f"{connection.name} on {lock.name}"):
+        with judged(run, f"{connection.name} on {lock.name}"):
             if held := connection.acquire(lock.name):
                 _hold(run, lock, held, random.choice((2, 5, 1.25 * LOCK_SECONDS)))
                 run.journal.count(_LOCKS[connection.name])

@@ -10,28 +10,49 @@ import shutil
 import signal
 import ssl
 import subprocess
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from raftkv.client.sync import KVClient
+from raftkv.transport import certificate_authority
 from raftkv.transport.certificate_authority import CertificateFolder
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import Node, Response, free_port, is_ready
 from tests.functional.smalldisk import SmallDisk
-from tests.rehearsal.cluster_setup import CALL_SECONDS, CERTIFICATE_SECONDS, DISK_BYTES, MEMORY_BYTES, Setup
+from tests.rehearsal.cluster_setup import (
+    CALL_SECONDS,
+    CERTIFICATE_SECONDS,
+    DISK_BYTES,
+    LOGIN_SECONDS,
+    MEMORY_BYTES,
+    Setup,
+)
 from tests.rehearsal.journal import Fault, Journal, TimedOut
 from tests.rehearsal.machine import family, memory_bytes
 
 USER = "app"
+GREEDY, MODEST = "greedy", "modest"  #: each names a tenant's user, role and namespace
 ELECTION = "election"  #: the disturbance while the operator causes a change of the leader
 FULL_DISK = "full disk"  #: the disturbance while the operator fills the disks
 NO_RESPONSE = (OSError, http.client.HTTPException)
 
 _WITHOUT_OUR_SOURCE = ("env", "-u", "PYTHONPATH")  # the program may be of another revision
-_CERTIFICATE_DAYS = 365  # of the certificates that CertificateFolder issues
+
+
+class _ShortLivedCertificates(CertificateFolder):
+    """Issues certificates that last for seconds."""
+
+    _lock = threading.Lock()
+
+    def _issue(self, path: Path, *arguments: Any) -> None:
+        life = timedelta(seconds=LOGIN_SECONDS if path.parent.name == "users" else CERTIFICATE_SECONDS)
+        with self._lock, patch.multiple(certificate_authority, _LIFE=life, _CLOCK_SKEW=timedelta(seconds=1)):
+            super()._issue(path, *arguments)
 
 
 class Cluster:
@@ -91,24 +112,32 @@ class Cluster:
         return node
 
     def authority(self) -> CertificateFolder:
-        """Return the CA with a clock so far behind that a new certificate ends after ``CERTIFICATE_SECONDS``."""
-        behind = timedelta(days=_CERTIFICATE_DAYS, seconds=-CERTIFICATE_SECONDS)
-        return CertificateFolder(self.folder / "certs", now=datetime.now(UTC) - behind)
+        """Return the CA."""
+        return _ShortLivedCertificates(self.folder / "certs", now=datetime.now(UTC))
+
+    def administer(self, method: str, path: str, body: Any) -> Any:
+        """Return the response to a request on the leader's control socket."""
+        return _document(self.leader().control(method, path, body), path)
+
+    def add_tenant(self, name: str, namespace: str = "default") -> None:
+        """Create a user with all rights to the keys and locks of a namespace."""
+        if namespace != "default":
+            self.administer("PUT", f"/v1/namespaces/{namespace}", {})
+        grants = [{"namespace": namespace, "prefix": "", "rights": ["read", "write", "lock"]}]
+        self.administer("PUT", f"/v1/auth/roles/{name}", {"grants": grants})
+        self.administer("PUT", f"/v1/auth/users/{name}", {"roles": [name], "password": PASSWORD})
 
     def _close(self) -> None:
-        def administer(method: str, path: str, body: Any) -> Any:
-            return _document(self.leader().control(method, path, body), path)
-
-        grants = [{"prefix": "", "rights": ["read", "write", "lock"]}]
-        administer("PUT", "/v1/auth/roles/app", {"grants": grants})
-        administer("PUT", f"/v1/auth/users/{USER}", {"roles": ["app"], "password": PASSWORD})
-        administer("PUT", "/v1/auth/users/operator", {"roles": ["admin"], "password": PASSWORD})
-        self.token = administer("POST", "/v1/auth/tokens", {"user": "operator"})["token"]
+        self.add_tenant(USER)
+        for name in (GREEDY, MODEST):
+            self.add_tenant(name, name)
+        self.administer("PUT", "/v1/auth/users/operator", {"roles": ["admin"], "password": PASSWORD})
+        self.token = self.administer("POST", "/v1/auth/tokens", {"user": "operator"})["token"]
         for node in self.nodes:
             node.headers["Authorization"] = f"Bearer {self.token}"
-        administer("POST", "/v1/auth/close", {"plaintext": not self.setup.tls})
+        self.administer("POST", "/v1/auth/close", {"plaintext": not self.setup.tls})
 
-    def run(self, *arguments: object, at: Node | None = None, data: bytes = b"") -> bytes:
+    def run(self, *arguments: object, at: Node | None = None, data: bytes = b"", as_operator: bool = True) -> bytes:
         """Run the ``raftkv`` command, and return its output.
 
         :param at: the node to ask; by default, all.
@@ -117,7 +146,7 @@ class Cluster:
         variables = {
             "RAFTKV_ADDRESSES": ",".join(node.url for node in ([at] if at else self.nodes)),
             "RAFTKV_CA": self.ca,
-            "RAFTKV_TOKEN": self.token,
+            "RAFTKV_TOKEN": self.token if as_operator else None,
         }
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
         done = subprocess.run(
@@ -215,10 +244,15 @@ def used_memory(node: Node) -> int:
     return memory_bytes(node.process.pid) if node.is_running else 0
 
 
+def connect(node: Node, seconds: float | None = None) -> http.client.HTTPConnection:
+    """Return a connection to a node, with a time limit for each response."""
+    if node.tls:
+        return http.client.HTTPSConnection("127.0.0.1", node.http_port, timeout=seconds, context=node.tls)
+    return http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=seconds)
+
+
 def send(node: Node, method: str, path: str, body: Any, **headers: str) -> http.client.HTTPConnection:
     """Send a request, and return its connection without waiting for the response."""
-    connection = http.client.HTTPConnection("127.0.0.1", node.http_port)
-    if node.tls:
-        connection = http.client.HTTPSConnection("127.0.0.1", node.http_port, context=node.tls)
+    connection = connect(node)
     connection.request(method, path, json.dumps(body).encode(), node.headers | headers)
     return connection

@@ -16,9 +16,16 @@ MEMORY_BYTES = 640 * MIB  #: the data segment of each process, which includes th
 ELECTION_SECONDS = 3
 CALL_SECONDS = 60  #: for a call of a client with all its attempts
 LOCK_SECONDS = 20
-LOGIN_SECONDS = 20
-CERTIFICATE_SECONDS = 45
+LOGIN_SECONDS = 20  #: the lifetime of each credential of a client
+CERTIFICATE_SECONDS = 45  #: of a node
 HISTORY_SECONDS = 40
+#: With accounts. The greedy tenant uses them up, which leaves a tenth for each other namespace.
+SHARED_LIMITS = {
+    "limits.maxSessions": 1000,
+    "limits.maxLeases": 300,
+    "limits.maxLockWaiters": 150,
+    "limits.maxWatchers": 150,
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,6 +67,11 @@ class Setup:
         """Whether the nodes have a key file."""
         return self.storage == "encryption"
 
+    @property
+    def tenant_alarms(self) -> set[str]:
+        """The alarms that the greedy tenant causes."""
+        return {f"{what}_nearly_full" for what in ("sessions", "leases", "lock_waiters") if self.accounts}
+
     def features(self) -> dict[str, bool]:
         """Return whether the cluster has each property that can be drawn."""
         return {
@@ -89,6 +101,8 @@ class Setup:
             "raft.logSegmentBytes": "2MiB",
             "raft.diskReserve": "8MiB",
         }
+        if self.accounts:
+            settings |= SHARED_LIMITS
         if self.encryption:
             settings["encryption.keyFile"] = "raftkv.keys"
         if self.archive_seconds:

@@ -21,12 +21,11 @@ from raftkv.etcd.etcd_messages import METHODS
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import Node
 from tests.rehearsal.cluster import USER, Cluster
-from tests.rehearsal.cluster_setup import CALL_SECONDS, LOCK_SECONDS
+from tests.rehearsal.cluster_setup import CALL_SECONDS, LOCK_SECONDS, LOGIN_SECONDS
 from tests.rehearsal.journal import Journal, counted
 from tests.rehearsal.ledger import Stored
 
-#: Whether a token of etcd's Authenticate may end while it is used, as the manual says. The client then logs in again.
-ETCD_TOKENS_END_IN_USE = True
+LOST_LOGIN = "a healthy client lost its login"
 _WAIT_SECONDS = 5  # for a lock
 _ATTEMPT_SECONDS = 5
 _ETCD_METHODS = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
@@ -186,21 +185,21 @@ class EtcdConnection:
     def watch(self, prefix: str, first: int) -> Iterator[Stored]:
         keys = {"key": prefix.encode(), "range_end": prefix.encode() + b"\xff"}
         while True:
-            self.call("Range", **keys, count_only=True)  # finds a node, and renews the login
+            self.call("Range", **keys, count_only=True)  # finds a node
             request = {"create_request": {**keys, "start_revision": first}}
             try:
                 for response in self._start("Watch", request, self._place, None):
                     if response.compact_revision:
                         raise errors.Compacted(response.compact_revision)
                     if response.canceled:
-                        if ETCD_TOKENS_END_IN_USE and "auth token" in response.cancel_reason:
-                            break
+                        if "auth token" in response.cancel_reason:
+                            raise errors.Unauthenticated(response.cancel_reason)
                         raise errors.RaftKVError(f"the watch was cancelled: {response.cancel_reason}")
                     for event in response.events:
                         first = event.kv.mod_revision + 1
                         yield _stored(event.kv)
             except grpc.RpcError as error:
-                if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.UNAUTHENTICATED):
+                if error.code() != grpc.StatusCode.UNAVAILABLE:
                     raise _translated(error) from error
             time.sleep(0.1)
 
@@ -239,11 +238,11 @@ class EtcdConnection:
             except grpc.RpcError as error:
                 if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                     self._place, may_be_applied = (place + 1) % len(self._channels), True
-                elif error.code() == grpc.StatusCode.UNAUTHENTICATED and ETCD_TOKENS_END_IN_USE:
+                elif error.code() == grpc.StatusCode.UNAUTHENTICATED:
                     with self._login_lock:
                         if token == self._token:
-                            self._log_in()
-                            self._journal.count(_LOGIN_ENDED)
+                            self._journal.late(LOST_LOGIN, f"etcd {method}: {error.details()}", LOGIN_SECONDS)
+                            self._log_in()  # so that one fault does not hide the others
                 elif not error.details().endswith("too many requests"):
                     refusal = _translated(error)
                     refusal.outcome = "unknown" if may_be_applied else refusal.outcome
@@ -274,6 +273,8 @@ def _stored(record: Any) -> Stored:
 def _translated(error: grpc.RpcError) -> errors.RaftKVError:
     if error.details().endswith("database space exceeded"):
         return errors.DiskFull(error.details())
+    if error.code() == grpc.StatusCode.UNAUTHENTICATED:
+        return errors.Unauthenticated(error.details())
     if error.details().endswith("lease not found"):
         return errors.LeaseNotFound(0)
     return errors.RaftKVError(f"{error.code().name}: {error.details()}")

@@ -6,15 +6,13 @@ import time
 
 from tests.functional.processes import Node
 from tests.rehearsal.cluster import ELECTION, FULL_DISK, NO_RESPONSE, ending_of
-from tests.rehearsal.cluster_setup import CERTIFICATE_SECONDS, ELECTION_SECONDS, HISTORY_SECONDS
+from tests.rehearsal.cluster_setup import CERTIFICATE_SECONDS, ELECTION_SECONDS, HISTORY_SECONDS, LOGIN_SECONDS
 from tests.rehearsal.journal import counted
 from tests.rehearsal.scenario import Rehearsal, background
 
 KEY_FILE = "key file"  #: the disturbance while the key file is missing
 _PROBE_SECONDS = 10
 _GAP_SECONDS = 30  # in which a node that has caught up by a snapshot archives one; it tries every ten seconds
-#: A certificate that ends within 30 days raises this alarm, however short its lifetime is.
-PERMANENT_ALARMS = {"certificate"}
 
 _PROBES = counted("readiness probes")
 _CERTIFICATE_ENDED = counted("lifetime: certificate")
@@ -56,23 +54,26 @@ def probe(run: Rehearsal, node: Node) -> None:
                 node.name, since=began - _GAP_SECONDS - journal.stalls.since(began - _GAP_SECONDS)
             ):
                 alarms -= {"archive_gap", "archive_failed"}
-            for alarm in () if journal.was_disturbed(KEY_FILE, since=began) else alarms - PERMANENT_ALARMS:
+            alarms -= run.cluster.setup.tenant_alarms
+            for alarm in () if journal.was_disturbed(KEY_FILE, since=began) else alarms:
                 if alarm == "disk_stalled":
                     journal.late("an alarm without a cause", f"{node.name}: {alarm}", seconds)
+                elif alarm == "certificate":
+                    journal.late("an alarm without a cause", f"{node.name}: {alarm}", CERTIFICATE_SECONDS * 0.8)
                 else:
                     journal.fault("an alarm without a cause", f"{node.name}: {alarm}")
 
 
 @background
 def renew_certificates(run: Rehearsal) -> None:
-    """Renew the certificates four times in each lifetime, and count those that the nodes have outlived."""
+    """Renew all certificates about four times in each lifetime, and count those that the nodes have outlived."""
     expiry = time.time() + CERTIFICATE_SECONDS
     while run.cluster.ca:
-        run.cluster.authority().renew(within_days=1000)
+        run.cluster.authority().renew(within_days=0.8 * CERTIFICATE_SECONDS / 86_400)
         if time.time() > expiry and all(node.status() for node in run.cluster.nodes):
             run.journal.count(_CERTIFICATE_ENDED)
             expiry = time.time() + CERTIFICATE_SECONDS
-        if not run.pause(CERTIFICATE_SECONDS / 4):
+        if not run.pause(LOGIN_SECONDS / 4):
             return
 
 

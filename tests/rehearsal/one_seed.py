@@ -20,6 +20,7 @@ from tests.rehearsal.cluster_setup import CALL_SECONDS, MIB, Setup
 from tests.rehearsal.journal import Fault, Journal, TimedOut, counted
 from tests.rehearsal.ledger import Batch
 from tests.rehearsal.machine import Stalls, processor_seconds
+from tests.rehearsal.modest_tenant import check_tenants
 from tests.rehearsal.scenario import ACTIONS, BACKGROUND, Rehearsal, Step
 
 RESULT_FILE = "result.json"
@@ -96,6 +97,7 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
                 break
             journal.count(f"action: {name}", _perform(run, name, ACTIONS[name][0]))
         if not run.ending.is_set():
+            check_tenants(run, 0 if chosen else seconds)
             _perform(run, "the last check of the data", lambda run: checks.check_data(run, *cluster.nodes))
         if not run.ending.is_set() and not chosen:
             _perform(run, "the last check of the levels", actions.free_space)
