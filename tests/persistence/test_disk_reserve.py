@@ -174,6 +174,19 @@ class LogOnFullDiskTests(SynchronousTestCase):
         again = SegmentedLog(self.disk.copy(), IDENTITY, SETTINGS)
         self.assertEqual(len(again.recover(lambda done, all_of_it: None).entries), 3)
 
+    def test_leaves_the_other_part(self) -> None:
+        """Segments come from the log's part, although the part for snapshots is free by then."""
+        reserve = DiskReserve(self.disk, size_bytes=8192, segment_bytes=2048)
+        self.disk.capacity_bytes = self.disk.used_bytes() + 4096
+        reserve.fill()
+        self.log = SegmentedLog(
+            self.disk, IDENTITY, SETTINGS, release_reserve=reserve.release, charge_reserve=reserve.charge_log
+        )
+        self.log.recover(lambda done, all_of_it: None)
+        while reserve.log_bytes:
+            self.append()
+        self.assertEqual(self.disk.free_bytes(), 4096)
+
     def test_others_use_the_disk(self) -> None:
         """B50: if another file takes the space that is released first, the log still gets its next segment from its own
         part.
