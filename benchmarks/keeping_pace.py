@@ -58,17 +58,17 @@ class Run:
         self._log_bytes = 0  # the largest size
         self._unsaved_entries = 0  # the largest number after a snapshot
 
-    def measure(self, seconds: float) -> dict[str, float | None]:
+    def measure(self, seconds: float, *, only_load: bool) -> dict[str, float | None]:
         """Return the figures; ``None`` for a backup that has failed."""
         try:
-            return self._measure(seconds)
+            return self._measure(seconds, only_load)
         finally:
             for child in self._children:
                 child.kill()
                 child.wait()
             self._node.kill()
 
-    def _measure(self, seconds: float) -> dict[str, float | None]:
+    def _measure(self, seconds: float, only_load: bool) -> dict[str, float | None]:
         self._start()
         _note("writing the keys")
         self._result(self._load("--requests", self._keys))
@@ -83,6 +83,13 @@ class Run:
         cpu_seconds = self._node.cpu_seconds()
         load = self._result(self._load("--seconds", seconds, "--warmup", 0))
         cpu_seconds = self._node.cpu_seconds() - cpu_seconds
+        cost: dict[str, float | None] = {
+            "puts_per_second": load["per_second"],
+            "p99_ms": load["p99_ms"],
+            "cpu_us_per_put": 1e6 * cpu_seconds / (load["per_second"] * seconds),
+        }
+        if only_load:
+            return cost | {"log_mib": self._log_bytes / MIB}
         loading = self._load("--seconds", _LIMIT_SECONDS)
         loaded_index = self._status()["last_index"] + 100
         self._watch_until(lambda: self._status().get("last_index", 0) > loaded_index)
@@ -93,10 +100,7 @@ class Run:
         loading.kill()
         killed_seconds = self._start()
         threshold_bytes = NodeConfig(node_id="", data_dir="").snapshot_threshold_bytes
-        return {
-            "puts_per_second": load["per_second"],
-            "p99_ms": load["p99_ms"],
-            "cpu_us_per_put": 1e6 * cpu_seconds / (load["per_second"] * seconds),
+        return cost | {
             "idle_save_seconds": idle_seconds,
             "busy_save_seconds": busy_seconds,
             "save_ratio": busy_seconds and idle_seconds and busy_seconds / idle_seconds,
@@ -174,20 +178,22 @@ def _note(text: str) -> None:
 @click.option("--keys", type=click.IntRange(1, 1_000_000), default=1_000_000, show_default=True)
 @click.option("--seconds", type=click.FloatRange(1), default=120.0, show_default=True, help="Duration of the load.")
 @click.option("--baseline", metavar="PYTHON", help="Also measure the raftkv of this interpreter.")
+@click.option("--only-load", is_flag=True, help="End after the load; an older program may need minutes for the rest.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def main(engine: str, keys: int, seconds: float, baseline: str | None, as_json: bool) -> None:
+def main(engine: str, keys: int, seconds: float, baseline: str | None, only_load: bool, as_json: bool) -> None:
     """Run the benchmark."""
     results = {}
     for contestant in (RaftKV(), *([Baseline(baseline)] if baseline else [])):
         with tempfile.TemporaryDirectory(prefix="raftkv-pace-") as folder:
-            results[contestant.name] = Run(Path(folder), contestant.python, engine=engine, keys=keys).measure(seconds)
+            run = Run(Path(folder), contestant.python, engine=engine, keys=keys)
+            results[contestant.name] = run.measure(seconds, only_load=only_load)
     if as_json:
         click.echo(json.dumps(results, indent=2))
         return
     table = Table(f"{engine}, {keys:,} keys", *results, "limit")
     for field, title, limit in _ROWS:
-        values = [figures[field] for figures in results.values()]
-        table.add_row(title, *("failed" if value is None else f"{value:,.1f}" for value in values), limit)
+        if values := [figures[field] for figures in results.values() if field in figures]:
+            table.add_row(title, *("failed" if value is None else f"{value:,.1f}" for value in values), limit)
     Console().print(table)
 
 
