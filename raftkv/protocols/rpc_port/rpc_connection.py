@@ -38,7 +38,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
-from raftkv.kvstore.commands import KEEPALIVE, innermost
+from raftkv.kvstore.lease_forecast import only_renews
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -259,7 +259,7 @@ class RpcServerProtocol(HandshakeProtocol):
             written = partial(self._written, [(request_id, count)])
             self._login.write_as_member(commands, written, forwarded=True, callers=callers)
             return
-        if innermost(commands[0])[0] == KEEPALIVE and all(innermost(each)[0] == KEEPALIVE for each in commands[1:]):
+        if only_renews(commands):
             flags |= _RENEWING
         self._add_write(request_id, commands, size_bytes, flags)
 

@@ -17,10 +17,10 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import Caller
 from raftkv.kvstore.commands import KEEPALIVE, SESSION, innermost
-from raftkv.kvstore.lease_forecast import LeaseForecast
+from raftkv.kvstore.lease_forecast import LeaseForecast, only_renews
 from raftkv.raft.messages import EntryKind
 from raftkv.raft.node import RaftNode
-from raftkv.server.requests.write_batches import PendingWrite, only_renews
+from raftkv.server.requests.write_batches import PendingWrite
 
 # The forecast reads at most this much in a tick: about 20 ms of work.
 _READ_COMMANDS: Final = 20_000

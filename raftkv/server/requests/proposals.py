@@ -36,6 +36,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.callers import ANONYMOUS, ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import RATE_EXCEEDED, pack_batch
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.lease_forecast import only_renews
 from raftkv.protocols.rpc_port.rpc_messages import MAX_ITEMS
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
@@ -57,7 +58,6 @@ from raftkv.server.requests.write_batches import (
     measure,
     must_be_alone,
     needs_room,
-    only_renews,
     without_idle_session,
 )
 

@@ -171,11 +171,6 @@ def must_be_alone(commands: Sequence[Command]) -> bool:
     return code == SET_FEATURE_LEVEL or code in ACCOUNT_CODES or any(map(_reads, map(innermost, commands)))
 
 
-def only_renews(commands: Sequence[Command]) -> bool:
-    """Return whether a write consists of keepalives, so that it may be answered before it is applied."""
-    return bool(commands) and commands[0][0] == KEEPALIVE and all(command[0] == KEEPALIVE for command in commands)
-
-
 def _reads(operation: Command) -> bool:
     code = operation[0]
     if code == TXN:
