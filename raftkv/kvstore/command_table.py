@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.commands import NO_LEASE, TXN, Command, innermost
+from raftkv.kvstore.commands import KEEPALIVE, NO_LEASE, TXN, Command, innermost
 from raftkv.kvstore.counters import sum_of
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.rights import ADMIN, LOCK, OPERATE, READ, WRITE
@@ -329,3 +329,8 @@ def leases_of(command: Command) -> list[int]:
     row = ROWS[command[0]]
     lease = row.lease and row.field(command, row.lease)
     return [lease] if lease and lease > NO_LEASE else []
+
+
+def only_renews(write: Sequence[Command]) -> bool:
+    """Return whether a write consists of keepalives, so that it may be answered before it is applied."""
+    return bool(write) and write[0][0] == KEEPALIVE and all(command[0] == KEEPALIVE for command in write)

@@ -5,7 +5,6 @@ It only reads the store and the entries. If it cannot be sure of a result, it gi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from raftkv.kvstore.callers import NODE_AUTHOR, Author
@@ -19,7 +18,6 @@ from raftkv.kvstore.commands import (
     REVOKE,
     SET_FEATURE_LEVEL,
     UNLOCK,
-    Command,
     Result,
     innermost,
     unpack_payload,
@@ -29,11 +27,6 @@ from raftkv.kvstore.leases import GRANTED, OF_LOCK
 from raftkv.kvstore.store import Store
 
 _CHANGING_LEASES: Final = frozenset((GRANT, REVOKE, EXPIRE, LOCK, UNLOCK))
-
-
-def only_renews(commands: Sequence[Command]) -> bool:
-    """Return whether a write consists of keepalives, so that it may be answered before it is applied."""
-    return bool(commands) and commands[0][0] == KEEPALIVE and all(command[0] == KEEPALIVE for command in commands)
 
 
 class LeaseForecast:

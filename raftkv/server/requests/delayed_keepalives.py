@@ -16,8 +16,9 @@ from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import Caller
+from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import KEEPALIVE, SESSION, innermost
-from raftkv.kvstore.lease_forecast import LeaseForecast, only_renews
+from raftkv.kvstore.lease_forecast import LeaseForecast
 from raftkv.raft.messages import EntryKind
 from raftkv.raft.node import RaftNode
 from raftkv.server.requests.write_batches import PendingWrite

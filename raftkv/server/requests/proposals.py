@@ -34,9 +34,9 @@ from raftkv.errors import (
 from raftkv.interfaces import Command, Consistency, IForwarder, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import ANONYMOUS, ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller, CallerRuns
+from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import RATE_EXCEEDED, pack_batch
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
-from raftkv.kvstore.lease_forecast import only_renews
 from raftkv.protocols.rpc_port.rpc_messages import MAX_ITEMS
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
