@@ -245,9 +245,15 @@ class DiskFull(RaftKVError):
 
 
 class QuotaExceeded(RaftKVError):
-    """The write would exceed ``max_keys`` or ``max_bytes`` of its namespace. Writes that free space still succeed."""
+    """The write would exceed a quota of its namespace, such as ``max_keys``. Writes that free space still succeed."""
 
     code = "quota_exceeded"
+
+
+class ShareExceeded(QuotaExceeded):
+    """The quota is one of sessions, leases, locks or watches, for which etcd has no error."""
+
+    kind = "share_exceeded"
 
 
 class SnapshotFailed(RaftKVError):
@@ -501,10 +507,15 @@ class WriteTimeout(RequestTimeout, OutcomeUnknown):
     """No response to a write arrived in time, and it may have taken effect."""
 
 
+class OverloadTimeout(RequestTimeout, Overloaded):
+    """A limit has refused a request until the client's time was over; the message names the limit."""
+
+
 BY_CODE: Final[Mapping[tuple[str, str], type[RaftKVError]]] = {
     (each.code, each.kind): each
     for each in list(globals().values())
-    if isinstance(each, type) and issubclass(each, RaftKVError) and each not in (RaftKVError, WriteTimeout)
+    if isinstance(each, type) and issubclass(each, RaftKVError)
+    if each not in (RaftKVError, WriteTimeout, OverloadTimeout)
 }  #: the errors above by ``code`` and ``kind``
 
 

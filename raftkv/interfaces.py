@@ -528,6 +528,9 @@ class INode(Interface):
     def member_statuses() -> Deferred[dict[str, Any]]:
         """Fire with the :meth:`status` of every member by its id; ``None`` for those that do not answer in time."""
 
+    def namespace_documents(name: str | None = None) -> list[dict[str, Any]]:
+        """Return the JSON objects of all namespaces by name, or of one if it exists, from the state of this node."""
+
     def open_watches(limit: int) -> dict[str, Any]:
         """Return the JSON object of ``GET /v1/watches``, with at most ``limit`` watches of this node."""
 

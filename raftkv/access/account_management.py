@@ -23,6 +23,7 @@ from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
+from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, MONITOR, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 
@@ -33,7 +34,6 @@ _REVOKED_AT_ONCE: Final = 100
 _SETTERS: Final = {
     "user": account_documents.user_command,
     "role": account_documents.role_command,
-    "namespace": account_documents.namespace_command,
 }
 
 
@@ -68,7 +68,11 @@ class AccountManagement:
             if type(password) is not str or "password_hash" in fields:
                 raise BadRequest("password: expected a string, and no password_hash beside it")
             fields["password_hash"] = await self._passwords.hash(password)
-        command = _SETTERS[kind](name, fields)
+        if kind == "namespace":
+            may_have_shares = self._local.key_value.state().feature_level >= TENANCY_LEVEL
+            command = account_documents.namespace_command(name, fields, may_have_shares=may_have_shares)
+        else:
+            command = _SETTERS[kind](name, fields)
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
@@ -111,8 +115,8 @@ class AccountManagement:
             return account_documents.user_document(self._user(name))
         if kind == "role" and (role := store.accounts.role(name)) is not None:
             return account_documents.role_document(role)
-        if kind == "namespace" and (namespace := store.accounts.namespace(name)) is not None:
-            return account_documents.namespace_document(namespace, store.usage(namespace))
+        if kind == "namespace" and (found := self._local.node.namespace_documents(name)):
+            return found[0]
         raise NotFound(f"there is no {kind} {name[:80]!r}")
 
     def _user(self, name: str) -> User:

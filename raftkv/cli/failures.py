@@ -86,11 +86,13 @@ def with_advice(message: str, code: str) -> str:
 
 
 def _sentence(error: RaftKVError) -> str:
-    from raftkv.errors import NoLeader, OutcomeUnknown, PreconditionFailed, RaftKVError, RequestTimeout
+    from raftkv.errors import NoLeader, OutcomeUnknown, OverloadTimeout, PreconditionFailed, RaftKVError, RequestTimeout
 
     cause = error.__cause__
     if isinstance(error, RequestTimeout) and isinstance(cause, NoLeader):
         message = f"the cluster did not answer in time: {cause}. Are most of its nodes running?"
+    elif isinstance(error, OverloadTimeout):
+        message = f"the cluster has refused all attempts: {cause}"
     elif isinstance(error, RequestTimeout) and isinstance(cause, RaftKVError):
         message = f"the cluster did not answer in time: {cause}"
     elif isinstance(error, PreconditionFailed):

@@ -22,6 +22,15 @@ _COLUMNS = {
     "token": ("id", "user", "roles", "expires", "note"),
     "namespace": ("name", "keys", "max_keys", "bytes", "max_bytes", "requests_per_second"),
 }
+_QUOTAS = {
+    "keys": "keys",
+    "bytes": "keys and values, such as 64MiB",
+    "sessions": "client ids",
+    "leases": "leases, also those of keys with a TTL",
+    "locks": "clients that hold locks or wait for them",
+    "lock_bytes": "the names of these locks",
+    "watches": "watches on each node",
+}
 
 _name = click.argument("name", callback=check_text)
 _rate = click.option("--requests-per-second", type=click.IntRange(0), metavar="N", help="Rate limit; 0 for none.")
@@ -70,8 +79,18 @@ def _show(calls: ClusterCalls, kind: str, documents: Sequence[Mapping[str, Any]]
     if kind == "role" and not calls.as_json:
         rows = [(each["name"], *row) for each in documents for row in rights_rows(each) or [(None, None, None)]]
         print_table(("name", "rights", "namespace", "on"), rows)
+    elif kind == "namespace" and not calls.as_json:
+        further = [name for name in _QUOTAS if name not in _COLUMNS[kind]]
+        shown = [{**each, **{name: _usage(each, name) for name in further}} for each in documents]
+        calls.show_rows(shown, (*_COLUMNS[kind], *further))
     else:
         calls.show_rows(documents, _COLUMNS.get(kind, ()))
+
+
+def _usage(document: Mapping[str, Any], name: str) -> object:
+    """Return a number of a namespace, with its quota if it has one; ``None`` from a node of an earlier version."""
+    quota = document.get(f"max_{name}")
+    return f"{document[name]} of {quota}" if quota else document.get(name)
 
 
 def _require_new(calls: ClusterCalls, kind: str, name: str) -> None:
@@ -330,16 +349,20 @@ def _size_bytes(text: str) -> int:
 namespace = _group(
     "namespace", "Show and change namespaces, each of which has its own keys and quotas.", has_remove=False
 )
-_max_keys = click.option("--max-keys", type=click.IntRange(0), metavar="N", help="Quota of keys; 0 for none.")
-_max_bytes = click.option(
-    "--max-bytes", type=_size_bytes, metavar="SIZE", help="Quota of keys and values, such as 64MiB; 0 for none."
-)
+
+
+def _quotas(command: Any) -> Any:
+    """Add an option for each quota."""
+    for name, what in reversed(_QUOTAS.items()):
+        kind, metavar = (_size_bytes, "SIZE") if name.endswith("bytes") else (click.IntRange(0), "N")
+        option = f"--max-{name.replace('_', '-')}"
+        command = click.option(option, type=kind, metavar=metavar, help=f"Quota of {what}; 0 for none.")(command)
+    return command
 
 
 @namespace.command("add")
 @_name
-@_max_keys
-@_max_bytes
+@_quotas
 @_rate
 @cluster_command
 def add_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> None:
@@ -350,8 +373,7 @@ def add_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> No
 
 @namespace.command("set")
 @_name
-@_max_keys
-@_max_bytes
+@_quotas
 @_rate
 @cluster_command
 def set_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> None:

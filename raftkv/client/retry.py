@@ -30,6 +30,7 @@ from raftkv.errors import (
     NoLeader,
     OutcomeUnknown,
     Overloaded,
+    OverloadTimeout,
     PreconditionFailed,
     RaftKVError,
     RequestTimeout,
@@ -374,7 +375,8 @@ class RetryState:
             reason = f"; the last answer, from {address}: {cause}{reason}"
         if self._route.source_problem:
             reason += f"; no addresses from {self._route.source_problem}"
-        timeout = RequestTimeout(message + reason, "unknown" if self._maybe_received else "not_applied")
+        kind = OverloadTimeout if isinstance(cause, Overloaded) and not self._maybe_received else RequestTimeout
+        timeout = kind(message + reason, "unknown" if self._maybe_received else "not_applied")
         timeout.__cause__ = cause
         return timeout
 

@@ -55,6 +55,7 @@ _TRANSLATIONS: Final[tuple[tuple[type[errors.RaftKVError], int, str], ...]] = (
     (errors.Overloaded, RESOURCE_EXHAUSTED, "too many requests"),
     (errors.DiskFull, RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
     (errors.SnapshotFailed, RESOURCE_EXHAUSTED, ""),
+    (errors.ShareExceeded, RESOURCE_EXHAUSTED, ""),
     (errors.QuotaExceeded, RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
     (errors.Conflict, FAILED_PRECONDITION, ""),
     (errors.Compacted, OUT_OF_RANGE, "mvcc: required revision has been compacted"),

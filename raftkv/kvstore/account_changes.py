@@ -15,7 +15,7 @@ from raftkv.kvstore.callers import ANONYMOUS_USER, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.lease_commands import LeasesAndLocks
-from raftkv.kvstore.namespaces import DEFAULT, Namespace
+from raftkv.kvstore.namespaces import DEFAULT, SHARE_FIELDS, Namespace
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.rights import ALL_ROLE, AccessRole
 from raftkv.kvstore.work_steps import Steps
@@ -198,16 +198,22 @@ class AccountExecution:
     def _set_namespace(self, name: str, quotas: _Fields | None, force: bool) -> Result:
         accounts = self._accounts
         old, new = accounts.namespace(name), None
+        before = old and (old, accounts.shares(old.number))
         if quotas is not None:
-            new = (old or Namespace(name, self._count(_LAST_NAMESPACE)))._replace(**dict(quotas))
+            fields = dict(quotas)
+            changed = {field: fields.pop(field) for field in SHARE_FIELDS if field in fields}
+            new = (old or Namespace(name, self._count(_LAST_NAMESPACE)))._replace(**fields)
+            shares = accounts.shares(new.number)._replace(**changed)
+            accounts.share_table.set(new.number, shares if any(shares[1:]) else None)
         elif old is not None:
             keys = self._records.count(*old.range(b"", b""))
             if not force and (keys or self._leases_and_locks.numbers_in(old.number)):
                 content = f"{keys} keys" if keys > 1 else "a key" if keys else "leases or locks"
                 raise _Conflict(f"the namespace {name} has {content}; force removes it with its content")
             accounts.removed_namespaces.set(old.number, (old.number, name))
+            accounts.share_table.set(old.number, None)
         accounts.namespace_table.set(name, None if new == DEFAULT else new)
-        return self._changed("namespace", name, old, new)
+        return self._changed("namespace", name, before, new and (new, accounts.shares(new.number)))
 
     def free_namespace(self, limit: int, *, now_ms: int) -> Steps[Result]:
         """Free a part of a removed namespace. Its tickets end first, since a waiting one may still set a key."""

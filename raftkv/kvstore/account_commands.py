@@ -17,6 +17,7 @@ from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Token, User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
+from raftkv.kvstore.namespaces import SHARE_FIELDS
 from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, Grant
 
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
@@ -213,6 +214,7 @@ NAMESPACE_FIELDS: Final[_FieldChecks] = {
     "max_keys": partial(check_number, lowest=0),
     "max_bytes": partial(check_number, lowest=0),
     "requests_per_second": _check_rate,
+    **dict.fromkeys(SHARE_FIELDS, partial(check_number, lowest=0)),
 }
 
 

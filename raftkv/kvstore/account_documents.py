@@ -15,8 +15,9 @@ from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import named_range
 from raftkv.kvstore.commands import Command, range_fields
-from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.namespaces import SHARE_FIELDS, USAGE_FIELDS, Namespace
 from raftkv.kvstore.rights import AccessRole, Grant
+from raftkv.kvstore.store import Store
 
 
 def role_document(role: AccessRole) -> dict[str, Any]:
@@ -40,10 +41,12 @@ def user_document(user: User) -> dict[str, Any]:
     }
 
 
-def namespace_document(namespace: Namespace, usage: tuple[int, int]) -> dict[str, Any]:
-    """Return the document of a namespace with so many keys and bytes."""
-    limits = {field: getattr(namespace, field) or None for field in NAMESPACE_FIELDS}
-    return {"name": namespace.name, **limits, "keys": usage[0], "bytes": usage[1]}
+def namespace_document(store: Store, namespace: Namespace, watches: int) -> dict[str, Any]:
+    """Return the document of a namespace with its limits and its usage. ``max_NAME`` is the quota of ``NAME``."""
+    limits = namespace._asdict() | store.accounts.shares(namespace.number)._asdict()
+    keys, size_bytes = store.usage(namespace)
+    usage = {"keys": keys, "bytes": size_bytes, **store.holdings.of(namespace)._asdict(), "watches": watches}
+    return {"name": namespace.name, **{field: limits[field] or None for field in NAMESPACE_FIELDS}, **usage}
 
 
 def role_command(name: str, document: Any) -> Command:
@@ -59,10 +62,17 @@ def user_command(name: str, document: Any) -> Command:
     return set_user(name, **{key: User._field_defaults[key] if each is None else each for key, each in fields.items()})
 
 
-def namespace_command(name: str, document: Any) -> Command:
-    """Return the command that creates or changes a namespace. A limit that is ``None`` or 0 is removed."""
-    fields = _named_fields(name, document, NAMESPACE_FIELDS, "keys", "bytes")
-    return set_namespace(name, **{key: 0 if each is None else each for key, each in fields.items()})
+def namespace_command(name: str, document: Any, *, may_have_shares: bool = False) -> Command:
+    """Return the command that creates or changes a namespace. A limit that is ``None`` or 0 is removed.
+
+    :param may_have_shares: whether the cluster has feature level 4. If not, the command does not remove the quotas of
+        that level, since writing back a document must not raise it.
+    """
+    fields = _named_fields(name, document, NAMESPACE_FIELDS, *USAGE_FIELDS)
+    limits = {key: 0 if each is None else each for key, each in fields.items()}
+    set_namespace(name, **limits)  # checks also those that are left out
+    needed = {key: each for key, each in limits.items() if each or may_have_shares or key not in SHARE_FIELDS}
+    return set_namespace(name, **needed)
 
 
 def _named_fields(name: str, document: Any, known: Collection[str], *ignored: str) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller, Signature
 from raftkv.kvstore.digest import DigestedTable
-from raftkv.kvstore.namespaces import DEFAULT, Namespace
+from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
 LAST_CHANGE: Final = "last_change"  #: the name of a counter
@@ -115,6 +115,7 @@ class Accounts:
     :ivar version: replaced by each change that may affect a caller, so not by a new token. Compare it with ``is``.
     :ivar is_open: whether ``anonymous`` has the role ``all``.
     :ivar has_users: whether there is a user besides ``anonymous``.
+    :ivar share_table: by the number of a namespace, if it has any of these quotas.
     :ivar removed_namespaces: by number, while their data is being freed.
     :ivar counters: numbers by name.
     """
@@ -127,6 +128,7 @@ class Accounts:
         self.user_table: DigestedTable[str, User] = DigestedTable(self._index_user)
         self.token_table: DigestedTable[str, Token] = DigestedTable(self._index_token)
         self.namespace_table: DigestedTable[str, Namespace] = DigestedTable(self._index_namespace)
+        self.share_table: DigestedTable[int, Shares] = DigestedTable()
         self.removed_namespaces: DigestedTable[int, tuple[int, str]] = DigestedTable()
         self.changes: DigestedTable[int, AccountChange] = DigestedTable()
         self.counters: DigestedTable[str, tuple[str, int]] = DigestedTable()
@@ -147,6 +149,7 @@ class Accounts:
             (self.removed_namespaces, lambda number, name: (number, name)),
             (self.changes, AccountChange),
             (self.counters, lambda name, number: (name, number)),
+            (self.share_table, Shares),
         ]
 
     def counter(self, name: str) -> int:
@@ -294,6 +297,10 @@ class Accounts:
     def namespace_by_number(self, number: int) -> Namespace | None:
         """Return a namespace, unless it was removed."""
         return self._namespaces_by_number.get(number)
+
+    def shares(self, number: int) -> Shares:
+        """Return the further quotas of a namespace."""
+        return self.share_table.rows.get(number) or Shares(number)
 
     def namespaces(self) -> list[Namespace]:
         """Return all namespaces by name, ``default`` included."""

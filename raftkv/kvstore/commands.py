@@ -534,8 +534,14 @@ def _error_of_level_2(result: Result) -> errors.RaftKVError:
         error.retry_after_seconds = float(result[3])
         return error
     if status == QUOTA_EXCEEDED:
-        return errors.QuotaExceeded("the write would exceed {1} of the namespace {0}, which is {2}".format(*details))
+        return quota_error(*details)
     raise errors.InvariantViolation(f"unknown result of the state machine: {result!r}")
+
+
+def quota_error(namespace: str, field: str, limit: int, request: str = "write") -> errors.QuotaExceeded:
+    """Return the error for a request that would exceed a quota."""
+    kind = errors.QuotaExceeded if field in ("max_keys", "max_bytes") else errors.ShareExceeded
+    return kind(f"the {request} would exceed {field} of the namespace {namespace}, which is {limit}")
 
 
 def missing_right(right: str, namespace: str = "", start: bytes | None = b"", end: bytes = b"") -> errors.MissingRight:

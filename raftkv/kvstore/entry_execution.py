@@ -52,7 +52,7 @@ from raftkv.kvstore.commands import (
     innermost,
     unpack_payload,
 )
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL, TENANCY_LEVEL
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
@@ -274,8 +274,9 @@ class EntryExecution:
     def _look_up(self, author: Author) -> tuple[Signature, Quota | None]:
         user, token, address, number, _ = author
         namespace, quota = self.accounts.namespace_by_number(number), None
-        if namespace is not None and (namespace.max_keys or namespace.max_bytes):
-            quota = Quota(namespace, self._records, self._leases_and_locks.locks)
+        shares = self.accounts.shares(number)
+        if namespace is not None and (namespace.max_keys or namespace.max_bytes or any(shares[1:])):
+            quota = Quota(namespace, shares, self._records, self._leases_and_locks.locks, self.holdings)
         if len(self._known_authors) >= _CACHED_AUTHORS:
             self._known_authors.clear()
         found = self._known_authors[author] = ((self.accounts.name_of(user), token, address), quota)
@@ -430,6 +431,8 @@ class EntryExecution:
         _, client_id, sequence, fingerprint, inner = command
         if type(sequence) is not int or sequence < 0 or len(fingerprint) != FINGERPRINT_BYTES:
             raise ValueError(f"not a sequence number and a fingerprint: {sequence!r}, {fingerprint!r}")
+        if self._quota is not None and client_id not in self._sessions and (over := self._quota.before_new_session()):
+            return over
         session = self._sessions.touch(client_id, self.cluster_time_ms)
         if sequence <= session.highest:
             kept = session.answers.get(sequence)
@@ -459,6 +462,8 @@ class EntryExecution:
             raise ValueError(f"this program implements feature levels up to {HIGHEST_LEVEL}, not {level!r}")
         if level < ACCOUNTS_LEVEL and (in_use := self.accounts.in_use()):
             return (FEATURES_IN_USE, in_use)
+        if level < TENANCY_LEVEL and self.accounts.share_table.rows:
+            return (FEATURES_IN_USE, ("quotas of sessions, leases, locks or watches",))
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
         if level >= ACCOUNTS_LEVEL:

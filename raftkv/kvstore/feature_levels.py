@@ -20,10 +20,12 @@ from raftkv.kvstore.commands import (
     RANGE,
     SESSION,
     SET_FEATURE_LEVEL,
+    SET_NAMESPACE,
     TXN,
     Command,
     Operation,
 )
+from raftkv.kvstore.namespaces import SHARE_FIELDS
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
@@ -49,6 +51,8 @@ def level_of(command: Command) -> int:
         return max((level, *map(_level_of_operation, (*command[3], *command[4]))))
     if code == PUT and command[3] is None:
         return max(level, 1)
+    if code == SET_NAMESPACE and any(field in SHARE_FIELDS for field, _ in command[2] or ()):
+        return TENANCY_LEVEL
     return max(level, int(command[1])) if code == SET_FEATURE_LEVEL else level
 
 

@@ -59,6 +59,30 @@ class Namespace(NamedTuple):
 DEFAULT: Final = Namespace(DEFAULT_NAMESPACE, 0)
 
 
+class Shares(NamedTuple):
+    """The quotas of a namespace that need feature level 4; 0 for no limit.
+
+    They are a row of their own, since that of :class:`Namespace` is part of the format of level 2.
+
+    :ivar number: of the namespace.
+    :ivar max_leases: without those that locks create for themselves, so that keys cannot take the place of locks.
+    :ivar max_locks: holders and waiting clients; ``max_lock_bytes`` is for the names of their locks.
+    :ivar max_watches: on each node.
+    """
+
+    number: int
+    max_sessions: int = 0
+    max_leases: int = 0
+    max_locks: int = 0
+    max_lock_bytes: int = 0
+    max_watches: int = 0
+
+
+SHARE_FIELDS: Final = Shares._fields[1:]
+#: What a namespace can have a quota for.
+USAGE_FIELDS: Final = ("keys", "bytes", *(field.removeprefix("max_") for field in SHARE_FIELDS))
+
+
 @lru_cache(maxsize=4096)
 def _prefix(number: int) -> bytes:
     return _MARK + number.to_bytes(4)

@@ -14,7 +14,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
 from raftkv.kvstore.commands import OK, Command, pack_batch, set_feature_level
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.feature_levels import level_of
 
 _SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
 _TYPED_FIELDS: Final = (*NAMESPACE_FIELDS, "disabled")  # all other scalars are texts, also 2024 and no
@@ -67,7 +67,7 @@ def initial_commands(path: str | Path) -> list[Command]:
         )
     named.append(("users", set_open(False)))
     commands = [command for _, command in named]
-    results = Store().apply(1, pack_batch(0, 0, [set_feature_level(ACCOUNTS_LEVEL), *commands]))
+    results = Store().apply(1, pack_batch(0, 0, [set_feature_level(max(map(level_of, commands))), *commands]))
     for (where, _), result in zip(named, results[1:], strict=True):
         if result[0] != OK:
             raise ConfigurationError(f"{path}: {where}: {result[1]}")

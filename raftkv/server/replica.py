@@ -37,6 +37,7 @@ from raftkv.interfaces import (
     Result,
 )
 from raftkv.kvstore import Store
+from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
@@ -457,6 +458,11 @@ class Replica(Service):
 
         asked: Deferred[dict[str, Any]] = self._parts.forwarder.call(rpc_addr, "status", {})
         return asked.addTimeout(_STATUS_SECONDS, self._clock).addErrback(silent)
+
+    def namespace_documents(self, name: str | None = None) -> list[dict[str, Any]]:
+        store, watches = self.state(), self._parts.watches
+        found = store.accounts.namespaces() if name is None else filter(None, [store.accounts.namespace(name)])
+        return [namespace_document(store, each, watches.count_in(each.number)) for each in found]
 
     def open_watches(self, limit: int) -> dict[str, Any]:
         return self._parts.watches.listed(limit)

@@ -196,6 +196,9 @@ class UnavailableNode:
     def member_statuses(self) -> Deferred[dict[str, Any]]:
         return succeed({})
 
+    def namespace_documents(self, name: str | None = None) -> list[dict[str, Any]]:
+        return []
+
     def open_watches(self, limit: int) -> dict[str, Any]:
         return {"watches": [], "count": 0, "revision": 0}
 

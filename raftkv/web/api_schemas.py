@@ -11,6 +11,7 @@ from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, MIN_PASSWORD_CHARAC
 from raftkv.config import Limits
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import OPERATORS, TARGETS
+from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED
 from raftkv.web.request_parameters import CONSISTENCIES, LARGEST_INTEGER, MAX_STALE_SECONDS
@@ -271,13 +272,14 @@ def _account_fields() -> dict[str, Schema]:
     bounds = dict.fromkeys(("namespace", "key", "prefix", "start", "end"), _TEXT)
     grant = _request(bounds, {"rights": _list({"enum": list(RANGE_RIGHTS)})})
     lists = {"roles": _list(ACCOUNT_NAME), "certificates": _list({"type": "string", "pattern": "^(dns|uri):."})}
-    usage = {"keys": _integer(readOnly=True), "bytes": _integer(readOnly=True)}
+    usage = {field: _integer(readOnly=True) for field in USAGE_FIELDS}
+    quotas = {f"max_{field}": quota for field in USAGE_FIELDS}
     name = {"name": {**ACCOUNT_NAME, "readOnly": True}}
     flags = {"disabled": _FLAG, "has_password": {**_FLAG, "readOnly": True}}
     return {
         "User": {**name, **lists, "requests_per_second": rate, **flags},
         "Role": {**name, "grants": _list(grant), "cluster": _list({"enum": list(CLUSTER_RIGHTS)})},
-        "Namespace": {**name, "max_keys": quota, "max_bytes": quota, "requests_per_second": rate, **usage},
+        "Namespace": {**name, **quotas, "requests_per_second": rate, **usage},
     }
 
 

@@ -28,7 +28,7 @@ LEADER_WAIT: Final = 3.0  # the default of limits.leaderWait
 # answer that the cluster keeps for the write itself.
 TABLE: Final[tuple[tuple[tuple[str, ...], type[Exception], str, type[Exception] | None], ...]] = (
     (("no leader",), errors.RequestTimeout, "not_applied", errors.NoLeader),
-    (("overloaded",), errors.RequestTimeout, "not_applied", errors.Overloaded),
+    (("overloaded",), errors.OverloadTimeout, "not_applied", errors.Overloaded),
     (("overloaded", "no leader"), errors.RequestTimeout, "not_applied", errors.NoLeader),
     (("unconnected",), errors.RequestTimeout, "not_applied", NotReached),
     (("no leader", "unconnected"), errors.RequestTimeout, "not_applied", errors.NoLeader),

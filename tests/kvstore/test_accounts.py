@@ -227,7 +227,7 @@ class FormatTests(AccountsTestCase):
         self.assertEqual(role_document(accounts.roles()[-1])["grants"], grants)
         self.do(role_command("z", role_document(accounts.roles()[-1])))
         self.do(user_command("z", user_document(accounts.users()[-1])))
-        self.do(namespace_command("z", namespace_document(accounts.namespaces()[-1], (0, 0))))
+        self.do(namespace_command("z", namespace_document(self.store, accounts.namespaces()[-1], 0)))
         self.assertEqual(self.store.digest(), digest)
 
 

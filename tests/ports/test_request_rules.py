@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import traceback
 from base64 import b64encode
-from dataclasses import dataclass, field, replace
-from pathlib import Path
+from dataclasses import dataclass, field
 
 from raftkv import errors
-from raftkv.access.caller_access import Access
 from raftkv.kvstore import commands
-from raftkv.kvstore.callers import NODE, Caller
 from raftkv.protocols.rpc_port.rpc_messages import CALL
 from tests.ports.connections import GrpcClient, RpcClient
+from tests.ports.paths_test_case import HARMLESS, NAMESPACE_RATE, USER_RATE, PathsTestCase
 from tests.ports.request_paths import (
     OK,
-    PATHS,
     Request,
     delete,
     get,
@@ -27,9 +23,7 @@ from tests.ports.request_paths import (
     read_in_session,
     transaction,
 )
-from tests.support.served_cluster import ServedClusterTestCase
 
-HARMLESS = put("app/a")
 MISSING_RIGHT = errors.MissingRight("", {})
 
 
@@ -56,10 +50,12 @@ class Case:
     names: str = ""
 
 
-USER_RATE = "/v1/auth/users/ann", {"requests_per_second": 1}
-NAMESPACE_RATE = "/v1/namespaces/default", {"requests_per_second": 1}
+def _quota(field):
+    return "/v1/namespaces/default", {field: 1}
+
+
 OVERLOADED, TOO_LARGE, INVALID = errors.Overloaded(), errors.TooLarge(), errors.BadRequest()
-AT_LIMIT = errors.LimitReached()
+AT_LIMIT, OVER_SHARE = errors.LimitReached(), errors.ShareExceeded()
 CASES = {
     # limits
     "leases": Case(grant(), AT_LIMIT, limits={"max_leases": 1}, before=grant(), names="limits.maxLeases"),
@@ -94,6 +90,19 @@ CASES = {
     "quota_of_bytes": Case(
         put("app/b", bytes(200)), errors.QuotaExceeded(), account=("/v1/namespaces/default", {"max_bytes": 100})
     ),
+    "quota_of_leases": Case(grant(), OVER_SHARE, before=grant(), account=_quota("max_leases"), names="max_leases"),
+    "quota_of_sessions": Case(
+        put_in_session("app/b", "new"),
+        OVER_SHARE,
+        read_in_session("app/b", "new"),
+        before=put_in_session("app/b", "old"),
+        account=_quota("max_sessions"),
+        names="max_sessions",
+    ),
+    "quota_of_locks": Case(
+        lock("app/new"), OVER_SHARE, before=lock("app/old"), account=_quota("max_locks"), names="max_locks"
+    ),
+    "quota_of_lock_names": Case(lock("app/new"), OVER_SHARE, account=_quota("max_lock_bytes"), names="max_lock_bytes"),
     "rate_of_user": Case(put("app/b"), OVERLOADED, account=USER_RATE, admits_one=True),
     "rate_of_namespace": Case(put("app/b"), OVERLOADED, account=NAMESPACE_RATE, admits_one=True),
     "leases_within_rate": Case(
@@ -115,52 +124,6 @@ CASES = {
     "operations": Case(transaction(["app/b", "app/c", "app/d"]), INVALID, limits={"max_transaction_operations": 2}),
     "full_disk": Case(put("app/b"), errors.DiskFull(), delete("app/none"), is_disk_full=True),
 }
-
-
-class PathsTestCase(ServedClusterTestCase):
-    """A closed cluster, with a user for the keys below ``app/``."""
-
-    def _compose(self, config, environment):
-        return super()._compose(replace(config, disk_reserve_bytes=32_768), environment)
-
-    def setUp(self):
-        super().setUp()
-        self.header = self.user("ann")
-        for key in "abc":
-            self.expect(200, f"PUT /v1/kv/app/{key}", self.header, body=b"v")
-
-    def limit(self, node, **limits):
-        for name, value in limits.items():
-            for each in (node.config.limits, node.api.limits):
-                object.__setattr__(each, name, value)  # as a reload does
-
-    def write(self, sent, namespace="default", user=None):
-        """Return the results or the error of commands that go to the leader without a port."""
-        outcomes, replica = [], self.leader.replica
-        caller = Caller(replica.state().accounts.user(user).number) if user else NODE
-        self.leader.clock.callLater(
-            0, replica.write, [*sent], outcomes.append, caller=caller._replace(namespace=namespace)
-        )
-        self.wait(lambda: outcomes)
-        return outcomes[0]
-
-    def paths(self):
-        """Yield each path of the leader and of a follower, which have admitted the user."""
-        for node in (self.leader, self.node):
-            self.ask("GET /v1/kv/app/a", self.header, node=node)
-            for path in PATHS:
-                yield path(self, node, self.header)
-
-    def record_writes(self):
-        """Return a list that gets the number of commands and the calling modules of each write of a client."""
-        writes, write = [], Access.write
-
-        def recorded(access, sent, done):
-            writes.append((len(sent), {Path(frame.filename).stem for frame in traceback.extract_stack()}))
-            write(access, sent, done)
-
-        self.patch(Access, "write", recorded)
-        return writes
 
 
 class RefusalTests(PathsTestCase):

@@ -10,8 +10,8 @@ from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.node import RaftNode
 from raftkv.server.requests import proposals
 from tests.ports.connections import GrpcClient
+from tests.ports.paths_test_case import HARMLESS, NAMESPACE_RATE, USER_RATE, PathsTestCase
 from tests.ports.request_paths import OK, grant, keepalive, lock, put, put_in_session, put_with_ttl, revoke
-from tests.ports.test_request_rules import HARMLESS, NAMESPACE_RATE, USER_RATE, PathsTestCase
 from tests.support.served_cluster import CONTROL
 from tests.web.grpc_test_case import message
 
@@ -68,6 +68,35 @@ class WatchReserveTests(PathsTestCase):
             self.expect(200, "GET /v1/watch?key=app/a&poll=0", self.header)
         self.watch("GET /v1/watch?key=app/a", self.header)
         self.assertIn("limits.maxWatchers", self.ask("GET /v1/watch?key=app/a", self.header).error["message"])
+
+
+class UsageTests(PathsTestCase):
+    """Quotas and usage as an administrator sees them."""
+
+    size = 1
+
+    def test_quota_of_watches(self):
+        """``max_watches`` refuses a watch with its name, also in etcd's API, until it is removed."""
+        self.control("PUT /v1/namespaces/default", {"max_watches": 1})
+        self.watch("GET /v1/watch?key=app/a", self.header)
+        self.assertIn("max_watches", self.expect(507, "GET /v1/watch?key=app/a", self.header)["error"]["message"])
+        client = GrpcClient(self.node)
+        token = {"token": self.header.split()[-1]}
+        stream = client.call("/etcdserverpb.Watch/Watch", token, create_request={"key": b"app/a"})
+        self.wait(lambda: client.exchange() or stream.data or stream.status)
+        self.assertIn("max_watches", str(stream.status or stream.responses()))
+        self.control("PUT /v1/namespaces/default", {"max_watches": None})
+        self.watch("GET /v1/watch?key=app/a", self.header)
+
+    def test_usage(self):
+        """The document and the metrics have the usage. Writing the document back does not raise the level."""
+        self.write([commands.in_session(b"c", 1, commands.lock(b"job", ttl_ms=HOUR_MS)), commands.grant(HOUR_MS)])
+        self.watch("GET /v1/watch?key=app/a", self.header)
+        document = self.control("GET /v1/namespaces/default")
+        usage = {"keys": 3, "bytes": 18, "sessions": 1, "leases": 1, "locks": 1, "lock_bytes": 3, "watches": 1}
+        self.assertEqual(document, {**document, **usage})
+        self.control("PUT /v1/namespaces/default", document)
+        self.assertEqual(self.node.replica.state().feature_level, 2)
 
 
 class OpenClusterTests(PathsTestCase):

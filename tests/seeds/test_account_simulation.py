@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.simulation.simulation import run_seed
 
+SHARES = ("writes_over_quota", "writes_over_share", "writes_over_limit", "writes_in_reserve")
 LOGINS = ("token_renewals", "uses_of_renewed_tokens", "logouts")
 
 
@@ -15,7 +16,7 @@ class AccountSimulationTests(SynchronousTestCase):
         """Under faults and with lost disks, all nodes have the same accounts, and writes obey them (B76, B77, B78)."""
         outcomes = [run_seed(seed, features=["accounts"]) for seed in range(4)]
         self.assertEqual([outcome.details for outcome in outcomes if outcome.failure], [])
-        for what in ("account_changes", "writes_authorized", "writes_refused", "writes_over_quota", *LOGINS):
+        for what in ("account_changes", "writes_authorized", "writes_refused", *SHARES, *LOGINS):
             self.assertGreater(sum(outcome.operations.get(what, 0) for outcome in outcomes), 5, what)
         self.assertTrue(any(outcome.faults.get("disks lost") for outcome in outcomes))
 

@@ -25,6 +25,7 @@ from raftkv.interfaces import (
     Result,
 )
 from raftkv.kvstore import Store
+from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.commands import OK, expire, innermost, pack_batch
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.lock_waiters import LockWaiters
@@ -227,6 +228,10 @@ class FakeNode:
 
     def member_statuses(self) -> Deferred[dict[str, Any]]:
         return succeed({"node1": self.status(), "node2": None})
+
+    def namespace_documents(self, name: str | None = None) -> list[dict[str, Any]]:
+        found = [each for each in self.store.accounts.namespaces() if name in (None, each.name)]
+        return [namespace_document(self.store, each, 0) for each in found]
 
     def open_watches(self, limit: int) -> dict[str, Any]:
         return {"watches": [{"prefix": "a", "filter": None, "revision": 42, "age": 1.5}][:limit], "count": 1}

@@ -24,6 +24,7 @@ from raftkv.config import Limits
 from raftkv.errors import Compacted, FutureRevision, Overflow, RaftKVError, ShuttingDown
 from raftkv.interfaces import Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.commands import quota_error
 from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.overlay import BaseUnreadable
@@ -103,6 +104,10 @@ class Watches:
 
     def __len__(self) -> int:
         return len(self._open)
+
+    def count_in(self, namespace: int) -> int:
+        """Return the number of open watches in a namespace."""
+        return self._counts[namespace]
 
     def open(self, request: WatchRequest, receiver: WatchReceiver) -> ServerWatch:
         """Create a watch, which the caller then has to begin."""
@@ -206,10 +211,8 @@ class Watches:
     def begin(self, watch: ServerWatch) -> None:
         if watch.state is not State.NEW or watch in self._open:
             raise ValueError("a watch begins once")
-        refusal = self._refused() if self._refused is not None else self._refusal()
         namespace = number_of(watch.request.start)
-        if refusal is None and len(self._open) >= self._limits.max_watchers:
-            refusal = reserve_refusal("watch", self._counts[namespace], self._limits.max_watchers, "maxWatchers")
+        refusal = self._refused() if self._refused is not None else self._refusal() or self._limit_refusal(namespace)
         if refusal is not None:
             watch.state = State.ENDED
             watch.receiver.ended(refusal)
@@ -223,6 +226,15 @@ class Watches:
             self._barrier(partial(self._may_begin, watch))
         else:
             self._begin_at(watch, first)
+
+    def _limit_refusal(self, number: int) -> RaftKVError | None:
+        """Return why a namespace cannot have another watch."""
+        accounts, count = self._store().accounts, self._counts[number]
+        quota = accounts.shares(number).max_watches
+        if 0 < quota <= count and (namespace := accounts.namespace_by_number(number)) is not None:
+            return quota_error(namespace.name, "max_watches", quota, "watch")
+        limit = self._limits.max_watchers
+        return reserve_refusal("watch", count, limit, "maxWatchers") if len(self._open) >= limit else None
 
     def _may_begin(self, watch: ServerWatch, error: RaftKVError | None) -> None:
         """A linearizable read could be served: so the state contains all revisions that any node has sent to this

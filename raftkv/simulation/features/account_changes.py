@@ -24,12 +24,14 @@ from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.etcd_logins import LoginWorkload
 from raftkv.simulation.features.feature import Feature, Run
+from raftkv.simulation.features.tenant_shares import TenantWorkload
 from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
 
 _USERS: Final = ("u1", "u2")  # each has the role with its name
 _NAMESPACES: Final = ("default", "a", "b")
 _MAX_KEYS: Final = 3
+_TENANT_SHARE: Final = 0.5  # of the runs; in the others, the cluster stays below feature level 4
 _CONTROL: Final = Caller(CONTROL_USER)
 
 
@@ -232,19 +234,27 @@ class Accounts(Feature):
         super().__init__(simulation)
         self._accounts = AccountWorkload(self.cluster, random.Random(f"accounts {simulation.seed}"))
         self.counts = self._accounts.counts
+        rng = random.Random(f"tenants {simulation.seed}")
+        self._tenants = TenantWorkload(self.cluster, rng, self.counts) if rng.random() < _TENANT_SHARE else None
         self._logins = LoginWorkload(self.cluster, random.Random(f"logins {simulation.seed}"), self.counts)
 
     def prepare(self) -> None:
         self.cluster.starts_empty = False
         self.simulation.workload.has_foreign_leases = True
         self.simulation.corruption.end()
+        if self._tenants is not None:
+            self._tenants.prepare()
 
     def start(self) -> None:
         self._accounts.step()
+        if self._tenants is not None:
+            self._tenants.step()
         self._logins.step()
 
     def recover(self) -> None:
         self.simulation.workload.stop()
+        if self._tenants is not None:
+            self._tenants.stop()
         self.cluster.clock.run_until(self.simulation.fault_seconds + 2 * self.cluster.settings.request_timeout_seconds)
         self._accounts.stop()
 

@@ -105,6 +105,11 @@ export function RoleFields({ field }) {
 export const NamespaceFields = ({ field }) => html`
   <${Limit} label="Maximum number of keys" ...${field("max_keys")} />
   <${Limit} label="Maximum bytes of keys and values" ...${field("max_bytes")} />
+  <${Limit} label="Maximum number of client ids" ...${field("max_sessions")} />
+  <${Limit} label="Maximum number of leases" ...${field("max_leases")} />
+  <${Limit} label="Maximum number of lock holders and waiters" ...${field("max_locks")} />
+  <${Limit} label="Maximum bytes of lock names" ...${field("max_lock_bytes")} />
+  <${Limit} label="Maximum number of watches on a node" ...${field("max_watches")} />
   <${Limit} label="Requests per second" ...${field("requests_per_second")} />
 `;
 

@@ -54,6 +54,8 @@ const KINDS = {
       ["Namespace", ({ name }) => html`<a href=${linkTo("keys", undefined, name)}>${name}</a>`],
       ["Keys", (row) => usage(number, row.keys, row.max_keys), "numeric"],
       ["Size", (row) => usage(bytes, row.bytes, row.max_bytes), "numeric"],
+      ["Leases", (row) => usage(number, row.leases, row.max_leases), "numeric"],
+      ["Locks", (row) => usage(number, row.locks, row.max_locks), "numeric"],
       RATE,
     ],
   },

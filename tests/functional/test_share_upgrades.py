@@ -1,0 +1,41 @@
+"""Reserves and the quotas of feature level 4 in a cluster that is upgraded and downgraded node by node."""
+
+from __future__ import annotations
+
+from tests.released.programs import NEWEST_RELEASE, MixedClusterTestCase
+
+
+class MixedTests(MixedClusterTestCase):
+    """The first node runs the newest release."""
+
+    timeout = 300
+
+    def test_beside_release(self) -> None:
+        """Reserves need only a new leader. A quota needs all members, and the release returns after its removal."""
+        old, new, other = nodes = self.make_mixed_cluster(limits={"maxLeases": 10})
+        self.make_leader(new)
+        for number in range(10):
+            self.assertEqual(old.request("PUT", f"/v1/kv/{number}?ttl=600", b"v").status, 200)
+        for path, status in (("/v1/kv/new?ttl=600", 429), ("/v1/kv/0?ttl=600", 200)):
+            self.assertEqual(old.request("PUT", path, b"v").status, status)
+        self.assertEqual(old.request("POST", "/v1/locks/job", {"ttl": 600}).status, 200)
+        self.assertEqual(new.status()["feature_level"], 0)
+
+        document = new.control("PUT", "/v1/namespaces/team", {}).json
+        for leader in (old, new):
+            self.make_leader(leader)
+            self.assertEqual(other.control("PUT", "/v1/namespaces/team", document).status, 200)
+            refusal = other.control("PUT", "/v1/namespaces/team", {"max_locks": 1})
+            self.assertEqual(refusal.json["error"]["message"], "feature level 4 is not supported by n1")
+        self.assert_same_state(nodes)
+
+        self.restart_with(old, None)
+        self.wait_until(lambda: new.control("PUT", "/v1/namespaces/team", {"max_leases": 1}).status == 200, "a quota")
+        self.assertEqual(old.request("PUT", "/ns/team/v1/kv/a?ttl=600", b"v").status, 200)
+        self.assertEqual(old.request("POST", "/ns/team/v1/leases", {"ttl": 600}).status, 507)
+        self.assertEqual(new.control("POST", "/v1/cluster/feature-level", {"level": 2}).status, 409)
+        self.assertEqual(new.control("PUT", "/v1/namespaces/team", {"max_leases": None}).status, 200)
+        self.assertEqual(new.control("POST", "/v1/cluster/feature-level", {"level": 2}).status, 200)
+        self.wait_until(lambda: old.status()["feature_level"] == 2, "the lower level")
+        self.restart_with(old, NEWEST_RELEASE)
+        self.assert_same_state(nodes)
