@@ -1,4 +1,4 @@
-# Three nodes with TLS, for any namespace. docs/kubernetes.md says how to create the image and the secret raftkv-tls.
+# Three nodes with TLS and a login, and their backups, for any namespace. docs/kubernetes.md creates the secrets.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: raftkv}
@@ -9,6 +9,8 @@ data:
     tls:
       dir: /etc/raftkv/tls
       nodeName: raftkv:node:pods # all pods mount the same secret, so they share one name
+    auth:
+      initial: /etc/raftkv/accounts/accounts.yaml # a new cluster starts closed
     raft:
       nodeID: ${POD_NAME}
       bindAddr: ":8082"
@@ -66,7 +68,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: raftkv}
     spec:
-      terminationGracePeriodSeconds: 75 # the node limits its stop to 60 seconds
+      terminationGracePeriodSeconds: 75 # the pause before the stop, and the 60 seconds to which the node limits it
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -76,6 +78,12 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway # DoNotSchedule needs a zone label on the machines
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: raftkv}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -87,10 +95,12 @@ spec:
       containers:
         - name: raftkv
           image: raftkv:local
+          command: [raftkv] # as in the image, so that "kubectl apply" reverts maintenance.yaml
           args: [run, /etc/raftkv/config/node.yaml]
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: TMPDIR, value: /var/lib/raftkv} # for a backup on standard input
           ports:
             - {name: http, containerPort: 8080}
             - {name: rpc, containerPort: 8081}
@@ -107,6 +117,8 @@ spec:
             httpGet: {path: /health/ready, port: http, scheme: HTTPS}
             periodSeconds: 3
             timeoutSeconds: 3
+          lifecycle: # the Service still sends clients for a moment after the deletion of a pod has begun
+            preStop: {exec: {command: [sleep, "5"]}}
           resources: # no CPU limit: a throttled leader misses its heartbeats
             requests: {cpu: 500m, memory: 1Gi}
           securityContext:
@@ -117,12 +129,79 @@ spec:
             - {name: data, mountPath: /var/lib/raftkv}
             - {name: config, mountPath: /etc/raftkv/config, readOnly: true}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
+            - {name: accounts, mountPath: /etc/raftkv/accounts, readOnly: true}
       volumes:
         - {name: config, configMap: {name: raftkv}}
         - {name: tls, secret: {secretName: raftkv-tls, defaultMode: 0440}}
+        - {name: accounts, secret: {secretName: raftkv-accounts, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: raftkv-backups} # without the label of the nodes' claims, which a restore deletes
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 20Gi}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: raftkv-backup}
+spec:
+  schedule: "17 */6 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 18000 # a job that hangs must not prevent the next one
+      template:
+        metadata:
+          labels: {app.kubernetes.io/name: raftkv-backup}
+        spec:
+          restartPolicy: OnFailure
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: raftkv:local
+              command:
+                - sh
+                - -ec
+                - |
+                  cd /var/lib/raftkv-backups
+                  raftkv snapshot save "$(date -u +%Y%m%dT%H%M%SZ).snapshot"
+                  # Only after a success, so that failures never use up the backups.
+                  find . -maxdepth 1 -name '*.snapshot' -mtime +6 -delete
+              env:
+                - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+                - name: RAFTKV_ADDRESSES # not the Service: an interrupted download continues at the same node
+                  value: >-
+                    raftkv-0.raftkv-peers.$(POD_NAMESPACE).svc
+                    raftkv-1.raftkv-peers.$(POD_NAMESPACE).svc
+                    raftkv-2.raftkv-peers.$(POD_NAMESPACE).svc
+                - {name: RAFTKV_CA, value: /etc/raftkv/login/ca.crt}
+                - {name: RAFTKV_CERT, value: /etc/raftkv/login/backup.crt}
+                - {name: RAFTKV_KEY, value: /etc/raftkv/login/backup.key}
+              resources:
+                requests: {cpu: 100m, memory: 256Mi}
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              volumeMounts:
+                - {name: backups, mountPath: /var/lib/raftkv-backups}
+                - {name: login, mountPath: /etc/raftkv/login, readOnly: true}
+          volumes:
+            - {name: backups, persistentVolumeClaim: {claimName: raftkv-backups}}
+            - {name: login, secret: {secretName: raftkv-backup, defaultMode: 0440}}

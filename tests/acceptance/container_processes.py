@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from unittest import SkipTest
 
+from tests.functional.canaries import PASSWORD
 from tests.functional.processes import ROOT, FunctionalTestCase
 
 HOST = "host"  #: the namespace with the bridge; it has no route to this machine's network
@@ -95,8 +96,8 @@ class ContainerTestCase(FunctionalTestCase):
         words = [self.moved(name, word) for word in ("env", "-i", *variables, *command)]
         return ["ip", "netns", "exec", self.root.name + name, *(() if name == HOST else hosts + identity), *words]
 
-    def start(self, name: str, variables: Mapping[str, str], arguments: Sequence[str] = ()) -> None:
-        """Start or replace a container, with a new address."""
+    def start(self, name: str, variables: Mapping[str, str], command: Sequence[str] = ()) -> None:
+        """Start or replace a container, with a new address; by default with the command of the image."""
         if name in self.processes:
             self.stop(name)
         else:
@@ -108,7 +109,7 @@ class ContainerTestCase(FunctionalTestCase):
         (self.root / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
         (volume,) = (line for line in instructions("RUN") if line.startswith("install -d"))
         subprocess.run(self.moved(name, volume).split(), check=True)
-        command = [*json.loads(instructions("ENTRYPOINT")[0]), *(arguments or json.loads(instructions("CMD")[0]))]
+        command = command or [word for kind in ("ENTRYPOINT", "CMD") for word in json.loads(instructions(kind)[0])]
         with (self.folder / f"{name}.out").open("ab") as output:
             line = self.inside(name, *map("=".join, variables.items()), *command)
             process = self.processes[name] = subprocess.Popen(line, stdout=output, stderr=output)
@@ -117,8 +118,9 @@ class ContainerTestCase(FunctionalTestCase):
 
     def stop(self, name: str) -> None:
         """Stop a container if it runs."""
-        self.processes[name].terminate()
-        self.assertEqual(self.processes[name].wait(75), 0, self.logs())
+        if self.processes[name].returncode is None:
+            self.processes[name].terminate()
+            self.assertEqual(self.processes[name].wait(75), 0, self.logs())
 
     def execute(self, name: str, *command: str, data: str = "") -> str:
         """Run a command in a container, and return its output; it must succeed."""
@@ -136,6 +138,13 @@ class ContainerTestCase(FunctionalTestCase):
         """Wait until all containers pass the health check of the image."""
         for name in self.processes:
             self.probe(name, *json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2]))
+
+    def assert_closed(self, host: str, container: str, user: str) -> None:
+        """Check that a container has a certificate for a name, and serves the key ``k`` only after a login."""
+        curl = ("curl", "-sS", "--cacert", "certs/ca.crt", "--connect-to", f"::{self.addresses[container]}:")
+        url = f"https://{host}:8080/get?key=k"
+        self.assertIn("unauthenticated", self.execute(HOST, *curl, url))
+        self.assertIn('"value":"v"', self.execute(HOST, *curl, "-u", f"{user}:{PASSWORD}", url))
 
     def logs(self, lines: int = 10) -> str:
         files = sorted(self.folder.glob("*.out"))

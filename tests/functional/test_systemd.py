@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shlex
 import shutil
 import signal
 import subprocess
-from pathlib import Path
 
 from tests.daemon.notify_socket import Receiver
-from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase
+from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
 
 ANALYZE = shutil.which("systemd-analyze")
 UNIT = ROOT / "deploy" / "systemd" / "raftkv.service"
@@ -37,15 +39,45 @@ class SystemdTests(FunctionalTestCase):
             ["READY=1", "STATUS=leader in term 1", "STOPPING=1", "STATUS=stopping"],
         )
 
-    def test_unit(self) -> None:
-        """The unit is valid, and systemd rates its isolation as good."""
+    def run_lines(self, unit: str, key: str) -> int:
+        """Run the commands of a unit in order, as systemd does; return the status of the first that fails, or 0."""
+        text = UNIT.with_name(unit).read_text().replace("/var/lib/", "data/").replace("%%", "%").replace("$$", "$")
+        text = text.replace("/opt/raftkv/bin/raftkv", " ".join(RAFTKV))
+        variables = environment(dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", text)))
+        for line in re.findall(rf"(?m)^{key}=(.*)", text):
+            done = subprocess.run(shlex.split(line), cwd=self.folder, env=variables, capture_output=True, check=False)
+            if done.returncode:
+                return done.returncode
+        return 0
+
+    def test_backup_and_reload(self) -> None:
+        """Old backups are deleted only after a new one is saved, and the reload of a refused file fails."""
+        node = self.make_node("raftkv")
+        old, recent = (self.folder / "data" / "raftkv-backups" / f"{name}.snapshot" for name in ("old", "recent"))
+        old.parent.mkdir(parents=True)
+        old.touch()
+        recent.touch()
+        os.utime(old, (0, 0))
+        self.assertEqual((self.run_lines("raftkv-backup.service", "ExecStart"), old.exists()), (1, True))
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual(self.run_lines("raftkv-backup.service", "ExecStart"), 0)
+        self.assertRegex(" ".join(sorted(os.listdir(old.parent))), r"^\d{8}T\d{6}Z.snapshot recent.snapshot$")
+        self.assertEqual(self.run_lines(UNIT.name, "ExecReload"), 0)
+        node.path.write_text("unknown: 1")
+        self.assertEqual(self.run_lines(UNIT.name, "ExecReload"), 1)
+
+    def test_units(self) -> None:
+        """The units are valid, and systemd rates the isolation of the services as good."""
         if ANALYZE is None:
             self.skipTest("systemd-analyze is not installed")  # type: ignore[no-untyped-call]
-        # The program of the unit is not installed here.
-        unit = self.folder / UNIT.name
-        unit.write_text(UNIT.read_text().replace("/opt/raftkv/bin/raftkv", str(Path(shutil.which("true") or ""))))
-        for arguments in (("verify",), ("security", "--offline=yes", "--threshold=25")):
-            done = subprocess.run(
-                [ANALYZE, *arguments, str(unit)], capture_output=True, text=True, timeout=60, check=False
-            )
+        for unit in UNIT.parent.iterdir():  # their program is not installed here
+            text = unit.read_text().replace("/opt/raftkv/bin/raftkv", shutil.which("true") or "")
+            (self.folder / unit.name).write_text(text)
+        services = list(self.folder.glob("*.service"))
+        for arguments in (
+            ("verify", *services, *self.folder.glob("*.timer")),
+            ("security", "--offline=yes", "--threshold=25", *services),
+        ):
+            done = subprocess.run([ANALYZE, *arguments], capture_output=True, text=True, timeout=60, check=False)
             self.assertEqual((done.returncode, done.stderr), (0, ""), done.stdout)
