@@ -51,6 +51,8 @@ components: ## Install programs that some tests need (as root)
 	@command -v consul >/dev/null || test -x .components/bin/consul || \
 		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul || echo "tests with Consul are skipped"
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5 || echo "tests with etcd 3.5 are skipped"
+	@test -x .components/kubernetes/bin/kube-apiserver || micromamba create -qy -p "$(CURDIR)/.components/kubernetes" \
+		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34 || echo "tests with Kubernetes are skipped"
 
 acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null && command -v ip >/dev/null && test -d /usr/lib/postgresql || \
