@@ -102,6 +102,7 @@ def client_ports(
         limits=config.limits,
         clock=clock,
         random=environment.random,
+        version=config.etcd_version,
     )
     hosts = HostCheck(lambda: live.current, is_open=lambda: authorizer.is_open, seconds=clock.seconds)
     api = Api(

@@ -127,6 +127,12 @@ class DefaultTests(SynchronousTestCase):
             )
             self.assertIn("a number from 0 to 0.5", str(error))
 
+    def test_value_fits_into_body(self) -> None:
+        """The default size of a value does not exceed a configured size of a body."""
+        for body, value_bytes in (("1MiB", 2**20), ("4MiB", 3 * 2**19)):
+            config = parse_config(minimal(top=f"limits: {{maxBodyBytes: {body}}}"), "node.yaml")
+            self.assertEqual(config.limits.max_value_bytes, value_bytes)
+
     def test_limits(self) -> None:
         """Every limit has a setting below limits."""
         config = parse_config(minimal(top="limits: {maxKeyBytes: 17, sessionTTL: 2.5}"), "node.yaml")
@@ -269,7 +275,11 @@ class MistakeTests(SynchronousTestCase):
             minimal(top="limits: {leaderWait: 9}"),
             "limits.leaderWait: found a number 9, expected limits.leaderWait (9) to",
         ),
-        (minimal(top="limits: {maxBodyBytes: 2048}"), "limits.maxBodyBytes: found a number 2048, expected limits.max"),
+        (
+            minimal(top="limits: {maxBodyBytes: 2048, maxValueBytes: 3000}"),
+            "limits.maxBodyBytes: found a number 2048, expected limits.max",
+        ),
+        (minimal(top="etcdVersion: 3.6"), "etcdVersion: found a number 3.6, expected a version such as"),
         (minimal(top="limits: {requestTimeout: 1}"), "limits.requestTimeout: found a number 1, expected limits.leader"),
         (minimal(top="limits: {foo: 1}"), "limits.foo: found an unknown key, expected"),
         (minimal(top="<<: {rpcAddr: ':1'}"), "<<: found an unknown key"),

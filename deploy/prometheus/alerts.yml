@@ -87,8 +87,8 @@ groups:
 
       - alert: RaftkvRequestsFailing
         expr: |
-          sum by (job) (rate(raftkv_http_requests_total{route!~"/|/health.*|/metrics", status=~"5..|429"}[2m]))
-            / sum by (job) (rate(raftkv_http_requests_total{route!~"/|/health.*|/metrics"}[2m])) > 0.05
+          sum by (job) (rate(raftkv_http_requests_total{route!~"/|/health.*|/livez|/readyz|/grpc.health.*|/metrics", status=~"5..|429"}[2m]))
+            / sum by (job) (rate(raftkv_http_requests_total{route!~"/|/health.*|/livez|/readyz|/grpc.health.*|/metrics"}[2m])) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -89,7 +89,7 @@ class Limits:
     """
 
     max_key_bytes: int = 4096
-    max_value_bytes: int = MIB
+    max_value_bytes: int = 3 * MIB // 2
     max_body_bytes: int = 8 * MIB
     max_buffered_body_bytes: int = 64 * MIB
     max_unread_bytes: int = 256 * MIB
@@ -180,6 +180,7 @@ class NodeConfig:
     audit_file: str = ""
     audit_level: Literal["refusals", "writes", "all"] = "refusals"
     etcd_api: bool = True
+    etcd_version: str = "3.6.5"
     limits: Limits = field(default_factory=Limits)
     warnings: tuple[str, ...] = ()
 

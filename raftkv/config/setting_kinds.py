@@ -138,6 +138,19 @@ class NodeId:
 
 
 @dataclass(frozen=True, slots=True)
+class EtcdVersion:
+    """A version of etcd, in the form that its clients can parse."""
+
+    expected: str = "a version such as 3.6.5"
+
+    def read(self, node: yaml.Node) -> str:
+        text = _written(node)
+        if not re.fullmatch(r"3(\.(0|[1-9][0-9]{0,3})){2}", text):
+            raise InvalidValue(node, self.expected)
+        return text
+
+
+@dataclass(frozen=True, slots=True)
 class CertificateName:
     """A subject alternative name, with a place for the node id."""
 

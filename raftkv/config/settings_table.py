@@ -17,6 +17,7 @@ from raftkv.config.setting_kinds import (
     CertificateName,
     Choice,
     DiscoverySource,
+    EtcdVersion,
     Fraction,
     HostNames,
     Integer,
@@ -117,6 +118,12 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="etcd_api",
         kind=Boolean(),
         doc="Serve etcd's v3 API on the HTTP port, as gRPC and as JSON.",
+    ),
+    Setting(
+        key="etcdVersion",
+        field="etcd_version",
+        kind=EtcdVersion(),
+        doc="Version of etcd that the node reports. kubeadm demands a minimum, and clients enable features by it.",
     ),
     Setting(
         key="httpHosts",
@@ -457,6 +464,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="max_value_bytes",
         kind=Size(1, 4 * MIB),  # with a batch, it must fit into one message of 8 MiB between nodes
         unit="bytes",
+        derived="`1536KiB`, or `limits.maxBodyBytes` if that is less",
         doc="Maximum size of a value; beyond it `413 too_large`.",
     ),
     Setting(
@@ -465,7 +473,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(KIB, GIB),
         unit="bytes",
         doc="Maximum size of the body of an HTTP request; beyond it `413 too_large`. JSON can need six bytes "
-        "for one byte of a value, so this is larger than `limits.maxValueBytes`.",
+        "for one byte of a value, so this is well above `limits.maxValueBytes`.",
     ),
     Setting(
         key="limits.maxBufferedBodyBytes",
@@ -481,8 +489,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(MIB, 2**40),
         unit="bytes",
         doc="Memory for unread responses of all HTTP connections, and separately of all RPC connections. "
-        "Beyond it, the connection that has not read for the longest time is closed. See "
-        "[memory](running.md#memory).",
+        "Reads of etcd's API wait for it. Beyond it, the connection that has not read for the longest time is closed. "
+        "See [memory](running.md#memory).",
     ),
     Setting(
         key="limits.maxHeaderBytes",

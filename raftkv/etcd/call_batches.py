@@ -14,7 +14,9 @@ from raftkv.access.caller_access import Access
 from raftkv.errors import RaftKVError
 from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
+from raftkv.etcd.kv_service import range_after_barrier
 from raftkv.etcd.kv_translation import key_value, put_operations
+from raftkv.etcd.response_memory import FREE_BYTES, Reservation, SizedResponse
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 
@@ -117,7 +119,7 @@ class CallBatches:
         self,
         batch: CallBatch,
         access: Access,
-        handler: Callable[[EtcdCall, Sequence[_Call], Any], Coroutine[Any, Any, list[_Outcome]]],
+        handler: Callable[[EtcdCall, Sequence[_Call], Any], Coroutine[Any, Any, Sequence[_Outcome | None]]],
         calls: Sequence[_Call],
         outcome: Sequence[Result] | RaftKVError | None,
     ) -> None:
@@ -129,29 +131,46 @@ class CallBatches:
         else:
             call.run(handler(call, calls, outcome))
 
-    def _answer(self, calls: Sequence[_Call], outcomes: list[_Outcome] | EtcdError) -> None:
-        """Answer calls, each with its outcome or all with one error."""
+    def _answer(self, calls: Sequence[_Call], outcomes: Sequence[_Outcome | None] | EtcdError) -> None:
+        """Answer calls, each with its outcome or all with one error. A call without an outcome answers by itself."""
         self._pending_calls -= len(calls)
         if isinstance(outcomes, EtcdError):
             outcomes = [outcomes] * len(calls)
         for (_, done), outcome in zip(calls, outcomes, strict=True):
-            done(outcome)
+            if outcome is not None:
+                done(outcome)
 
 
-async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome]:
+async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome | None]:
     get, header, check_key = call.store.state().get, call.header(), call.member.checker.check_key
-    outcomes: list[_Outcome] = []
-    for request, _ in calls:
-        key = request.key
-        try:
-            check_key(key)
-            record = get(key)
-        except RaftKVError as error:
-            outcomes.append(call.translated(error))
-        else:
-            outcomes.append(
-                {"header": header, "kvs": [key_value(key, record)], "count": 1} if record else {"header": header}
-            )
+    memory = call.member.memory
+    reservation = Reservation(memory, call)
+    outcomes: list[_Outcome | None] = []
+    try:
+        for request, done in calls:
+            key = request.key
+            try:
+                check_key(key)
+                record = get(key)
+            except RaftKVError as error:
+                outcomes.append(call.translated(error))
+                continue
+            if record is None:
+                outcomes.append({"header": header})
+                continue
+            response, size_bytes = {"header": header, "kvs": [key_value(key, record)], "count": 1}, len(record[0])
+            if size_bytes <= FREE_BYTES:
+                outcomes.append(response)
+            elif memory.has_room(size_bytes):
+                reservation.resize(reservation.size_bytes + size_bytes)
+                outcomes.append(SizedResponse(response, size_bytes))
+            else:
+                outcomes.append(None)
+                alone = EtcdCall(call.member, call.context, done)
+                alone.store = call.store
+                alone.run(range_after_barrier(alone, request, commands.get(key, 0)))
+    finally:
+        reservation.resize(0)
     return outcomes
 
 

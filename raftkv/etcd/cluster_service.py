@@ -2,24 +2,58 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, result_of, successful
-from raftkv.etcd.etcd_messages import AlarmAction, AlarmType
+from raftkv.etcd.etcd_errors import NOT_FOUND, EtcdError, server_error
+from raftkv.etcd.etcd_messages import AlarmAction, AlarmType, ServingStatus
 from raftkv.kvstore import commands
 
-#: Clients enable features by these versions.
-SERVER_VERSION: Final = "3.4.31"
-CLUSTER_VERSION: Final = "3.4.0"
+FULL_DISK_ALARMS: Final = frozenset({"disk_full", "cluster_full"})  #: etcd's ``NOSPACE``
 
-_FULL_DISK_ALARMS: Final = frozenset({"disk_full", "cluster_full"})
+
+def minor_version(version: str) -> str:
+    """Return the version of the cluster and of the storage for that of a server."""
+    return f"{version.rpartition('.')[0]}.0"
+
+
+async def check_health(call: EtcdCall, request: Request) -> Response:
+    """Serve gRPC's health check. As in etcd, the server as a whole serves without a leader: it is a liveness probe."""
+    if request.service not in ("", "livez", "readyz"):
+        raise EtcdError(NOT_FOUND, "unknown service")
+    is_serving = request.service != "readyz" or call.member.node.is_ready()[0]
+    return {"status": ServingStatus.SERVING if is_serving else ServingStatus.NOT_SERVING}
 
 
 async def list_members(call: EtcdCall, request: Request) -> Response:
     """List the members that this node knows. Clients use it to find other nodes, so it needs no leader."""
     if request.linearizable:
         await call.barrier()
+    return _members(call, call.member.node.local_cluster())
+
+
+async def remove_member(call: EtcdCall, request: Request) -> Response:
+    name = (await _member(call, request.ID))["id"]
+    return _members(call, await result_of(call.member.node.change_members({"remove": [name]})))
+
+
+async def promote_member(call: EtcdCall, request: Request) -> Response:
+    member = await _member(call, request.ID)
+    if member["role"] != "learner":
+        raise Conflict("can only promote a learner member")
+    return _members(call, await result_of(call.member.node.change_members({"promote": [member["id"]]})))
+
+
+async def _member(call: EtcdCall, number: int) -> dict[str, Any]:
+    members: list[dict[str, Any]] = (await result_of(call.member.node.cluster()))["members"]
+    for each in members:
+        if call.member.id_of(each["id"]) == number:
+            return each
+    raise server_error(NOT_FOUND, "member not found")
+
+
+def _members(call: EtcdCall, cluster: dict[str, Any]) -> Response:
     scheme = "https" if call.context.peer.is_tls else "http"
     members = [
         {
@@ -29,7 +63,7 @@ async def list_members(call: EtcdCall, request: Request) -> Response:
             "clientURLs": [f"{scheme}://{each['http_addr']}"] if each["http_addr"] else [],
             "isLearner": each["role"] == "learner",
         }
-        for each in call.member.node.local_cluster()["members"]
+        for each in cluster["members"]
     ]
     return {"header": call.header(), "members": members}
 
@@ -37,9 +71,10 @@ async def list_members(call: EtcdCall, request: Request) -> Response:
 async def status(call: EtcdCall, request: Request) -> Response:
     found = call.member.node.status()
     leader, size_bytes = found["leader"], call.member.authorizer.management.stored_bytes(call.store)
+    size_bytes = max(size_bytes, 1)  # etcd's is never 0, so tools may divide by it
     return {
         "header": call.header(),
-        "version": SERVER_VERSION,
+        "version": call.member.version,
         "dbSize": size_bytes,
         "leader": call.member.id_of(leader) if leader else 0,
         "raftIndex": found["commit_index"],
@@ -48,6 +83,8 @@ async def status(call: EtcdCall, request: Request) -> Response:
         "errors": [*([] if leader else ["etcdserver: no leader"]), *found["alarms"]],
         "dbSizeInUse": size_bytes,
         "isLearner": found["role"] == "learner",
+        "storageVersion": minor_version(call.member.version),
+        "downgradeInfo": {},
     }
 
 
@@ -60,7 +97,7 @@ async def alarm(call: EtcdCall, request: Request) -> Response:
     active, named = set((await call.barrier()).alarms), (request.memberID, request.alarm)
     alarms = []
     if request.action == AlarmAction.GET:
-        if _FULL_DISK_ALARMS.intersection(call.member.node.status()["alarms"]):
+        if FULL_DISK_ALARMS.intersection(call.member.node.status()["alarms"]):
             active.add((call.member.member_id, AlarmType.NOSPACE))
         alarms = [each for each in sorted(active) if request.alarm in (AlarmType.NONE, each[1])]
     elif request.alarm != AlarmType.NONE and (request.action == AlarmAction.ACTIVATE or named in active):
@@ -87,9 +124,12 @@ async def hash_keys(call: EtcdCall, request: Request) -> Response:
     state = await call.barrier("stale")
     if request.revision > state.revision:
         raise FutureRevision(state.revision)
+    if 0 < request.revision < state.compact_revision:
+        raise Compacted(state.compact_revision)
     if 0 < request.revision < state.revision:
-        raise Compacted(state.revision)
-    return {**await hash_state(call, request), "compact_revision": state.compact_revision or -1}
+        raise Conflict(f"raftkv has a hash only for the current revision, {state.revision}")
+    revisions = {"compact_revision": state.compact_revision or -1, "hash_revision": state.revision}
+    return {**await hash_state(call, request), **revisions}
 
 
 async def move_leader(call: EtcdCall, request: Request) -> Response:

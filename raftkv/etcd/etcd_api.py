@@ -45,6 +45,8 @@ _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitabl
     "/etcdserverpb.Lease/LeaseTimeToLive": ("keys", kv_service.time_to_live),
     "/etcdserverpb.Lease/LeaseLeases": ("keys", kv_service.list_leases),
     "/etcdserverpb.Cluster/MemberList": ("login", cluster_service.list_members),
+    "/etcdserverpb.Cluster/MemberRemove": ("operate", cluster_service.remove_member),
+    "/etcdserverpb.Cluster/MemberPromote": ("operate", cluster_service.promote_member),
     "/etcdserverpb.Maintenance/Alarm": ("monitor", cluster_service.alarm),
     "/etcdserverpb.Maintenance/Status": ("monitor", cluster_service.status),
     "/etcdserverpb.Maintenance/Defragment": ("operate", cluster_service.defragment),
@@ -63,6 +65,7 @@ _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitabl
     "/v3electionpb.Election/Proclaim": ("keys", lock_service.proclaim),
     "/v3electionpb.Election/Leader": ("keys", lock_service.leader),
     "/v3electionpb.Election/Resign": ("keys", lock_service.resign),
+    "/grpc.health.v1.Health/Check": ("public", cluster_service.check_health),
 }
 _STREAMS: Final[dict[str, Callable[[EtcdStream], Awaitable[None]]]] = {
     "/etcdserverpb.Watch/Watch": watch_service.watch,
@@ -95,6 +98,8 @@ class EtcdApi:
     """Admits calls and runs their handlers. Methods are named by their path in gRPC.
 
     :param random: draws lease ids.
+    :ivar version: of etcd, as clients are told.
+    :ivar memory: for responses; the transports count theirs in it.
     """
 
     def __init__(
@@ -106,11 +111,20 @@ class EtcdApi:
         limits: Limits,
         clock: IReactorTime,
         random: Random,
+        version: str,
     ) -> None:
         self._authorizer = authorizer
         self._member = EtcdMember(
-            authorizer=authorizer, node=node, backups=backups, limits=limits, clock=clock, random=random
+            authorizer=authorizer,
+            node=node,
+            backups=backups,
+            limits=limits,
+            clock=clock,
+            random=random,
+            version=version,
         )
+        self.version = version
+        self.memory = self._member.memory
         self._batches = CallBatches(self._member, self._start_batch)
 
     def at_turn_end(self, call: Callable[[], None]) -> bool:

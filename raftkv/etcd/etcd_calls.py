@@ -24,6 +24,7 @@ from raftkv.access.caller_access import Access
 from raftkv.config import Limits
 from raftkv.errors import InvariantViolation, RaftKVError, StorageError, Unauthenticated
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
+from raftkv.etcd.response_memory import ResponseMemory
 from raftkv.interfaces import Command, Consistency, IBackups, INode, Result
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
@@ -96,7 +97,8 @@ class EtcdMember:
 
     :ivar random: draws lease ids.
     :ivar queued_bytes: size of the requests that wait in all streams.
-    :ivar collected_records: number of records that long reads hold between their steps.
+    :ivar version: of etcd, as clients are told.
+    :ivar remaining_counts: the number of keys after each recent page, by revision, start and end.
     :ivar encoded_event_bytes: size of the incomplete revisions that watches hold.
     :ivar turns: limits the work of long reads in one turn of the reactor.
     """
@@ -110,6 +112,7 @@ class EtcdMember:
         limits: Limits,
         clock: IReactorTime,
         random: Random,
+        version: str,
     ) -> None:
         self.authorizer = authorizer
         self.node = node
@@ -118,7 +121,9 @@ class EtcdMember:
         self.clock = clock
         self.random = random
         self.queued_bytes = 0
-        self.collected_records = 0
+        self.version = version
+        self.memory = ResponseMemory(limits, clock)
+        self.remaining_counts: dict[tuple[int, bytes, bytes], int] = {}
         self.encoded_event_bytes = 0
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)

@@ -84,6 +84,14 @@ class AlarmType(IntEnum):
     CORRUPT = 2
 
 
+class ServingStatus(IntEnum):
+    """The result of gRPC's health check."""
+
+    UNKNOWN = 0
+    SERVING = 1
+    NOT_SERVING = 2
+
+
 class PermissionType(IntEnum):
     """The access that a role has to a range."""
 
@@ -102,6 +110,7 @@ _ENUMS: Final = (
     AlarmAction,
     AlarmType,
     PermissionType,
+    ServingStatus,
 )
 _HEADER: Final = "1 header ResponseHeader"
 
@@ -157,20 +166,28 @@ _FIELDS: Final = {
     "Member": "1 ID uint64, 2 name string, 3 peerURLs string[], 4 clientURLs string[], 5 isLearner bool",
     "MemberListRequest": "1 linearizable bool",
     "MemberListResponse": f"{_HEADER}, 2 members Member[]",
+    "MemberRemoveRequest": "1 ID uint64",
+    "MemberRemoveResponse": f"{_HEADER}, 2 members Member[]",
+    "MemberPromoteRequest": "1 ID uint64",
+    "MemberPromoteResponse": f"{_HEADER}, 2 members Member[]",
     "AlarmMember": "1 memberID uint64, 2 alarm AlarmType",
     "AlarmRequest": "1 action AlarmAction, 2 memberID uint64, 3 alarm AlarmType",
     "AlarmResponse": f"{_HEADER}, 2 alarms AlarmMember[]",
     "StatusRequest": "",
     "StatusResponse": f"""{_HEADER}, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64,
-        6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string[], 9 dbSizeInUse int64, 10 isLearner bool""",
+        6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string[], 9 dbSizeInUse int64, 10 isLearner bool,
+        11 storageVersion string, 12 dbSizeQuota int64, 13 downgradeInfo DowngradeInfo""",
+    "DowngradeInfo": "1 enabled bool, 2 targetVersion string",
     "DefragmentRequest": "",
     "DefragmentResponse": _HEADER,
     "HashRequest": "",
     "HashResponse": f"{_HEADER}, 2 hash uint32",
     "HashKVRequest": "1 revision int64",
-    "HashKVResponse": f"{_HEADER}, 2 hash uint32, 3 compact_revision int64",
+    "HashKVResponse": f"{_HEADER}, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64",
     "MoveLeaderRequest": "1 targetID uint64",
     "MoveLeaderResponse": _HEADER,
+    "HealthCheckRequest": "1 service string",
+    "HealthCheckResponse": "1 status ServingStatus",
     # Accounts
     "AuthenticateRequest": "1 name string, 2 password string",
     "AuthenticateResponse": f"{_HEADER}, 2 token string",
@@ -238,7 +255,7 @@ def _method(path: str, messages: str | None, *gateway_paths: str, streams: str =
     """
     return EtcdMethod(
         path=path,
-        gateway_paths=tuple(f"/v3/{each}" for each in gateway_paths),
+        gateway_paths=tuple(f"/{api}/{each}" for api in ("v3", "v3beta") for each in gateway_paths),
         request=MESSAGES[f"{messages}Request" if messages else "Empty"],
         response=MESSAGES[f"{messages}Response" if messages else "Empty"],
         streams_requests=streams == "both",
@@ -260,9 +277,9 @@ _METHODS: Final = (
     _method("/etcdserverpb.Lease/LeaseLeases", "LeaseLeases", "lease/leases", "kv/lease/leases"),
     _method("/etcdserverpb.Cluster/MemberList", "MemberList", "cluster/member/list"),
     _method("/etcdserverpb.Cluster/MemberAdd", None, "cluster/member/add"),
-    _method("/etcdserverpb.Cluster/MemberRemove", None, "cluster/member/remove"),
+    _method("/etcdserverpb.Cluster/MemberRemove", "MemberRemove", "cluster/member/remove"),
     _method("/etcdserverpb.Cluster/MemberUpdate", None, "cluster/member/update"),
-    _method("/etcdserverpb.Cluster/MemberPromote", None, "cluster/member/promote"),
+    _method("/etcdserverpb.Cluster/MemberPromote", "MemberPromote", "cluster/member/promote"),
     _method("/etcdserverpb.Maintenance/Alarm", "Alarm", "maintenance/alarm"),
     _method("/etcdserverpb.Maintenance/Status", "Status", "maintenance/status"),
     _method("/etcdserverpb.Maintenance/Defragment", "Defragment", "maintenance/defragment"),
@@ -295,6 +312,7 @@ _METHODS: Final = (
     _method("/v3electionpb.Election/Leader", "Leader", "election/leader"),
     _method("/v3electionpb.Election/Observe", "Leader", "election/observe", streams="responses"),
     _method("/v3electionpb.Election/Resign", "Resign", "election/resign"),
+    _method("/grpc.health.v1.Health/Check", "HealthCheck"),
 )
 
 METHODS: Final = {method.path: method for method in _METHODS}

@@ -10,9 +10,11 @@ from raftkv.etcd import kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, successful
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, server_error
 from raftkv.etcd.level_zero import write_at_level_zero
+from raftkv.etcd.response_memory import Reservation
 from raftkv.etcd.sorted_ranges import RevisionReader
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
+from raftkv.kvstore.commands import Operation
 from raftkv.reading.lease_listing import LISTED, listed_leases, living_lease, remaining_ms
 
 _LEASE_ID_BITS: Final = 53  # exact in the numbers of JavaScript and Lua
@@ -24,11 +26,26 @@ _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a 
 
 async def read_range(call: EtcdCall, request: Request) -> Response:
     operation = kv_translation.range_operation(request, call.member.checker)
-    state = await call.read("stale" if request.serializable else "linearizable")
-    header = call.header()
-    if operation[0] == commands.GET:
-        return kv_translation.range_response(request, (commands.GET, state.get(*operation[2:])), header)
-    return kv_translation.range_response(request, await RevisionReader(call).range(operation), header)
+    await call.read("stale" if request.serializable else "linearizable")
+    return await range_after_barrier(call, request, operation)
+
+
+async def range_after_barrier(call: EtcdCall, request: Request, operation: Operation) -> Response:
+    """Read a range or a key, when there is memory for the response."""
+
+    async def read(reservation: Reservation) -> Response:
+        header = call.header()
+        if operation[0] != commands.GET:
+            result = await RevisionReader(call, reservation).range(operation, may_be_short=True)
+            return kv_translation.range_response(request, result, header)
+        response = kv_translation.range_response(
+            request, (commands.GET, call.store.state().get(*operation[2:])), header
+        )
+        if "kvs" in response:
+            await reservation.grow(len(response["kvs"][0]["value"]))
+        return response
+
+    return await call.member.memory.read(call, request, read)
 
 
 async def put(call: EtcdCall, request: Request) -> Response:
@@ -51,12 +68,17 @@ async def delete_range(call: EtcdCall, request: Request) -> Response:
 
 async def transact(call: EtcdCall, request: Request) -> Response:
     translated = kv_translation.TranslatedTransaction(request, call.member.checker)
+
+    def response(result: Result) -> Response:
+        return kv_translation.transaction_response(request, result, call.header(result[1]))
+
+    async def read(reservation: Reservation) -> Response:
+        return response(await RevisionReader(call, reservation).transaction(translated.command))
+
     if translated.writes:
-        result = await _write_transaction(call, translated.command)
-    else:
-        await call.read("stale" if translated.is_serializable else "linearizable")
-        result = await RevisionReader(call).transaction(translated.command)
-    return kv_translation.transaction_response(request, result, call.header(result[1]))
+        return response(await _write_transaction(call, translated.command))
+    await call.read("stale" if translated.is_serializable else "linearizable")
+    return await call.member.memory.read(call, request, read)
 
 
 async def _write_transaction(call: EtcdCall, command: Command) -> Result:

@@ -8,20 +8,36 @@ from itertools import chain
 from typing import Final, TypeVar
 
 from raftkv.config import LIMIT_KEYS
-from raftkv.errors import Overloaded
 from raftkv.etcd.etcd_calls import EtcdCall, Response, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
+from raftkv.etcd.response_memory import LARGE_SHARE, Reservation
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore.commands import BY_KEY, COUNT_ONLY, KEYS_ONLY, OK, RANGE, REVERSE, TARGET_VALUE, TXN, Operation
+from raftkv.kvstore.commands import (
+    BY_KEY,
+    COUNT_ONLY,
+    GET,
+    KEYS_ONLY,
+    OK,
+    RANGE,
+    REVERSE,
+    TARGET_VALUE,
+    TXN,
+    Operation,
+)
 from raftkv.kvstore.ranges import Item, RecordSorter, Selection
-from raftkv.reading.range_reads import STEP_RECORDS, RangeRequest, RangeSteps
+from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
 
 _T = TypeVar("_T")
 
 _CONVERTED_IN_STEP: Final = 1000
-_COLLECTED_BYTES: Final = 256  # memory of a collected record, which shares key and value with the store
-_RECORD_BYTES: Final = 128  # of a record in a response, besides key and value
+_RECORD_BYTES: Final = 128  # of a record in a response, besides key and value; and as much for a collected one
+_REMEMBERED_COUNTS: Final = 256
+
+
+def response_bytes(items: Iterable[Item]) -> int:
+    """Return a size that records do not exceed in a response."""
+    return sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in items])
 
 
 class SortedRange:
@@ -29,7 +45,7 @@ class SortedRange:
 
     :ivar request: the keys to read, and their order.
     :ivar revision: 0 for the current one.
-    :ivar certain_bytes: of the collected values that will be in the result.
+    :ivar certain_bytes: of the collected records that will be in the result.
     """
 
     def __init__(self, operation: Operation) -> None:
@@ -58,12 +74,11 @@ class SortedRange:
         """Add the next records, and return whether further ones can change the result."""
         matches = [item for item in items if self._selection.has(item[1])]
         # With an engine, collected values are copies, and a range may have more than fit into memory.
-        if self._flags & KEYS_ONLY:
-            if self._selection.sort_by != TARGET_VALUE:
-                matches = [(key, (b"", *record[1:])) for key, record in matches]
-        elif not self._limit or self._selection.sort_by == BY_KEY:
-            certain = matches[: self._limit - self.length] if self._limit else matches
-            self.certain_bytes += sum([len(record[0]) for _, record in certain])
+        keeps_values = not self._flags & KEYS_ONLY
+        if not keeps_values and self._selection.sort_by != TARGET_VALUE:
+            matches = [(key, (b"", *record[1:])) for key, record in matches]
+        if self._selection.sort_by == BY_KEY or (keeps_values and not self._limit):
+            self.certain_bytes += response_bytes(matches[: self._limit - self.length] if self._limit else matches)
         self._matches += len(matches)
         if self._selection.sort_by != BY_KEY:
             self._sorter.add(matches)
@@ -82,6 +97,18 @@ class SortedRange:
         """Whether there are more records than the limit."""
         return self._matches > self.length
 
+    @property
+    def is_page(self) -> bool:
+        """Whether it has a limit and is sorted by key, so that a client can continue after its last record."""
+        return bool(self._limit) and self._selection.sort_by == BY_KEY
+
+    def shorten(self, size_bytes: int) -> None:
+        """Lower the limit of a page to the records that fit into a size; at least one."""
+        while self.certain_bytes > size_bytes and len(self._items) > 1:
+            key, record = self._items.pop()
+            self.certain_bytes -= len(key) + len(record[0]) + _RECORD_BYTES
+        self._limit = len(self._items)
+
     def trim(self) -> Iterator[int]:
         """Discard records after the limit, if they are many; yields how many it has moved in each portion."""
         return self._sorter.trim(_CONVERTED_IN_STEP)
@@ -96,51 +123,79 @@ class SortedRange:
 class RevisionReader:
     """The reads of one call. Create and start it directly after the barrier.
 
+    :param reservation: makes it wait for memory; ``None`` for the read of a single record.
     :ivar revision: of the state at the barrier.
     """
 
-    def __init__(self, call: EtcdCall) -> None:
+    def __init__(self, call: EtcdCall, reservation: Reservation | None = None) -> None:
         self._call = call
-        self._bytes_left = call.member.limits.max_unread_bytes
+        self._reservation = reservation
+        self._max_bytes = call.member.limits.max_unread_bytes
+        self._size_bytes = 0  # of the completed part of the response
         self._records_in_turn = 0
-        self._earlier_records = 0  # of the completed ranges of a transaction
         self.revision = call.store.revision()
 
-    async def range(self, operation: Operation) -> Result:
+    async def range(self, operation: Operation, *, may_be_short: bool = False) -> Result:
         """Return the result of a sorted range, as a ``CONVERTED_RANGE``.
 
+        :param may_be_short: whether a page that would be refused for its size returns fewer records instead.
         :raises Compacted: the revision was compacted, possibly between two steps.
         """
         found = SortedRange(operation)
-        revision = found.revision or self.revision
-        steps = RangeSteps(found.request, self._call.store.state, revision=revision, position=None)
+        steps = self._steps(found)
         count = await self._in_steps(steps.counted())
         place = None
         while count and not found.is_count_only:
             page = steps.page(place, found.wanted)
             self._records_in_turn += len(page.items)
-            if not found.add(page.items) or page.next is None:
+            goes_on = found.add(page.items) and page.next is not None
+            if may_be_short and found.is_page and found.certain_bytes > self._max_bytes:
+                found.shorten(int(LARGE_SHARE * self._max_bytes))
+                if self._reservation is not None:
+                    self._reservation.resize(min(self._reservation.size_bytes, found.certain_bytes))
                 break
-            self._check_size(found.certain_bytes)
+            await self._reserve(found.certain_bytes, found.collected)
+            if not goes_on:
+                break
             place = page.next
-            await self._pause(found.collected)
+            await self._pause()
             for moved in found.trim():
                 if moved == _CONVERTED_IN_STEP:
-                    await self._pause(found.collected)
-        self._earlier_records += found.length
+                    await self._pause()
         kvs: list[Response] = []
         for step in found.portions():
             if kvs:
                 await self._pause()
-            self._bytes_left -= sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in step])
-            self._check_size(0)
+            self._size_bytes += response_bytes(step)
+            await self._reserve()
             kvs += [key_value(*item) for item in step]
+        if found.has_more and found.wanted and not found.request.reverse:
+            self._remember_count((steps.revision, kvs[-1]["key"] + b"\0", found.request.end), count - len(kvs))
         return (CONVERTED_RANGE, kvs, count, found.has_more)
 
-    def _check_size(self, more_bytes: int) -> None:
-        if more_bytes > self._bytes_left:
+    def _steps(self, found: SortedRange) -> RangeSteps:
+        request, revision = found.request, found.revision or self.revision
+        # Only the read of a page checks the caller's rights and that the revision still exists.
+        count = (
+            0 if found.is_count_only else self._call.member.remaining_counts.get((revision, request.start, request.end))
+        )
+        position = RangePosition(revision, count, request.start) if count else None
+        return RangeSteps(request, self._call.store.state, revision=revision, position=position)
+
+    def _remember_count(self, rest: tuple[int, bytes, bytes], count: int) -> None:
+        """Spare the next page from counting: at an old revision, that reads the whole rest of the range."""
+        counts = self._call.member.remaining_counts
+        counts[rest] = count
+        if len(counts) > _REMEMBERED_COUNTS:
+            del counts[next(iter(counts))]
+
+    async def _reserve(self, more_bytes: int = 0, collected: int = 0) -> None:
+        size_bytes = self._size_bytes + more_bytes
+        if size_bytes > self._max_bytes:
             setting = LIMIT_KEYS["max_unread_bytes"]
             raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
+        if self._reservation is not None:
+            await self._reservation.grow(size_bytes + collected * _RECORD_BYTES)
 
     async def transaction(self, command: Command) -> Result:
         """Return the result of a transaction that only reads."""
@@ -156,6 +211,9 @@ class RevisionReader:
                 await self._pause()
             if operation[0] == RANGE:
                 result = await self.range(operation)
+            elif operation[0] == GET and result[1] is not None:
+                self._size_bytes += response_bytes([(operation[2], result[1])])
+                await self._reserve()
             elif operation[0] == TXN:
                 result = (TXN, result[1], await self._with_records(operation, result[1], result[2]))
             complete.append(result)
@@ -170,17 +228,9 @@ class RevisionReader:
                 return result
             await self._pause()
 
-    async def _pause(self, collected: int = 0) -> None:
-        """Wait for the next turn, unless other reads hold too much: one connection can begin a thousand of them."""
-        member, held = self._call.member, self._earlier_records + collected
-        if held > _CONVERTED_IN_STEP and member.collected_records * _COLLECTED_BYTES > member.limits.max_unread_bytes:
-            raise Overloaded()
+    async def _pause(self) -> None:
         self._records_in_turn = 0
-        member.collected_records += held
-        try:
-            await self._call.pause()
-        finally:
-            member.collected_records -= held
+        await self._call.pause()
 
 
 def _counting(operation: Operation) -> Operation:

@@ -6,6 +6,7 @@ client cannot evade the limit on resets by making the server send them.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
@@ -23,7 +24,6 @@ from raftkv.http2.http2_frames import (
     frame,
 )
 
-MAX_STREAMS: Final = 1000  #: open at the same time
 FLOOD_PER_SECOND: Final = 200  #: frames that serve no request
 FLOOD_BURST: Final = 1000
 FRAMES_AT_ONCE: Final = 256  #: after these the session pauses, so that other connections have their turn
@@ -33,7 +33,7 @@ OUTPUT_BYTES: Final = 128 * 1024  #: of frames for one write; further data waits
 # gRPC's clients send a ping and window updates for each response, to measure the bandwidth: thousands in a second.
 _EARNED_PER_MESSAGE: Final = 4
 _BYTES_PER_EARNED: Final = 2048
-_MAX_EARNED: Final = 2 * _EARNED_PER_MESSAGE * MAX_STREAMS
+_STREAMS_PER_COST: Final = 1000  # a new window for so many streams counts as one frame of a flood
 
 _REOPEN_BYTES: Final = WINDOW_BYTES // 4
 _HAS_PREFIX: Final = frames.PADDED | frames.HAS_PRIORITY
@@ -56,9 +56,11 @@ class Http2Stream:
     :ivar has_responded: whether the headers of the response have been sent.
     :ivar queue: data that waits for a window or for the connection; ``None`` if there is none.
     :ivar trailers: to send after the queue.
+    :ivar dequeued_bytes: total of the data that has left its queue.
     """
 
     __slots__ = (
+        "dequeued_bytes",
         "has_responded",
         "is_receiving",
         "queue",
@@ -71,6 +73,7 @@ class Http2Stream:
     stream_id: int
     window_bytes: int
     unacknowledged_bytes: int
+    dequeued_bytes: int
     is_receiving: bool
     has_responded: bool
     queue: bytearray | None
@@ -88,6 +91,10 @@ class Http2Stream:
         """Note that the queue has become empty. This must not call the session."""
         raise NotImplementedError
 
+    def reset_cost(self) -> float:
+        """Return as how many frames of a flood a reset counts now, before any response; 0 if it is ordinary."""
+        raise NotImplementedError
+
     def cancel(self) -> None:
         """Stop, and send nothing more: the client has reset the stream, or the connection has ended."""
         raise NotImplementedError
@@ -99,13 +106,17 @@ class Http2Session:
     Windows of requests are reopened at once: the streams limit the size of the data that they keep.
 
     :ivar streams: the open streams by id.
+    :ivar max_streams: how many may be open. A client delays further requests, without an error.
     :ivar is_paused: set by a stream or by :meth:`receive`, which then keeps the remaining input. The owner clears it.
     :ivar is_going_away: whether new streams are ignored.
     :ivar incomplete_since: when the incomplete preface or header block began; ``None`` if there is none.
     :ivar dequeued_bytes: total of the data that has left the queues of streams.
     """
 
-    def __init__(self, new_stream: Callable[[], Http2Stream], *, max_header_bytes: int, now_seconds: float) -> None:
+    def __init__(
+        self, new_stream: Callable[[], Http2Stream], *, max_streams: int, max_header_bytes: int, now_seconds: float
+    ) -> None:
+        self.max_streams = max_streams
         self._new_stream = new_stream
         self._max_header_bytes = max_header_bytes
         self._decode = HeaderDecoder(max_header_bytes).decode
@@ -126,13 +137,14 @@ class Http2Session:
         self._now_seconds = self._refilled_seconds = now_seconds
         self._allowed_frames: float = FLOOD_BURST
         self._earned_frames = 0
+        self._max_earned_frames = 2 * _EARNED_PER_MESSAGE * max_streams
         # output
         self._window_bytes = self._initial_window_bytes = frames.DEFAULT_WINDOW_BYTES
-        self._sendable: dict[int, Http2Stream] = {}  # streams with a queue, in the order of their turns
+        self._sendable: OrderedDict[int, Http2Stream] = OrderedDict()  # streams with a queue, in the order of turns
         self._queued_bytes = 0
         self.dequeued_bytes = 0
         settings = (
-            frames.SETTING.pack(frames.MAX_CONCURRENT_STREAMS, MAX_STREAMS)
+            frames.SETTING.pack(frames.MAX_CONCURRENT_STREAMS, max_streams)
             + frames.SETTING.pack(frames.INITIAL_WINDOW_SIZE, WINDOW_BYTES)
             + frames.SETTING.pack(frames.MAX_HEADER_LIST_SIZE, max_header_bytes)
         )
@@ -148,6 +160,11 @@ class Http2Session:
     def unsent_bytes(self) -> int:
         """Size of the output that has not been taken."""
         return len(self._output) + self._queued_bytes
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether data waits for the window of the connection, and not only for those of streams."""
+        return bool(self._sendable) and not self._window_bytes
 
     # -- requests -----------------------------------------------------------------------------------------------------
 
@@ -214,7 +231,7 @@ class Http2Session:
             self._highest_id = stream_id
             if self.is_going_away:
                 return
-            if len(self.streams) >= MAX_STREAMS:
+            if len(self.streams) >= self.max_streams:
                 self._count_flood("refused streams")
                 self._reset(stream_id, Http2Code.REFUSED_STREAM)
                 return
@@ -222,7 +239,7 @@ class Http2Session:
             stream = self.streams[stream_id] = self._new_stream()
             stream.stream_id = self._last_served_id = stream_id
             stream.window_bytes = self._initial_window_bytes
-            stream.unacknowledged_bytes = 0
+            stream.unacknowledged_bytes = stream.dequeued_bytes = 0
             stream.has_responded = False
             stream.queue = stream.trailers = None
             stream.is_receiving = not flags & END_STREAM
@@ -303,10 +320,10 @@ class Http2Session:
     def _was_reset(self, stream_id: int) -> None:
         self._check_was_open(stream_id)
         stream = self.streams.get(stream_id)
-        if stream is None or stream.has_responded:
-            self._count_unless_earned("resets")  # the usual end of a watch or of a keepalive
+        if stream is not None and not stream.has_responded and (cost := stream.reset_cost()):
+            self._count_flood("resets", cost)
         else:
-            self._count_flood("resets")
+            self._count_unless_earned("resets")  # the usual end of a watch, of a keepalive, and of a deadline
         if stream is not None:
             self._cancel(stream)
 
@@ -324,6 +341,7 @@ class Http2Session:
         before = self._initial_window_bytes
         self._initial_window_bytes = _checked_window(settings.get(frames.INITIAL_WINDOW_SIZE, before))
         if self._initial_window_bytes != before:
+            self._count_flood("settings", len(self.streams) // _STREAMS_PER_COST)
             for stream in self.streams.values():
                 self._change_window(stream, self._initial_window_bytes - before)
             self.is_paused = len(self.streams) > 100  # a burst of such frames must not delay other connections
@@ -348,14 +366,14 @@ class Http2Session:
     def _count_unless_earned(self, what: str) -> None:
         """Count a frame of which each request and each response justifies a few."""
         if self._earned_frames:
-            self._earned_frames = min(self._earned_frames, _MAX_EARNED) - 1
+            self._earned_frames = min(self._earned_frames, self._max_earned_frames) - 1
         else:
             self._count_flood(what)
 
-    def _count_flood(self, what: str) -> None:
+    def _count_flood(self, what: str, cost: float = 1) -> None:
         refill = (self._now_seconds - self._refilled_seconds) * FLOOD_PER_SECOND
         self._refilled_seconds = self._now_seconds
-        self._allowed_frames = min(self._allowed_frames + refill, FLOOD_BURST) - 1
+        self._allowed_frames = min(self._allowed_frames + refill, FLOOD_BURST) - cost
         if self._allowed_frames < 0:
             raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, f"more than {FLOOD_PER_SECOND} {what} per second")
 
@@ -387,19 +405,26 @@ class Http2Session:
         self._queued_bytes += size_bytes
 
     def end(self, stream: Http2Stream, trailers: bytes) -> None:
-        """End an open stream with a header block, after its queued data."""
+        """End an open stream after its queued data, with a header block unless that is empty."""
         if stream.queue:
             stream.trailers = trailers
             return
-        self._output += _pack_head(len(trailers) << 8 | HEADERS, END_HEADERS | END_STREAM, stream.stream_id) + trailers
+        kind, flags = (HEADERS, END_HEADERS | END_STREAM) if trailers else (DATA, END_STREAM)
+        self._output += _pack_head(len(trailers) << 8 | kind, flags, stream.stream_id) + trailers
         del self.streams[stream.stream_id]
         if stream.is_receiving:
             self._reset(stream.stream_id, Http2Code.NO_ERROR)  # asks the client to stop sending (RFC 9113, 8.1)
 
+    def discard_queue(self, stream: Http2Stream) -> None:
+        """Free the data that a stream has not sent. It may be left within a message, so it has to end."""
+        self._sendable.pop(stream.stream_id, None)
+        self._queued_bytes -= len(stream.queue or b"")
+        stream.queue = None
+
     def take_output(self) -> bytes:
         """Return the next bytes for the client; fewer than :data:`OUTPUT_BYTES` if no more can be sent now."""
         while self._sendable and self._window_bytes and len(self._output) < OUTPUT_BYTES:
-            self._dequeue_frame(self._sendable.pop(next(iter(self._sendable))))
+            self._dequeue_frame(self._sendable.popitem(last=False)[1])
         data = bytes(self._output)
         self._output.clear()
         return data
@@ -415,6 +440,7 @@ class Http2Session:
         self._window_bytes -= size_bytes
         self._queued_bytes -= size_bytes
         self.dequeued_bytes += size_bytes
+        stream.dequeued_bytes += size_bytes
         self._earned_frames += size_bytes // _BYTES_PER_EARNED
         if queue:
             self._sendable[stream.stream_id] = stream
@@ -442,14 +468,13 @@ class Http2Session:
     def close(self) -> None:
         """Cancel all streams, and discard the input."""
         self._input, self._block = b"", bytearray()
-        while self.streams:
-            self._cancel(next(iter(self.streams.values())))
+        for stream in [*self.streams.values()]:
+            if stream.stream_id in self.streams:  # the end of one call can answer another
+                self._cancel(stream)
 
     def _cancel(self, stream: Http2Stream) -> None:
         del self.streams[stream.stream_id]
-        self._sendable.pop(stream.stream_id, None)
-        self._queued_bytes -= len(stream.queue or b"")
-        stream.queue = None
+        self.discard_queue(stream)
         stream.cancel()
 
 

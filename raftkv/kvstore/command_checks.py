@@ -34,7 +34,7 @@ class CommandLimits:
     """The allowed sizes and times; the names are those of the settings."""
 
     max_key_bytes: int = 4096
-    max_value_bytes: int = 1024 * 1024
+    max_value_bytes: int = 3 * 512 * 1024
     max_transaction_operations: int = 128
     max_transaction_bytes: int = 3 * 512 * 1024
     max_transaction_scan_keys: int = 0

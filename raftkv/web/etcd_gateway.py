@@ -1,4 +1,4 @@
-"""etcd's JSON gateway: ``GET /version`` and the routes under ``/v3/``.
+"""etcd's JSON gateway: ``GET /version`` and the routes under ``/v3/``, or its older name ``/v3beta/``.
 
 Only converts between HTTP and the messages of :class:`~raftkv.etcd.etcd_api.EtcdApi`, which also authorizes the calls.
 """
@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv.config import Limits
 from raftkv.errors import ShuttingDown, TooLarge
 from raftkv.etcd import etcd_errors
-from raftkv.etcd.cluster_service import CLUSTER_VERSION, SERVER_VERSION
+from raftkv.etcd.cluster_service import minor_version
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
@@ -37,7 +37,7 @@ from raftkv.web.routes import HttpRoute, RouteMethod
 
 _Respond = Callable[[Response | EtcdError], None]
 
-GATEWAY_PREFIX: Final = b"/v3/"
+GATEWAY_PREFIX: Final = (b"/v3/", b"/v3beta/")  #: for ``startswith``
 
 HTTP_STATUSES: Final = {
     etcd_errors.INVALID_ARGUMENT: 400,
@@ -77,12 +77,14 @@ class EtcdGateway:
         version = RouteMethod(serve=self.version, right="public", summary="The version of etcd's API")
         yield HttpRoute(template="/version", methods={b"GET": version})
         for method in METHODS.values():
-            post = RouteMethod(serve=partial(self.serve, method), right="etcd", summary=method.path, body="json")
+            serve = partial(self.serve, method)
+            post = RouteMethod(serve=serve, right="etcd", summary=method.path, body="json", checks_query=False)
             for path in method.gateway_paths:
                 yield HttpRoute(template=path, is_direct=True, methods={b"POST": post})
 
     def version(self, exchange: Exchange, parameters: Parameters) -> None:
-        exchange.answer(json_response({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}))
+        minor = minor_version(self._api.version)
+        exchange.answer(json_response({"etcdserver": self._api.version, "etcdcluster": minor, "storage": minor}))
 
     def serve(self, method: EtcdMethod, exchange: Exchange, parameters: Parameters) -> None:
         headers = exchange.headers

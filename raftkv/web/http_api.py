@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from prometheus_client.registry import Collector
 from twisted.internet.defer import Deferred
@@ -30,6 +31,7 @@ from raftkv.web.account_routes import AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
 from raftkv.web.etcd_gateway import EtcdGateway
+from raftkv.web.etcd_health_routes import EtcdHealthRoutes
 from raftkv.web.host_check import HostCheck
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import BODILESS, REASONS, CommonHeaders, Exchange, Headers, HttpResponse
@@ -51,6 +53,8 @@ from raftkv.web.store_access import StoreAccess
 from raftkv.web.transaction_routes import TransactionRoutes
 from raftkv.web.watch_routes import WatchRoutes
 
+_PROBES: Final = ("/health", "/health/live", "/health/ready", "/livez", "/readyz", "/version")
+
 
 class Api:
     """The HTTP API of one node, without sockets.
@@ -61,6 +65,7 @@ class Api:
     :ivar seconds: the reactor's clock.
     :ivar etcd: etcd's API; ``None`` if it is switched off.
     :ivar open_bodies: streamed responses that have not ended.
+    :ivar probes: the routes that are also served over HTTP/2, by path. They answer at once.
     """
 
     def __init__(
@@ -116,8 +121,9 @@ class Api:
         )
         description.described = routes
         if etcd is not None:
-            routes += tuple(EtcdGateway(etcd, limits, clock, self.open_bodies).routes())
+            routes += (*EtcdGateway(etcd, limits, clock, self.open_bodies).routes(), *EtcdHealthRoutes(node).routes())
         by_template = {route.template: route for route in routes}
+        self.probes = {route.template.encode(): route for route in routes if route.template in _PROBES}
         self.routes = (*routes, with_slash(by_template["/v1/kv"], by_template[KEY_ROUTE]))
         self.app = _make_app(self)
 
@@ -181,7 +187,7 @@ class Api:
                 )
                 return
             exchange.access = access
-        method.serve(exchange, query_parameters(exchange.query, method.query))
+        method.serve(exchange, query_parameters(exchange.query, method.query) if method.checks_query else {})
 
     def refuse(self, exchange: Exchange, error: Exception) -> None:
         """Answer a request without a route."""
@@ -215,7 +221,7 @@ def _admitted(method: RouteMethod, exchange: Exchange, credentials: Credentials,
         return
     exchange.access = outcome
     try:
-        method.serve(exchange, query_parameters(exchange.query, method.query))
+        method.serve(exchange, query_parameters(exchange.query, method.query) if method.checks_query else {})
     except Exception as error:
         fail(exchange, error)
 

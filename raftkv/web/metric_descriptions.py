@@ -243,7 +243,7 @@ _TABLE: Final = (
     Metric(
         "raftkv_http_requests_total",
         "counter",
-        "HTTP requests answered.",
+        "HTTP requests and gRPC calls answered. A call that its client ends is 504 at its deadline, or else 499.",
         "if those with status 5xx or 429 grow: see the alarms, and the code in the responses",
         ("route", "method", "status"),
     ),

@@ -34,6 +34,7 @@ class RouteMethod:
     :ivar right: what the client needs; ``etcd`` if etcd's API admits the client, with its own credentials and errors.
     :ivar is_local: whether a method for ``operate`` or ``admin`` only concerns this node, and works without a leader.
     :ivar query: the allowed query parameters.
+    :ivar checks_query: false to ignore unknown and repeated ones, as etcd does; ``serve`` then gets no parameters.
     :ivar required: those that are required.
     :ivar body: what the method reads: nothing, a JSON document, or the bytes of a value.
     :ivar document: name of the document's schema in :mod:`raftkv.web.api_schemas`.
@@ -47,6 +48,7 @@ class RouteMethod:
     right: RouteRight | Literal["etcd"]
     summary: str
     query: frozenset[str] = frozenset()
+    checks_query: bool = True
     required: frozenset[str] = frozenset()
     body: Literal["none", "json", "value"] = "none"
     document: str = ""

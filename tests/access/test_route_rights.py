@@ -14,6 +14,7 @@ from raftkv.web.routes import RouteMethod
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, RpcPeer, ServedClusterTestCase, basic
 
 PUBLIC = {"/", "/dashboard/{name}", "/health/live", "/health/ready", "/openapi.json", "/v1/auth/login", "/version"}
+PUBLIC |= {"/health", "/livez", "/readyz"}
 ABOUT_ONESELF = {"/v1/auth/self", "/v1/auth/logout", "/v1/auth/tokens"}
 BODIES = {
     "SetKey": {"key": "k", "value": "v"},

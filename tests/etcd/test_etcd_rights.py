@@ -59,7 +59,7 @@ class RightsTests(EtcdTestCase):
         ):
             self.use(token)
             self.assert_fails(code, text, "Put", key=b"k")
-            for name in sorted(BY_NAME.keys() - {"Authenticate", *allowed}):
+            for name in sorted(BY_NAME.keys() - {"Authenticate", "Check", *allowed}):
                 self.assertEqual(self.refusal(name), text, name)
         self.assertEqual(self.replica(self.node).state().digest(), digest)
         self.assertTrue(self.call("MemberList").members[0].clientURLs[0].startswith("https://"))

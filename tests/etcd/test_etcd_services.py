@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 from raftkv.config import Limits
-from raftkv.kvstore import commands
+from raftkv.kvstore import Store, commands
 from tests.etcd.simulated_etcd import ALL_KEYS, ClientStream, EtcdTestCase
 from tests.server.trio import NAMES
 
@@ -28,13 +28,28 @@ class KeyTests(EtcdTestCase):
         self.native(*(commands.transaction((), operations[first : first + 100]) for first in range(0, count, 100)))
 
     def test_many_long_ranges(self) -> None:
-        """Of simultaneous long ranges, those that do not fit into memory are refused."""
+        """Of simultaneous long ranges, those that do not fit into memory wait."""
         self.fill(2500)
-        for _ in range(2):
-            calls = [self.begin("Range", **ALL_KEYS) for _ in range(6)]
-            self.wait(lambda calls=calls: all(calls))
-            outcomes = [len(each["kvs"]) if isinstance(each, dict) else each.code for (each,) in calls]
-            self.assertEqual(set(outcomes), {2500, 8})
+        calls = [self.begin("Range", **ALL_KEYS) for _ in range(6)]
+        self.wait(lambda: all(calls))
+        self.assertEqual([len(each["kvs"]) for (each,) in calls], [2500] * 6)
+
+    def test_pages_of_old_revision(self) -> None:
+        """Only the first page of an old revision counts the range, and a compaction still ends the pages."""
+        self.fill(1000)
+        revision = self.call("Range", key=b"k").header.revision
+        self.native(commands.delete_range(b"", b""))
+        counts, quick_count = [], Store.quick_count
+        self.patch(Store, "quick_count", lambda *given, **more: counts.append(1) or quick_count(*given, **more))
+        request, found = {**ALL_KEYS, "revision": revision, "limit": 300}, []
+        for _ in range(4):
+            page = self.call("Range", **request)
+            found.append((page.count, len(page.kvs), page.more))
+            request["key"] = page.kvs[-1].key + b"\0"
+        self.assertEqual((found, counts), ([(1000, 300, 1), (700, 300, 1), (400, 300, 1), (100, 100, 0)], [1]))
+        self.native(commands.compact(revision + 1))
+        for count_only in (False, True):
+            self.assert_fails(11, "compacted", "Range", **request | {"key": b"0299\0", "count_only": count_only})
 
     def test_invalid_requests(self) -> None:
         """Invalid requests have etcd's codes and texts."""
@@ -320,7 +335,28 @@ class MaintenanceTests(EtcdTestCase):
         before = self.call("Hash").hash
         self.native(commands.put(b"k", b""))
         self.assertNotEqual(self.call("HashKV", revision=2).hash, before)
+        self.assertEqual(self.call("HashKV").hash_revision, 2)
+        self.assert_fails(9, "only for the current revision, 2", "HashKV", revision=1)
+        self.native(commands.compact(2))
         self.assert_fails(11, "has been compacted", "HashKV", revision=1)
+
+    def test_remove_member(self) -> None:
+        """A member is removed by its number; only a learner can be promoted."""
+        gone = next(
+            each for each in self.call("MemberList").members if each.name not in (self.node, self.cluster.leader())
+        )
+        self.assert_fails(9, "can only promote a learner member", "MemberPromote", ID=gone.ID)
+        self.assertEqual({each.name for each in self.call("MemberRemove", ID=gone.ID).members}, {*NAMES} - {gone.name})
+        self.assert_fails(5, "member not found", "MemberRemove", ID=gone.ID)
+
+    def test_health_check(self) -> None:
+        """Without a leader, the server still serves, and the service ``readyz`` does not."""
+        self.assertEqual([self.call("Check", service=name).status for name in ("", "readyz")], [1, 1])
+        for name in {*NAMES} - {self.node}:
+            self.cluster.crash(name, power_loss=False)
+        self.run_for(5)
+        self.assertEqual([self.call("Check", service=name).status for name in ("", "readyz")], [1, 2])
+        self.assert_fails(5, "unknown service", "Check", service="other")
 
     def test_refused(self) -> None:
         """Methods that raftkv refuses name the command to use."""

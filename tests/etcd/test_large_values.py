@@ -33,6 +33,20 @@ class LargeValuesTests(EtcdTestCase):
         self.assertEqual(len(self.call("Range", limit=2, **ALL).kvs), 2)
         self.assertLess(max(held), 300_000)
 
+    def test_short_pages(self) -> None:
+        """A page that would be refused is shorter instead, with ``more`` and the whole count, in both directions."""
+        for order in (1, 2):
+            request, keys = {**ALL, "limit": 10_000, "sort_order": order}, []
+            while True:
+                page = self.call("Range", **request)
+                self.assertEqual((page.count, len(page.kvs)), (30 - len(keys), 2))
+                keys += [each.key for each in page.kvs]
+                if not page.more:
+                    break
+                request |= {"key": keys[-1] + b"\0"} if order == 1 else {"range_end": keys[-1]}
+            self.assertEqual(keys, sorted((b"k%02d" % number for number in range(30)), reverse=order == 2))
+        self.assert_fails(8, "read the range with a limit", "Range", **ALL, limit=10, sort_target=3)
+
     def test_watch(self) -> None:
         """A watch gets all events of a large delete, and previous records up to the limit."""
         self.patch(watch_service, "_ENCODED_BYTES", 100_000)

@@ -21,7 +21,7 @@ def openstack(port: int) -> None:
     from tooz import coordination
 
     client = etcd3gw.client(host="127.0.0.1", port=port)
-    assert (len(client.members()), client.status()["version"]) == (3, "3.4.31")
+    assert (len(client.members()), client.status()["version"]) == (3, "3.6.5")
     events, cancel = client.watch_prefix("gw/")
     lease = client.lease(60)
     assert [client.create("gw/a", "1", lease=lease) for _ in range(2)] == [True, False]

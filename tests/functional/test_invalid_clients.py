@@ -102,7 +102,7 @@ class InvalidInputTests(FunctionalTestCase):
         send_bytes(node.http_port, b"GET /get?key=")  # incomplete, until the time limit
         self.assertEqual(node.request("POST", "/set", b"{").status, 400)
         self.assertEqual(node.request("POST", "/set", {"key": "k"}).status, 400)
-        self.assertEqual(node.request("PUT", "/v1/kv/k", b"x" * 1_048_577).status, 413)
+        self.assertEqual(node.request("PUT", "/v1/kv/k", b"x" * 1_572_865).status, 413)
         self.assertEqual(node.request("GET", "/nowhere").status, 404)
         self.assertEqual(node.request("POST", "/get").status, 405)
         self.assertEqual(node.set("k", "v").status, 200)

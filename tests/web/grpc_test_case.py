@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.etcd.etcd_messages import METHODS
+from raftkv.etcd.response_memory import ResponseMemory
 from raftkv.http2.http2_frames import FRAME_BYTES, GOAWAY, Http2Code
 from tests.web.api_test_case import ApiServer
 
@@ -64,7 +65,8 @@ class RecordedCall:
 class RecordingApi:
     """Records the calls of etcd's API."""
 
-    def __init__(self) -> None:
+    def __init__(self, memory: ResponseMemory) -> None:
+        self.memory = memory
         self.calls: list[RecordedCall] = []
         self.on_request: Callable[[RecordedCall], object] = lambda call: None
 
@@ -201,7 +203,7 @@ class GrpcTestCase(SynchronousTestCase):
         """Start a server with these limits, and connect ``self.client``."""
         server = self.server = ApiServer(uses_direct_path=True, limits=Limits(**limits), access_log=access_log)
         server.hang_up()
-        self.api = server.api.etcd = RecordingApi()
+        self.api = server.api.etcd = RecordingApi(server.api.etcd.memory)
         self.calls = self.api.calls
         self.addCleanup(self._check_that_nothing_is_left, server)
         self.client = self.connect()
@@ -209,7 +211,7 @@ class GrpcTestCase(SynchronousTestCase):
     def _check_that_nothing_is_left(self, server: ApiServer) -> None:
         self.assertEqual(server.clock.getDelayedCalls(), [])
         self.assertEqual((server.site._buffered_bytes, server.site.unread.total_bytes), (0, 0))
-        self.assertEqual(server.api.metrics.connections, 0)
+        self.assertEqual((server.api.metrics.connections, self.api.memory.reserved_bytes), (0, 0))
 
     def connect(self, room_bytes: int = 2**62, *, greets: bool = True) -> H2Client:
         client = H2Client(self.server, room_bytes)

@@ -27,8 +27,49 @@ class GatewayTests(WatchApiTestCase):
         return self.ask("POST", f"/v3/{path}", *headers, body=body)
 
     def test_version(self) -> None:
-        """The versions are those of etcd 3.4."""
-        self.assertEqual(self.ask_json("GET", "/version"), {"etcdserver": "3.4.31", "etcdcluster": "3.4.0"})
+        """The versions are those of etcd 3.6."""
+        self.assertEqual(
+            self.ask_json("GET", "/version"), {"etcdserver": "3.6.5", "etcdcluster": "3.6.0", "storage": "3.6.0"}
+        )
+
+    def test_status(self) -> None:
+        """The status has the version and the fields of etcd 3.6."""
+        status = {"commit_index": 1, "applied_index": 1, "alarms": []}
+        self.each(lambda server: self.patch(server.node, "status", (status | server.node.status()).copy))
+        found = self.post("maintenance/status", b"").json()
+        self.assertEqual((found["version"], found["storageVersion"], found["downgradeInfo"]), ("3.6.5", "3.6.0", {}))
+
+    def test_older_prefix(self) -> None:
+        """``/v3beta`` is the same API, and a query string is ignored."""
+        for target in ("/v3beta/kv/range", "/v3/kv/range?x=1&x=2"):
+            self.assertEqual(self.ask_json("POST", target, body=b'{"key":"aw=="}')["count"], "1")
+
+    def test_health(self) -> None:
+        """etcd's health checks follow the readiness and the disk, unless the query excludes these."""
+        targets = (
+            "/health",
+            "/health?serializable=true",
+            "/health?exclude=X&exclude=NOSPACE",
+            "/livez",
+            "/readyz?verbose",
+        )
+        self.assertEqual(self.ask_json("GET", "/health"), {"health": "true", "reason": ""})
+        self.assertEqual([self.ask("GET", path).body for path in ("/livez", "/readyz")], [b"ok\n"] * 2)
+        for ready, alarms, reason, statuses in (
+            ((False, "secret"), [], "NOT READY", [503, 200, 503, 200, 503]),
+            ((True, "ready"), ["disk_full"], "ALARM NOSPACE", [503, 503, 200, 200, 200]),
+        ):
+            for server in self.servers:
+                server.node.ready, server.node.alarms = ready, alarms
+            self.assertEqual(self.ask("GET", "/health").json(), {"health": "false", "reason": reason})
+            for method in ("GET", "HEAD", "OPTIONS"):
+                self.assertEqual([self.ask(method, target).status for target in targets], statuses)
+
+    def test_largest_object_of_kubernetes(self) -> None:
+        """With the default limits, a transaction stores as large a value as in etcd."""
+        for size_bytes, status in ((1_570_000, 200), (1_600_000, 400)):
+            put = {"request_put": {"key": "aw==", "value": "AAAA" * (size_bytes // 3)}}
+            self.assertEqual(self.post("kv/txn", json.dumps({"success": [put]}).encode()).status, status)
 
     def test_spellings(self) -> None:
         """Any content type, a byte order mark, camelCase, unknown fields and an empty body are accepted."""
@@ -73,6 +114,8 @@ class GatewayTests(WatchApiTestCase):
             self.assertEqual(
                 (response.status, response.json()), (status, {"error": text, "message": text, "code": code})
             )
+            if isinstance(error, errors.Overloaded):
+                continue  # such a keepalive is repeated
             response = self.post("lease/keepalive", b'{"ID":1}')
             self.assertEqual(
                 (response.status, response.error["grpc_code"], response.error["message"]), (status, code, text)

@@ -128,6 +128,33 @@ class CallTests(GrpcTestCase):
         labels = [sample.labels for family in self.server.api.metrics.collect() for sample in family.samples]
         self.assertEqual({each["route"] for each in labels if "route" in each}, {PUT, "other"})
 
+    def test_cancelled_calls_are_counted(self) -> None:
+        """A call that its client resets counts as 504 at its deadline, and otherwise as 499."""
+        streams = [self.client.call(PUT, {"grpc-timeout": timeout}) for timeout in ("101m", "101m", "5S")]
+        self.server.clock.advance(0.1)
+        for stream in streams:
+            self.client.h2.reset_stream(stream.number)
+        self.client.exchange()
+        samples = [sample for family in self.server.api.metrics.collect() for sample in family.samples]
+        self.assertEqual(
+            {each.labels["status"]: each.value for each in samples if "status" in each.labels}, {"504": 2, "499": 1}
+        )
+
+    def test_health_checks(self) -> None:
+        """A proxy checks the health over HTTP/2, with any reading method; other routes are not served."""
+
+        def ask(method: str, path: str) -> tuple[str, bytes]:
+            stream = self.client.open(path, {":method": method, "content-type": "text/plain"})
+            self.client.send(stream, b"", ends=True)
+            return stream.headers[":status"], stream.data
+
+        self.assertEqual(ask("GET", "/health?serializable=true"), ("200", b'{"health":"true","reason":""}\n'))
+        self.assertEqual([ask("HEAD", "/livez"), ask("GET", "/v1/status")], [("200", b""), ("415", b"")])
+        self.server.node.ready = (False, "no leader")
+        self.assertEqual({ask(method, "/health/ready")[0] for method in ("GET", "HEAD", "OPTIONS")}, {"503"})
+        self.assertEqual(self.client.h2.open_outbound_streams, 0)
+        self.assert_serves(self.client)
+
     def test_long_response(self) -> None:
         """Many records are encoded over several turns, also within a transaction."""
         fields = {"succeeded": True, "responses": [{"response_range": {"kvs": [{"key": b"k" * 200}] * 1000}}] * 2}

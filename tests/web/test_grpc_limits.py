@@ -18,8 +18,8 @@ TXN = "/etcdserverpb.KV/Txn"
 PING = frame(frames.PING, 0, 0, bytes(8))
 
 
-def opening(number: int, path: str = PUT) -> bytes:
-    fields = ((name.encode(), value.encode()) for name, value in request_headers(path))
+def opening(number: int, path: str = PUT, more: dict[str, str] | None = None) -> bytes:
+    fields = ((name.encode(), value.encode()) for name, value in request_headers(path, more))
     return frame(HEADERS, END_HEADERS, number, encode_fields(*fields))
 
 
@@ -72,6 +72,7 @@ class ViolationTests(GrpcTestCase):
 
     def test_floods(self) -> None:
         """Floods of each kind of frame end after about a thousand."""
+        self.configure(max_watchers=0)
         for data, reason in [
             (PING * 1001, "pings"),
             (frame(frames.SETTINGS, 0, 0) * 1001, "settings"),
@@ -93,6 +94,18 @@ class ViolationTests(GrpcTestCase):
         self.assertIsNone(self.client.goaway)
         self.client.send_raw(PING * 20)
         self.assert_rejected(self.client, "200 pings per second")
+
+    def test_expiring_deadlines(self) -> None:
+        """Resets of calls that have waited are no flood. Those with deadlines may even be read with their calls."""
+        for first in range(1, 6000, 1000):
+            self.client.send_raw(b"".join(map(put, range(first, first + 1000, 2))))
+            self.server.clock.advance(0.1)
+            self.client.send_raw(b"".join(map(reset, range(first, first + 1000, 2))))
+        late = [opening(each, PUT, {"grpc-timeout": "100m"}) + reset(each) for each in range(6001, 28_000, 2)]
+        self.client.send_raw(b"".join(late[:5000]))
+        self.assertIsNone(self.client.goaway)
+        self.client.send_raw(b"".join(late[5000:]))
+        self.assert_rejected(self.client, "resets")
 
     def test_busy_client(self) -> None:
         """A ping, window updates and a reset after each response, as Go's client sends them, are no flood."""
@@ -156,12 +169,26 @@ class ResourceTests(GrpcTestCase):
     """Limits on streams, memory and time."""
 
     def test_streams(self) -> None:
-        """The 1,001st stream is refused, and a later one is served when there is room."""
-        self.client.send_raw(b"".join(map(put, range(1, 2003, 2))))
-        self.assertEqual(self.client.frames[-1], (frames.RST_STREAM, 2001, Http2Code.REFUSED_STREAM.to_bytes(4)))
+        """Past 1,000 more streams than watches, one is refused and logged; a later one is served when there is room."""
+        self.configure(max_watchers=10)
+        self.assertEqual(self.client.h2.remote_settings.max_concurrent_streams, 1010)
+        self.client.send_raw(b"".join(map(put, range(1, 2023, 2))))
+        self.assertEqual(self.client.frames[-1], (frames.RST_STREAM, 2021, Http2Code.REFUSED_STREAM.to_bytes(4)))
+        with capturedLogs() as logs:
+            self.wait(3)
+        self.assertEqual([(each["count"], each["setting"]) for each in logs], [(1010, "limits.maxWatchers")])
         self.calls[0].reply({})
-        self.client.send_raw(put(2003))
-        self.assertEqual((len(self.calls), self.client.goaway), (1001, None))
+        self.client.send_raw(put(2023))
+        self.assertEqual((len(self.calls), self.client.goaway), (1011, None))
+
+    def test_ten_thousand_watches(self) -> None:
+        """As many streams as the node allows watches leave room for a put, and can end at once."""
+        self.api.on_request = lambda call: callable(call.reply) or call.reply.send({})
+        numbers = range(1, 20_000, 2)
+        self.client.send_raw(b"".join(opening(each, WATCH) + frame(DATA, 0, each, message(WATCH)) for each in numbers))
+        self.client.send_raw(put(20_001))
+        self.client.send_raw(b"".join(map(reset, numbers)))
+        self.assertEqual((len(self.calls), self.calls[9999].events, self.client.goaway), (10_001, ["close"], None))
 
     def test_large_message(self) -> None:
         """A message above ``limits.maxBodyBytes`` is refused as soon as its length is known."""
@@ -175,6 +202,10 @@ class ResourceTests(GrpcTestCase):
         """A watch or a wait keeps its request, so each method accepts only the size that it can need."""
         for path, size_bytes in ((WATCH, 30_000), ("/v3lockpb.Lock/Lock", 30_000), (PUT, 2**21), (TXN, 2**21)):
             stream = self.client.send(self.client.open(path), size_bytes.to_bytes(5))
+            if path != WATCH:  # a proxy passes the status on only after the whole request, which is not kept
+                self.client.send(stream, bytes(size_bytes))
+                self.assertEqual((stream.status, self.server.site._buffered_bytes), (None, 1024))
+                self.client.send(stream, b"", ends=True)
             self.assertEqual(stream.status, (3, "etcdserver: request is too large"))
 
     def test_many_tiny_operations(self) -> None:
@@ -242,16 +273,54 @@ class ResourceTests(GrpcTestCase):
         """A client that takes a byte a second is closed after ``limits.idleTimeout``; a slow one is not."""
         slow = self.connect()
         for client in (self.client, slow):
-            client.set_window(0)
+            client.opens_windows = False
+            client.set_window(10**7)
             client.call(RANGE)
             self.calls[-1].reply({"kvs": [{"value": bytes(10**6)}]})
-        for _ in range(75):
-            self.client.send_raw(window(1, 1))
-            slow.send_raw(window(0, 1000) + window(1, 1000))
+        for _ in range(76):
+            self.client.send_raw(window(0, 1))
+            slow.send_raw(window(0, 1000))
             self.wait(1)
         self.assert_rejected(self.client, "limits.idleTimeout")
         slow.exchange()
         self.assertIsNone(slow.goaway)
+
+    def test_unread_stream(self) -> None:
+        """Streams that get a byte a second end with 14 after ``limits.idleTimeout``, and the others continue."""
+        self.client.h2.increment_flow_control_window(2**30)
+        self.client.set_window(1000)
+        self.client.opens_windows = False
+        streams = [self.client.call(path) for path in (WATCH, RANGE, WATCH, WATCH)]
+        self.calls[1].reply({"kvs": [{"value": bytes(10**6)}]})
+        for call in (self.calls[0], self.calls[2]):
+            call.reply.send({"cancel_reason": "x" * 10**6})
+        for _ in range(76):
+            for stream, size_bytes in zip(streams, (1, 1, 1000, 10), strict=True):
+                self.assertIsNone(stream.status)
+                self.client.h2.increment_flow_control_window(size_bytes, stream.number)
+            self.calls[3].reply.send({})
+            self.client.exchange()
+            self.wait(1)
+        self.assertEqual([stream.status and stream.status[0] for stream in streams], [14, 14, None, None])
+        self.assertEqual([call.events for call in self.calls], [["close"], [], [], []])
+        self.assertLess(self.server.site.unread.total_bytes, 10**6)
+        self.assert_serves(self.client)
+
+    def test_unread_stream_at_the_limit(self) -> None:
+        """Past ``limits.maxUnreadBytes``, an unread call ends first, then lagging watches; the connection stays."""
+        self.configure(max_unread_bytes=2**20)
+        self.client.set_window(1000)
+        self.client.opens_windows = False
+        unread, lagging, quiet = (self.client.call(path) for path in (RANGE, WATCH, WATCH))
+        self.calls[0].reply({"kvs": [{"value": bytes(600_000)}]})
+        self.wait(2)
+        for expected in ([14, None, None], [14, 14, None]):
+            self.calls[1].reply.send({"cancel_reason": "x" * 600_000})
+            self.assertEqual(self.calls[1].events, [])  # the API is not called while it sends
+            self.client.exchange()
+            self.assertEqual([each.status and each.status[0] for each in (unread, lagging, quiet)], expected)
+        self.assertEqual((self.calls[1].events, self.client.transport.aborted), (["close"], False))
+        self.assert_serves(self.client)
 
     def test_unread_socket(self) -> None:
         """A client that does not read its socket loses its connection after ``limits.idleTimeout``."""

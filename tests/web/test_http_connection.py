@@ -226,10 +226,10 @@ class BodyTests(ApiTestCase):
         """A body that is too large is refused by its length, before any of it and without 100 Continue (B70)."""
         for expect in ("Expect: 100-continue", "X-None: 1"):
             self.refuse_early(
-                request("PUT", "/v1/kv/a", expect, "Content-Length: 1048577"),
-                "1048577",
+                request("PUT", "/v1/kv/a", expect, "Content-Length: 1572865"),
+                "1572865",
                 "limits.maxValueBytes",
-                "1048576",
+                "1572864",
             )
             self.refuse_early(
                 request("POST", "/set", expect, "Content-Length: 8388609"), "8388609", "limits.maxBodyBytes", "8388608"
@@ -242,12 +242,13 @@ class BodyTests(ApiTestCase):
     def test_chunked_body_is_refused_at_the_limit(self) -> None:
         """A chunked body is refused as soon as it exceeds the limit, not when it has ended (B70)."""
         head = request("PUT", "/v1/kv/a", "Transfer-Encoding: chunked")
-        exactly = b"100000\r\n" + b"v" * MIB + b"\r\n"
+        exactly = b"180000\r\n" + b"v" * (3 * MIB // 2) + b"\r\n"
         self.assertEqual(self.send(head + exactly), b"")
         self.assertIn(b"200 OK", self.send(b"0\r\n\r\n"))
-        self.refuse_early(head + exactly + b"1\r\nv", "limits.maxValueBytes", "1048576")
+        self.refuse_early(head + exactly + b"1\r\nv", "limits.maxValueBytes", "1572864")
         self.refuse_early(
-            request("POST", "/set", "Transfer-Encoding: chunked") + exactly * 8 + b"1\r\nv", "limits.maxBodyBytes"
+            request("POST", "/set", "Transfer-Encoding: chunked") + exactly * 5 + b"80001\r\n" + b"v" * 0x80001,
+            "limits.maxBodyBytes",
         )
 
     def test_memory_of_all_bodies_is_bounded(self) -> None:

@@ -30,7 +30,11 @@ class OpenApiTests(ApiTestCase):
     def test_every_route(self) -> None:
         """Every route is described, and every successful response has a type."""
         templates = {route.template for route in self.direct.api.routes[:-1]}
-        of_etcd = {each for each in templates if each.startswith(("/v3/", "/version"))}
+        of_etcd = {each for each in templates if each.startswith(("/v3", "/version"))} | {
+            "/health",
+            "/livez",
+            "/readyz",
+        }
         self.assertEqual(set(self.document["paths"]), templates - of_etcd)
         for path, methods in self.document["paths"].items():
             for method, operation in methods.items():

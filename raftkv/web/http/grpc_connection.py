@@ -25,6 +25,7 @@ from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
+from raftkv.etcd.response_memory import SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code, Http2Error
 from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session, Http2Stream
@@ -32,12 +33,19 @@ from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.sending import limit_silence, send_at_once
 from raftkv.web.etcd_gateway import HTTP_STATUSES
+from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 
 CALL_BYTES: Final = 1024  #: what a call that waits for its message counts as, in addition to the received part
 MAX_TOKEN_BYTES: Final = 2048  #: a call keeps no more of a token; valid ones are much shorter
 MAX_ERROR_CHARACTERS: Final = 500  #: so that the trailers fit into one frame, and into the limit of clients
+OTHER_STREAMS: Final = 1000  #: that a connection may have, besides one for each watch that the node allows
 
+_CANCELLED_STATUS: Final = 499  # as in nginx
+_PATIENT_SECONDS: Final = 0.02  # after this wait, the reset of a call is no part of a flood
+_DEADLINE_RESET_COST: Final = 0.1  # a busy node reads calls together with the resets for their deadlines
+_NEARLY: Final = 0.9  # the client's reset for a deadline can arrive before our measure of it has passed
+_STALLED_SECONDS: Final = 1.0  # after this, a stream that is not read is the first to lose its memory
 _FEW_RECORDS: Final = 8  # each may have a megabyte
 _STEP_RECORDS: Final = 400
 _STEP_BYTES: Final = 1024 * 1024
@@ -51,6 +59,7 @@ _UNESCAPED: Final = bytes(range(32, 127)).replace(b"%", b"")
 
 _HEAD: Final = encode_response_head(200, _CONTENT_TYPE)
 _SUCCESS: Final = encode_fields((b"grpc-status", b"0"))
+_NOT_READ: Final = server_error(codes.UNAVAILABLE, "the responses of this call were not read in time")
 
 
 def _trailers(error: EtcdError) -> bytes:
@@ -76,12 +85,12 @@ class GrpcCall(Http2Stream):
     __slots__ = (
         *("_abandon", "_connection", "_context", "_counted_bytes", "_encoded_bytes", "_input", "_is_full", "_is_over"),
         *("_method", "_requests", "_sent_bytes", "_started", "_timeout", "incomplete_since", "is_silent", "route"),
+        *("_progress", "_reserved_bytes", "_skipped_bytes"),
     )
 
     _log = Logger()
     _method: EtcdMethod
     _context: CallContext
-    _timeout: bytes
 
     def __init__(self, connection: GrpcConnection) -> None:
         self._connection = connection
@@ -89,15 +98,32 @@ class GrpcCall(Http2Stream):
         self.route = "other"
         self.incomplete_since: float | None = None
         self.is_silent = self._is_over = self._is_full = False
-        self._sent_bytes = self._counted_bytes = self._encoded_bytes = 0
+        self._sent_bytes = self._counted_bytes = self._encoded_bytes = self._reserved_bytes = 0
+        self._skipped_bytes = 0  # that remain of a request that is too large
+        self._timeout = b""
+        self._progress: tuple[float, int] | None = None  # when the queue last moved, and its total at that time
         self._input: bytearray | None = None
         self._requests: RequestStream | None = None
         self._abandon: Callable[[], None] | None = None
 
-    def is_late(self, now_seconds: float) -> bool:
-        """Return whether the client's deadline has passed. A malformed one is ignored."""
+    def is_late(self, now_seconds: float, share: float = 1.0) -> bool:
+        """Return whether the client's deadline, or a share of it, has passed. A malformed one is ignored."""
         found = _TIMEOUT.fullmatch(self._timeout)
-        return found is not None and self._started + int(found[1]) * _UNIT_SECONDS[found[2]] <= now_seconds
+        return found is not None and self._started + share * int(found[1]) * _UNIT_SECONDS[found[2]] <= now_seconds
+
+    def reset_cost(self) -> float:
+        if self._connection.received_seconds >= self._started + _PATIENT_SECONDS:
+            return 0
+        return _DEADLINE_RESET_COST if self._timeout else 1
+
+    def stalled_seconds(self, now_seconds: float) -> float:
+        """Return for how long the client has left the window of this stream closed, as far as these calls have seen."""
+        if self.queue is None:
+            return 0.0
+        # A window of a few bytes now and then is no progress.
+        if self._progress is None or self.dequeued_bytes - self._progress[1] >= FRAME_BYTES:
+            self._progress = (now_seconds, self.dequeued_bytes)
+        return now_seconds - self._progress[0] if self.window_bytes <= 0 else 0.0
 
     @property
     def may_never_end(self) -> bool:
@@ -110,8 +136,7 @@ class GrpcCall(Http2Stream):
         content_type = headers.get(b"content-type", b"")
         is_grpc = content_type == _CONTENT_TYPE or _OTHER_CONTENT_TYPE.match(content_type)
         if not is_grpc or headers.get(b":method") != b"POST":
-            error = EtcdError(codes.INVALID_ARGUMENT, "HTTP/2 serves only gRPC; use HTTP/1.1 for other requests")
-            self._finish(encode_response_head(415, _CONTENT_TYPE) + _trailers(error), 415)
+            self._serve_plain(headers)
             return
         path = headers.get(b":path", b"")
         method = _METHODS.get(path)
@@ -140,6 +165,31 @@ class GrpcCall(Http2Stream):
         else:
             self.incomplete_since = self._started
 
+    def _serve_plain(self, headers: dict[bytes, bytes]) -> None:
+        """Answer a request that is not gRPC. A proxy checks the health of a node with the protocol that it forwards."""
+        connection, method = self._connection, headers.get(b":method", b"")
+        path, _, query = headers.get(b":path", b"").partition(b"?")
+        route = connection.api.probes.get(path)
+        if route is None or method not in READING_METHODS:
+            text = "HTTP/2 serves only gRPC and health checks; use HTTP/1.1 for other requests"
+            self._finish(
+                encode_response_head(415, _CONTENT_TYPE) + _trailers(EtcdError(codes.INVALID_ARGUMENT, text)), 415
+            )
+            return
+
+        def send(response: Any) -> None:
+            status, fields, body = cast(HttpResponse, response)
+            head = encode_response_head(status, dict(fields).get(b"Content-Type", b"text/plain"))
+            self._release()
+            if body and method != b"HEAD":
+                connection.session.send(self, head, body)
+            connection.session.end(self, b"" if self.has_responded else head)
+            connection.flush_soon()
+
+        headers.setdefault(b"host", headers.get(b":authority", b""))
+        peer = connection.last_context.peer
+        connection.api.serve(route, Exchange(method, path, query, headers, b"", self._started, send, peer))
+
     def _open(self) -> RequestStream:
         requests = self._connection.etcd.open(self.route, self._context, self)
         if not self._is_over:
@@ -148,6 +198,9 @@ class GrpcCall(Http2Stream):
 
     def data_received(self, data: bytes) -> None:
         if self._is_over:
+            return
+        if self._skipped_bytes:
+            self._skip(len(data))
             return
         if self._input is None:
             size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
@@ -180,7 +233,18 @@ class GrpcCall(Http2Stream):
             raise server_error(codes.INVALID_ARGUMENT, "request is too large")
         return _PREFIX_BYTES + size_bytes
 
+    def _skip(self, size_bytes: int) -> None:
+        """Refuse a request after its end: a proxy that is still sending it would cancel the call instead."""
+        self._skipped_bytes -= size_bytes
+        if self._skipped_bytes <= 0 or not self.is_receiving:
+            self.fail(server_error(codes.INVALID_ARGUMENT, "request is too large"))
+
     def _read_single(self, data: bytearray) -> None:
+        size_bytes, limits = int.from_bytes(data[:_PREFIX_BYTES]), self._connection.limits
+        if len(data) >= _PREFIX_BYTES and self._method.max_request_bytes(limits) < size_bytes <= limits.max_body_bytes:
+            self._input, self._skipped_bytes = None, _PREFIX_BYTES + size_bytes + 1  # until the end of the stream
+            self._skip(len(data))
+            return
         end = self._end_of_message(data)
         if self.is_receiving and len(data) <= end:
             self._count_input(CALL_BYTES + len(data))
@@ -262,6 +326,8 @@ class GrpcCall(Http2Stream):
         if isinstance(outcome, EtcdError):
             self.end(outcome)
         elif _count_records(outcome) > self._connection.records_at_once:
+            if isinstance(outcome, SizedResponse) and not self._is_over:
+                self._reserve(outcome.size_bytes)
             output = bytearray(_PREFIX_BYTES)
             steps = self._method.response.encode_in_steps(outcome, output)
             self._connection.turns.soon(partial(self._encode_step, steps, output))
@@ -285,6 +351,7 @@ class GrpcCall(Http2Stream):
             self.end(server_error(codes.RESOURCE_EXHAUSTED, text))
         elif has_more:
             connection.encoded_bytes += len(output) - self._encoded_bytes
+            self._reserve(max(0, self._reserved_bytes - (len(output) - self._encoded_bytes)))
             self._encoded_bytes = len(output)
             connection.turns.later(partial(self._encode_step, steps, output))
         else:
@@ -293,6 +360,11 @@ class GrpcCall(Http2Stream):
             connection.session.send(self, _HEAD, output)
             self._finish(_SUCCESS, 200)
         connection.count_unread()
+
+    def _reserve(self, size_bytes: int) -> None:
+        """Keep other reads from taking the memory for the part of a response that is not encoded yet."""
+        self._connection.etcd.memory.reserved_bytes += size_bytes - self._reserved_bytes
+        self._reserved_bytes = size_bytes
 
     def _cannot_encode(self) -> None:
         """Fail only this call: the caller is the state machine, which has other clients to answer."""
@@ -312,7 +384,7 @@ class GrpcCall(Http2Stream):
         self._connection.session.send(self, _HEAD, len(message).to_bytes(_PREFIX_BYTES) + message)
         if self.queue is not None:
             self._connection.count_unread()  # at once: a few bytes of requests can ask for a gigabyte
-        return True
+        return not self._is_over
 
     def send(self, response: Response) -> bool:
         return self._write(response) and self._has_room()
@@ -341,9 +413,10 @@ class GrpcCall(Http2Stream):
         self._connection.flush_soon()
         if self.queue is not None and len(self.queue) >= self._connection.limits.watch_buffer_bytes:
             self._is_full = True
-        return not self._is_full
+        return not (self._is_full or self._is_over)
 
     def drained(self) -> None:
+        self._progress = None
         if self._is_full:
             self._connection.resume_soon(self)
 
@@ -365,10 +438,24 @@ class GrpcCall(Http2Stream):
         if abandon is not None:
             abandon()
 
+    def drop_output(self) -> Callable[[], None] | None:
+        """End a call whose responses are not read, and return the function that stops it in the API."""
+        abandon, session = self._abandon, self._connection.session
+        session.discard_queue(self)
+        if self._is_over:
+            session.end(self, _trailers(_NOT_READ))
+        else:
+            self.end(_NOT_READ)
+        return abandon
+
     def cancel(self) -> None:
-        abandon = self._abandon
-        if self.has_responded and not self._is_over:
-            self._connection.report(self.route, 200, None, self._sent_bytes)
+        abandon, connection = self._abandon, self._connection
+        if not self._is_over and self.has_responded:
+            connection.report(self.route, 200, None, self._sent_bytes)
+        elif not self._is_over:
+            is_late = self.is_late(connection.api.seconds(), _NEARLY)
+            status = HTTP_STATUSES[codes.DEADLINE_EXCEEDED] if is_late else _CANCELLED_STATUS
+            connection.report(self.route, status, None if self._requests else self._started, 0)
         self._release()
         if abandon is not None:
             abandon()
@@ -385,6 +472,8 @@ class GrpcCall(Http2Stream):
         """Drop the input, and the references that form a cycle with the API."""
         self._is_over = True
         self._abandon = self._requests = self._input = self.incomplete_since = None
+        if self._reserved_bytes:
+            self._reserve(0)
         if self._counted_bytes or self._encoded_bytes:
             self._count_input(0)
             self._connection.encoded_bytes -= self._encoded_bytes
@@ -415,13 +504,17 @@ class GrpcConnection(Protocol):
     def __init__(self, site: ConnectionSite, etcd: EtcdApi, turns: TurnBudget, refusal: str) -> None:
         self._site = site
         self._refusal = refusal
+        self.api = site.api
         self._seconds = site.api.seconds
         self.etcd = etcd
         self.turns = turns
         self.limits = site.api.limits
         now_seconds = self.received_seconds = self._active_seconds = self._seconds()
         self.session = Http2Session(
-            partial(GrpcCall, self), max_header_bytes=self.limits.max_header_bytes, now_seconds=now_seconds
+            partial(GrpcCall, self),
+            max_streams=self.limits.max_watchers + OTHER_STREAMS,
+            max_header_bytes=self.limits.max_header_bytes,
+            now_seconds=now_seconds,
         )
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
@@ -437,6 +530,7 @@ class GrpcConnection(Protocol):
         self.is_choked = False
         self._will_flush = False
         self._resumable: dict[GrpcCall, None] = {}
+        self._dropped: list[Callable[[], None]] = []  # stop the calls whose output was dropped
         self._choked_bytes = 0  # in the transport
         self._unread_since: float | None = None
         self._dequeued_bytes = 0  # of the session at that time
@@ -522,6 +616,7 @@ class GrpcConnection(Protocol):
 
     def _take_turn(self) -> None:
         self._next_turn = None
+        self._stop_dropped()
         resumable, self._resumable = self._resumable, {}
         for call in resumable:
             call.resume()
@@ -549,7 +644,7 @@ class GrpcConnection(Protocol):
 
     def report(self, route: str, status: int, started: float | None, size_bytes: int) -> None:
         """Count a finished call like a request to the gateway, with the HTTP status for its gRPC status."""
-        api = self._site.api
+        api = self.api
         now_seconds = self._active_seconds = self._seconds()
         if started is None:
             api.metrics.count(route, b"POST", status)
@@ -577,6 +672,27 @@ class GrpcConnection(Protocol):
             if self._unread_since is None:
                 self._unread_since = self._seconds()
             self._site.unread.update(self, size_bytes)
+
+    def free_output(self) -> None:
+        """Give up memory, since the limit of the site is exceeded: end the calls that are not read, or else the streams
+        that lag, which clients resume. Only without any is the connection aborted.
+        """
+        now_seconds = self._seconds()
+        queued = [call for call in self._calls.values() if call.queue is not None]
+        stalled = [call for call in queued if call.stalled_seconds(now_seconds) >= _STALLED_SECONDS]
+        if calls := stalled or [call for call in queued if call.may_never_end]:
+            self._drop_output(calls)
+        else:
+            self.abort()
+
+    def _drop_output(self, calls: list[GrpcCall]) -> None:
+        # The API or the site's limit may be the caller, so the next turn stops the calls and counts the rest.
+        self._dropped += filter(None, [call.drop_output() for call in calls])
+        self._schedule_turn()
+
+    def _stop_dropped(self) -> None:
+        while self._dropped:
+            self._dropped.pop()()
 
     def _forget_unread(self) -> None:
         self._unread_since = None
@@ -611,14 +727,23 @@ class GrpcConnection(Protocol):
             return
         try:
             self._check_age(self.session.incomplete_since, "header_timeout_seconds", "the headers did not arrive")
+            if self._unread_since is not None and not (self.is_choked or self.session.is_blocked):
+                self._unread_since = now_seconds  # only single streams are not read
             self._check_age(self._unread_since, "idle_timeout_seconds", "responses were not read")
             for call in [*self._calls.values()]:
-                self._check_age(call.incomplete_since, "body_timeout_seconds", "a message did not arrive")
+                if call.incomplete_since is not None:
+                    self._check_age(call.incomplete_since, "body_timeout_seconds", "a message did not arrive")
                 if call.is_late(now_seconds):
                     call.fail(EtcdError(codes.DEADLINE_EXCEEDED, "context deadline exceeded"))
         except Http2Error as error:
             self._reject(error)
             return
+        if self._unread_since is not None:
+            seconds = self.limits.idle_timeout_seconds
+            if stalled := [call for call in self._calls.values() if call.stalled_seconds(now_seconds) >= seconds]:
+                self._drop_output(stalled)
+        if len(self._calls) >= self.session.max_streams:
+            self._site.note_full(self.last_context.peer.host, self.session.max_streams)
         idle_seconds = NEXT_REQUEST_SECONDS if self.session.is_going_away else self.limits.idle_timeout_seconds
         if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
             self.close()
@@ -685,4 +810,5 @@ class GrpcConnection(Protocol):
 
     def _cancel_calls(self) -> None:
         self.session.close()
+        self._stop_dropped()
         self._count_input()

@@ -153,6 +153,9 @@ class ConnectionSite(typing.Protocol):
     def note_violation(self, host: str, reason: str) -> None:
         """Log, at most once an hour for a host, why its HTTP/2 connection is closed."""
 
+    def note_full(self, host: str, streams: int) -> None:
+        """Log, at most once an hour for a host, that its HTTP/2 connection has as many streams as are allowed."""
+
 
 @implementer(IPushProducer)
 class HttpConnection(Protocol):

@@ -61,6 +61,8 @@ class ApiSite(Factory):
         self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
         self._buffered_bytes = 0
         self.unread: BufferLimit[SiteConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
+        if api.etcd is not None:
+            api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
         after_events = getattr(reactor, "call_after_events", None)
         self.batch = ConnectionBatch(after_events, api.authorizer.at_turn_end) if after_events else None
         self._dropped_readers = 0
@@ -132,6 +134,15 @@ class ApiSite(Factory):
         if self._protocol_log.is_due("HTTP/2", host, now=self._reactor.seconds()):
             self._log.warn("closed an HTTP/2 connection of {peer}: {reason}", peer=host, reason=reason)
 
+    def note_full(self, host: str, streams: int) -> None:
+        if self._protocol_log.is_due("HTTP/2 streams", host, now=self._reactor.seconds()):
+            self._log.warn(
+                "an HTTP/2 connection of {peer} has {count} open calls, so further ones wait; see {setting}",
+                peer=host,
+                count=streams,
+                setting=LIMIT_KEYS["max_watchers"],
+            )
+
     # -- limits -------------------------------------------------------------------------------------------------------
 
     def _close_idle_for_others(self) -> None:
@@ -153,7 +164,10 @@ class ApiSite(Factory):
 
     def _drop_reader(self, connection: SiteConnection) -> None:
         self._dropped_readers += 1
-        connection.abort()
+        if isinstance(connection, GrpcConnection):
+            connection.free_output()
+        else:
+            connection.abort()
 
     def _sweep(self) -> None:
         now_seconds = self.now_seconds = self._reactor.seconds()
@@ -163,7 +177,7 @@ class ApiSite(Factory):
                 connection.expire()
         if self._dropped_readers:
             self._log.warn(
-                "dropped {count} HTTP connections: unread responses exceed {setting}",
+                "dropped {count} HTTP connections or their unread calls: unread responses exceed {setting}",
                 count=self._dropped_readers,
                 setting=LIMIT_KEYS["max_unread_bytes"],
             )

@@ -1,0 +1,189 @@
+"""Lets reads wait until their responses fit into ``limits.maxUnreadBytes``, so that they do not outrun their clients.
+
+A read reserves memory while it collects records. Only one read, the first, waits with its records; so reads cannot wait
+for each other. Any other read that finds no room discards its records, and begins again when it is the first.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Literal, Protocol
+
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from raftkv.config import Limits
+from raftkv.errors import Overloaded
+
+FREE_BYTES: Final = 2048  #: a smaller response never waits; this is also about the memory of a waiting call
+
+# Shares of the limit. The rest is for watches, for the responses of writes, and for the other routes of the port.
+LARGE_SHARE: Final = 3 / 4  #: up to which the first read may fill the memory beside other responses
+_SMALL_SHARE: Final = 7 / 8  # likewise any small read, which therefore passes a large one that waits
+_UNCONTENDED_SHARE: Final = 1 / 2  # likewise any read, while none waits
+_SMALL: Final = 1 / 128
+_NEGLIGIBLE: Final = 1 / 64
+
+_LOOK_SECONDS: Final = 0.005
+
+_Response = dict[str, Any]
+_Resume = Callable[[Any], None]
+
+
+class WaitingCall(Protocol):
+    """The means of :class:`~raftkv.etcd.etcd_calls.EtcdCall` by which a read waits."""
+
+    context: Any
+
+    async def interruptible(self, start: Callable[[_Resume], object]) -> Any: ...
+
+    async def barrier(self, consistency: Literal["stale"]) -> object: ...
+
+
+class SizedResponse(dict[str, Any]):
+    """A response whose memory a transport has to keep reserved until it is encoded."""
+
+    def __init__(self, fields: _Response, size_bytes: int) -> None:
+        super().__init__(fields)
+        self.size_bytes = size_bytes
+
+
+class _NoRoom(Exception):
+    """The read has to begin again."""
+
+
+class ResponseMemory:
+    """The memory for the responses of one node's HTTP port.
+
+    :ivar reserved_bytes: for the responses that are being collected or encoded.
+    :ivar unread_bytes: returns the size of the output that waits for clients; set by the server.
+    """
+
+    def __init__(self, limits: Limits, clock: IReactorTime) -> None:
+        self._limits = limits
+        self._clock = clock
+        self.reserved_bytes = 0
+        self.unread_bytes: Callable[[], int] = lambda: 0
+        self._first: Reservation | None = None
+        # Connections take turns, so that one with thousands of reads does not hold up the others.
+        self._queues: OrderedDict[int, OrderedDict[Reservation, _Resume]] = OrderedDict()
+        self._queued_bytes = 0
+        self._timer: IDelayedCall | None = None  # resumes the first read
+        self._progress_seconds: float | None = None  # when clients last freed memory for which reads wait
+        self._peak_bytes = 0  # since then
+
+    async def read(
+        self, call: WaitingCall, request: Any, read: Callable[[Reservation], Awaitable[_Response]]
+    ) -> _Response:
+        """Return the response of a read whose barrier has passed. A later state is as consistent.
+
+        :param read: called again if it has found no room.
+        :raises Overloaded: the waiting requests exceed ``limits.maxBufferedBodyBytes``.
+        """
+        reservation = Reservation(self, call)
+        try:
+            while True:
+                try:
+                    response = await read(reservation)
+                except _NoRoom:
+                    reservation.resize(0)
+                else:
+                    size_bytes = reservation.size_bytes
+                    return SizedResponse(response, size_bytes) if size_bytes > FREE_BYTES else response
+                await self._wait_in_queue(reservation, request.ByteSize() + FREE_BYTES)
+                await call.barrier("stale")
+        finally:
+            reservation.resize(0)
+            if self._first is reservation:
+                self._start_next()
+
+    def has_room(self, size_bytes: int, reservation: Reservation | None = None) -> bool:
+        """Return whether a response may have a size now."""
+        if size_bytes <= FREE_BYTES:
+            return True
+        limit, others_bytes = self._limits.max_unread_bytes, self._others_bytes(reservation)
+        is_first = reservation is not None and reservation is self._first
+        if is_first and others_bytes <= _NEGLIGIBLE * limit:
+            return True
+        if size_bytes <= _SMALL * limit:
+            share = _SMALL_SHARE
+        else:
+            share = LARGE_SHARE if is_first else 0 if self._first else _UNCONTENDED_SHARE
+        return others_bytes + size_bytes <= share * limit
+
+    def _others_bytes(self, reservation: Reservation | None) -> int:
+        return self.reserved_bytes + self.unread_bytes() - (reservation.size_bytes if reservation else 0)
+
+    async def wait_for_room(self, reservation: Reservation, size_bytes: int) -> None:
+        """Wait as the first read, or end the read if another one is the first."""
+        if self._first not in (None, reservation):
+            raise _NoRoom
+        self._first = reservation
+        while not self.has_room(size_bytes, reservation):
+            if self._are_clients_stalled(self._others_bytes(reservation)):
+                return  # at the limit, the server drops the output that has not been read for longest
+            await reservation.call.interruptible(self._look_later)
+            await reservation.call.barrier("stale")
+        self._progress_seconds = None
+
+    def _look_later(self, resume: _Resume) -> None:
+        self._timer = self._clock.callLater(_LOOK_SECONDS, resume, None)
+
+    def _are_clients_stalled(self, others_bytes: int) -> bool:
+        now_seconds, limits = self._clock.seconds(), self._limits
+        self._peak_bytes = max(self._peak_bytes, others_bytes)
+        if self._progress_seconds is None or others_bytes <= self._peak_bytes - _NEGLIGIBLE * limits.max_unread_bytes:
+            self._progress_seconds, self._peak_bytes = now_seconds, others_bytes
+        return now_seconds >= self._progress_seconds + limits.request_timeout_seconds
+
+    async def _wait_in_queue(self, reservation: Reservation, request_bytes: int) -> None:
+        if self._queued_bytes + request_bytes > self._limits.max_buffered_body_bytes:
+            raise Overloaded()
+        connection = id(reservation.call.context.peer)
+
+        def enter(resume: _Resume) -> None:
+            self._queues.setdefault(connection, OrderedDict())[reservation] = resume
+
+        self._queued_bytes += request_bytes
+        try:
+            await reservation.call.interruptible(enter)
+        finally:
+            self._queued_bytes -= request_bytes
+            queue = self._queues.get(connection)
+            if queue and queue.pop(reservation, None) and not queue:
+                del self._queues[connection]
+
+    def _start_next(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()  # the first read was cancelled
+        if not self._queues:
+            self._first = self._progress_seconds = None
+            return
+        connection, queue = self._queues.popitem(last=False)
+        self._first, resume = queue.popitem(last=False)
+        if queue:
+            self._queues[connection] = queue
+        self._timer = self._clock.callLater(0, resume, None)  # after the transport has counted the last response
+
+
+class Reservation:
+    """The memory of one read."""
+
+    __slots__ = ("_memory", "call", "size_bytes")
+
+    def __init__(self, memory: ResponseMemory, call: WaitingCall) -> None:
+        self._memory = memory
+        self.call = call
+        self.size_bytes = 0
+
+    async def grow(self, size_bytes: int) -> None:
+        """Reserve a total size, for records that the read has just collected. The state may change meanwhile."""
+        if size_bytes > self.size_bytes:
+            if not self._memory.has_room(size_bytes, self):
+                await self._memory.wait_for_room(self, size_bytes)
+            self.resize(size_bytes)
+
+    def resize(self, size_bytes: int) -> None:
+        """Set the size without waiting."""
+        self._memory.reserved_bytes += size_bytes - self.size_bytes
+        self.size_bytes = size_bytes
