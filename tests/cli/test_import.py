@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from contextlib import nullcontext
+from pathlib import Path
 
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
@@ -43,7 +44,9 @@ class ImportTests(SynchronousTestCase):
         self.patch(ClusterCalls, "client", lambda calls, **more: self.settings.update(more) or nullcontext(self.client))
 
     def run_import(self, text, *options):
-        return CliRunner().invoke(main, ["import", *options], input=text)
+        dump = Path(self.mktemp())
+        dump.write_bytes(text.encode() if isinstance(text, str) else text)
+        return CliRunner().invoke(main, ["import", str(dump), *options])
 
     def content(self):
         return {record["key"]: record["value"] for record in map(json.loads, self.client.export_lines())}
