@@ -209,7 +209,9 @@ class BatchTests(PathsTestCase):
         writes = self.record_writes()
         path = next(each for each in self.paths() if each.module == "rpc_connection")
         self.assertEqual(path.outcomes(HARMLESS, renewal, renewal, HARMLESS), [OK] * 4)
-        self.assertEqual([count for count, _ in writes], [1, 2, 1])
+        in_session = Request((), (HARMLESS.rpc[0], (commands.in_session(b"c", 1, commands.keepalive(lease)),), 0))
+        self.assertEqual(path.outcomes(renewal, in_session), [OK] * 2)
+        self.assertEqual([count for count, _ in writes], [1, 2, 1, 1, 1])
 
 
 class CleanupTests(PathsTestCase):
