@@ -20,6 +20,7 @@
 ``lease_rights``      who may use a lease
 ``namespaces``        the prefixes of keys; ``quotas`` and ``rate_limits`` have the limits
 ``callers``           the callers of writes and the authors of revisions
+``displaced_changes`` the older part of the audit trail of accounts
 ``digest``            a 64-bit digest of the state, to compare nodes
 ``snapshot_chunks``   a snapshot of the state as chunks, while writes continue
 ``store_restorer``    a store from these chunks

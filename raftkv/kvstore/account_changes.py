@@ -21,7 +21,7 @@ from raftkv.kvstore.rights import ALL_ROLE, AccessRole
 from raftkv.kvstore.work_steps import Steps
 
 # Part of the format.
-KEPT_CHANGES: Final = 10_000  #: in the audit trail
+KEPT_CHANGES: Final = 10_000  #: in the table of the audit trail; see :mod:`raftkv.kvstore.displaced_changes`
 MAX_TOKENS: Final = 10_000  #: of one user
 _LOGINS_ENDED_AT_ONCE: Final = 100  # the oldest ones, if a user has too many tokens
 FREED_REVISION: Final = "freed_revision"  #: counter: from this revision on, the history has no removed namespace
@@ -76,7 +76,9 @@ class AccountExecution:
     def _record(self, action: str, name: str) -> None:
         number, changes = self._count(LAST_CHANGE), self._accounts.changes
         changes.set(number, AccountChange(number, self._records.revision, self._wall_ms, self._author, action, name))
-        changes.set(number - KEPT_CHANGES, None)
+        if (oldest := changes.rows.get(number - KEPT_CHANGES)) is not None:
+            changes.set(oldest.number, None)
+            self._accounts.displaced.add(oldest)
 
     def _changed(self, kind: str, name: str, old: object, new: object) -> Result:
         if new != old:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller, Signature
 from raftkv.kvstore.digest import DigestedTable
+from raftkv.kvstore.displaced_changes import DisplacedChanges
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
@@ -118,6 +119,7 @@ class Accounts:
     :ivar share_table: by the number of a namespace, if it has any of these quotas.
     :ivar removed_namespaces: by number, while their data is being freed.
     :ivar counters: numbers by name.
+    :ivar displaced: the audit trail before :attr:`changes`.
     """
 
     def __init__(self) -> None:
@@ -132,6 +134,7 @@ class Accounts:
         self.removed_namespaces: DigestedTable[int, tuple[int, str]] = DigestedTable()
         self.changes: DigestedTable[int, AccountChange] = DigestedTable()
         self.counters: DigestedTable[str, tuple[str, int]] = DigestedTable()
+        self.displaced = DisplacedChanges()
         self._users_by_number = {ANONYMOUS_USER: OPEN_ANONYMOUS}
         self._users_by_certificate: dict[str, User] = {}
         self._tokens_by_user: dict[int, dict[str, Token]] = {}
@@ -160,6 +163,10 @@ class Accounts:
     def last_change(self) -> int:
         """The number of the last :class:`AccountChange`."""
         return self.counter(LAST_CHANGE)
+
+    def change_numbers(self) -> range:
+        """Return the numbers in :attr:`changes`."""
+        return range(self.last_change + 1 - len(self.changes.rows), self.last_change + 1)
 
     def in_use(self) -> tuple[str, ...]:
         """Return the kinds of data that need feature level 2."""

@@ -7,6 +7,7 @@ are in ``docs/decisions/replicated-accounts.md``.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, Caller
@@ -22,6 +23,7 @@ from raftkv.kvstore.commands import (
     Result,
     innermost,
 )
+from raftkv.kvstore.displaced_changes import TOKEN_ACTIONS
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.read_results import LockView
 from raftkv.kvstore.rights import LOCK, WRITE, Permissions
@@ -185,8 +187,10 @@ def _last_change_of_rights(accounts: Accounts, user: User, revision: int) -> int
     relevant = {("set_user", user.name), *(("set_role", role) for role in user.roles)}
     if user.number == ANONYMOUS_USER:
         relevant.add(("close", ""))
-    for change in sorted(accounts.changes.rows.values(), reverse=True):
-        revision = change.revision
-        if (change.action, change.name) in relevant:
-            break
+    newest = map(accounts.changes.rows.__getitem__, reversed(accounts.change_numbers()))
+    for change in chain(newest, reversed(accounts.displaced.changes)):
+        if change.action not in TOKEN_ACTIONS:  # these may be older than other changes that were discarded
+            revision = change.revision
+            if (change.action, change.name) in relevant:
+                break
     return revision

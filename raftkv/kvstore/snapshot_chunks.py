@@ -13,7 +13,9 @@ A snapshot is a sequence of chunks. Each one is a msgpack array whose first elem
 - ``(MARKS, ((cluster time, revision), ...))``;
 - ``(SESSIONS, ((client id, last write time, ((sequence, fingerprint + packed result), ...)), ...))``, by client id;
 - from feature level 2 on, ``(ACCOUNTS, table, rows)`` for each of :func:`account_tables`, and ``(AUTHORS, ((first
-  revision, Unix time, (user, token, address)), ...))``;
+  revision, Unix time, (user, token, address)), ...))``. Displaced changes of the accounts precede the tables as
+  ``(ACCOUNTS, COUNTERS_TABLE, ((LAST_CHANGE, changes),))``. Revision ad3ab6f takes that for a row of the counters and
+  replaces it with the real one, so they need no higher level;
 - ``(END, number of chunks before this one, their checksum)``.
 
 Equal states have equal bytes, however they were reached (B40). A new kind of chunk requires a new feature level;
@@ -30,7 +32,7 @@ from typing import Any, Final
 import msgpack
 
 from raftkv.checksums import extend
-from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.accounts import LAST_CHANGE, AccountChange, Accounts
 from raftkv.kvstore.callers import Authorship
 from raftkv.kvstore.digest import DigestedTable, Record
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
@@ -54,6 +56,8 @@ TICKETS: Final = 6
 MARKS: Final = 7
 ACCOUNTS: Final = 8
 AUTHORS: Final = 9
+
+COUNTERS_TABLE: Final = 7  #: the place of ``Accounts.counters`` in :func:`account_tables`
 
 # The sizes of chunks are part of the format, too, since equal states have equal bytes.
 CHUNK_RECORDS: Final = 1000
@@ -175,6 +179,7 @@ class SnapshotView:
         marks: Sequence[Mark],
         sessions: Iterator[PackedSession],
         tables: Sequence[Iterator[tuple[Any, ...]]],
+        displaced: Sequence[AccountChange],
         authors: Iterator[Authorship],
         closed: Callable[[], None],
     ) -> None:
@@ -191,6 +196,7 @@ class SnapshotView:
         self._marks = marks
         self._sessions = sessions
         self._tables = tables
+        self._displaced = displaced
         self._authors = authors
         self._closed: Callable[[], None] | None = closed
         self._chunks = self._make_chunks()
@@ -269,6 +275,8 @@ class SnapshotView:
 
     def _account_chunks(self) -> Iterator[bytes]:
         pack = msgpack.Packer().pack
+        for start in range(0, len(self._displaced), CHUNK_CHANGES):
+            yield pack((ACCOUNTS, COUNTERS_TABLE, ((LAST_CHANGE, self._displaced[start : start + CHUNK_CHANGES]),)))
         for number, table in enumerate(self._tables):
             rows, rows_bytes = [], 0
             for row in table:

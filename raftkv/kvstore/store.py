@@ -574,6 +574,7 @@ class Store:
             marks=self._state.revision_times.marks(),
             sessions=self._sessions.capture(),
             tables=[table.capture() for table, _ in account_tables(self.accounts, leases_and_locks.leases)],
+            displaced=self.accounts.displaced.changes.copy(),
             authors=self.authors.capture(),
             closed=self._capture_ended,
         )

@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 
 from raftkv.checksums import extend
-from raftkv.kvstore.accounts import Accounts
+from raftkv.kvstore.accounts import AccountChange, Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
@@ -33,6 +33,7 @@ from raftkv.kvstore.snapshot_chunks import (
     ACCOUNTS,
     AUTHORS,
     CHUNK_NUMBERS,
+    COUNTERS_TABLE,
     END,
     HISTORY,
     LEASES,
@@ -180,7 +181,11 @@ class Restorer:
     def _feed_table(self, number: int, rows: tuple[tuple[Any, ...], ...]) -> None:
         table, make_row = account_tables(self._accounts, self._leases)[number]
         for fields in rows:
-            table.set(fields[0], make_row(*fields))
+            if number == COUNTERS_TABLE and type(fields[1]) is tuple:
+                for change in fields[1]:
+                    self._accounts.displaced.add(AccountChange(*change))
+            else:
+                table.set(fields[0], make_row(*fields))
 
     def _feed_end(self, chunks: int, checksum: int) -> None:
         if (chunks, checksum) != (self._chunks, self._checksum):

@@ -10,12 +10,14 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore.namespaces import Namespace, number_of
 
 if TYPE_CHECKING:
+    from raftkv.kvstore.accounts import AccountChange
     from raftkv.kvstore.store import Store
 
 _MAX_LOOKS: Final = 5_000  # entries that one page checks: some milliseconds
@@ -138,8 +140,16 @@ def _key_changes(store: Store, start: Position) -> Iterator[AuditEntry]:
 
 
 def _account_changes(store: Store, start: Position) -> Iterator[AuditEntry]:
-    changes, stop = store.accounts.changes.rows, store.accounts.last_change + 1
-    numbers = range(stop - len(changes), stop)
-    for number in numbers[bisect_left(numbers, start, key=lambda each: (changes[each].revision, 1, each)) :]:
-        change = changes[number]
-        yield AuditEntry((change.revision, 1, number), change.wall_ms, *change.author, change.action, name=change.name)
+    displaced, rows, numbers = (
+        store.accounts.displaced.changes,
+        store.accounts.changes.rows,
+        store.accounts.change_numbers(),
+    )
+    first_number = bisect_left(numbers, start, key=lambda each: _position(rows[each]))
+    older = displaced[bisect_left(displaced, start, key=_position) :]
+    for change in chain(older, map(rows.__getitem__, numbers[first_number:])):
+        yield AuditEntry(_position(change), change.wall_ms, *change.author, change.action, name=change.name)
+
+
+def _position(change: AccountChange) -> Position:
+    return (change.revision, 1, change.number)
