@@ -29,6 +29,7 @@ from raftkv.etcd.etcd_calls import (
 )
 from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
 from raftkv.etcd.etcd_streams import EtcdStream
+from raftkv.etcd.snapshot_service import send_snapshot
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -67,17 +68,17 @@ _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitabl
     "/v3electionpb.Election/Resign": ("keys", lock_service.resign),
     "/grpc.health.v1.Health/Check": ("public", cluster_service.check_health),
 }
-_STREAMS: Final[dict[str, Callable[[EtcdStream], Awaitable[None]]]] = {
-    "/etcdserverpb.Watch/Watch": watch_service.watch,
-    "/etcdserverpb.Lease/LeaseKeepAlive": etcd_streams.keep_alive,
-    "/v3electionpb.Election/Observe": lock_service.observe,
+_STREAMS: Final[dict[str, tuple[RouteRight, Callable[[EtcdStream], Awaitable[None]]]]] = {
+    "/etcdserverpb.Watch/Watch": ("keys", watch_service.watch),
+    "/etcdserverpb.Lease/LeaseKeepAlive": ("keys", etcd_streams.keep_alive),
+    "/etcdserverpb.Maintenance/Snapshot": ("backup", send_snapshot),
+    "/v3electionpb.Election/Observe": ("keys", lock_service.observe),
 }
 #: Unary calls that wait for other clients. A stopping server has to cancel them.
 WAITING_METHODS: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
 #: What to use instead of the methods that raftkv refuses, by the beginning of their path.
 _ALTERNATIVES: Final = {
     "/etcdserverpb.Cluster/": "raftkv member",
-    "/etcdserverpb.Maintenance/Snapshot": "raftkv snapshot save",
     "/etcdserverpb.Auth/User": "raftkv user",
     "/etcdserverpb.Auth/Role": "raftkv role",
     "/etcdserverpb.Auth/Auth": "raftkv auth",
@@ -158,7 +159,7 @@ class EtcdApi:
     async def _admit_large(self, call: EtcdCall, method: str, size_bytes: int) -> None:
         if method not in _CALLS and method not in _STREAMS:
             raise await self._refusal(call, method)
-        right = _CALLS[method][0] if method in _CALLS else "keys"
+        right = (_CALLS.get(method) or _STREAMS[method])[0]
         if right == "public" and size_bytes > MAX_PUBLIC_BODY_BYTES:
             raise TooLarge
         await self._admit(call, method, right)
@@ -196,11 +197,12 @@ class EtcdApi:
     async def _serve_stream(self, stream: EtcdStream, method: str) -> None:
         if method not in _STREAMS:
             raise await self._refusal(stream.call, method)
-        await self._admit(stream.call, method, "keys")
+        right, handler = _STREAMS[method]
+        await self._admit(stream.call, method, right)
         if stream.call.context.requires_leader:
             stream.require_leader()
         with stream.call.store.keeping_login():
-            await _STREAMS[method](stream)
+            await handler(stream)
 
     async def _refusal(self, call: EtcdCall, method: str) -> EtcdError:
         await self._admit(call, method, "operate")

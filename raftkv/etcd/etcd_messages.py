@@ -186,6 +186,8 @@ _FIELDS: Final = {
     "HashKVResponse": f"{_HEADER}, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64",
     "MoveLeaderRequest": "1 targetID uint64",
     "MoveLeaderResponse": _HEADER,
+    "SnapshotRequest": "",
+    "SnapshotResponse": f"{_HEADER}, 2 remaining_bytes uint64, 3 blob bytes, 4 version string",
     "HealthCheckRequest": "1 service string",
     "HealthCheckResponse": "1 status ServingStatus",
     # Accounts
@@ -286,7 +288,7 @@ _METHODS: Final = (
     _method("/etcdserverpb.Maintenance/Hash", "Hash", "maintenance/hash"),
     _method("/etcdserverpb.Maintenance/HashKV", "HashKV", "maintenance/hashkv"),
     _method("/etcdserverpb.Maintenance/MoveLeader", "MoveLeader", "maintenance/transfer-leadership"),
-    _method("/etcdserverpb.Maintenance/Snapshot", None, "maintenance/snapshot", streams="responses"),
+    _method("/etcdserverpb.Maintenance/Snapshot", "Snapshot", "maintenance/snapshot", streams="responses"),
     _method("/etcdserverpb.Maintenance/Downgrade", None, "maintenance/downgrade"),
     _method("/etcdserverpb.Auth/Authenticate", "Authenticate", "auth/authenticate"),
     _method("/etcdserverpb.Auth/AuthStatus", "AuthStatus", "auth/status"),

@@ -88,7 +88,7 @@ class EtcdctlTests(EtcdctlTestCase):
         self.assertIn("Leadership transferred", self.ask(f"move-leader {members[target.name]['ID']:x}"))
         self.assertIs(self.leader(self.cluster), target)
         self.assertRegex(self.ask("endpoint status"), rf"{target.url}, \w+, 3\.4\.31, [^,]+, true")
-        self.assertIn("raftkv snapshot save", self.etcdctl([target], "snapshot", "save", str(self.folder / "db")))
+        self.assertIn("Snapshot saved", self.etcdctl([target], "snapshot", "save", str(self.folder / "db")))
 
     def test_leader_is_killed(self) -> None:
         """A lease, a lock, an election and a watch outlast the leader, and pass to the next client afterwards."""

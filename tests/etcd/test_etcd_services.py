@@ -361,4 +361,3 @@ class MaintenanceTests(EtcdTestCase):
     def test_refused(self) -> None:
         """Methods that raftkv refuses name the command to use."""
         self.assert_fails(12, 'MemberAdd; use "raftkv member"', "MemberAdd")
-        self.assertIn("raftkv snapshot save", str(self.open("Snapshot").ends[0]))

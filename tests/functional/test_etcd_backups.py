@@ -16,14 +16,14 @@ class EtcdBackupTests(EtcdctlTestCase, BackupTestCase):
     def records(self, node):
         return json.loads(self.etcdctl([node], "get", "", "--prefix", "-w", "json"))["kvs"]
 
-    def assert_restored(self, source, **settings):
+    def assert_restored(self, source):
         lease = self.etcdctl([source], "lease", "grant", "600").split()[1]
         for command in ("put a 1", "put a 2", f"put leased 3 --lease {lease}", "put gone 4", "del gone"):
             self.etcdctl([source], *command.split())
         self.etcdctl([source], "put", "large", data="".join(f"{number**5:x}" for number in range(40_000)))
         self.assertIn("Snapshot saved", self.etcdctl([source], "snapshot", "save", str(self.folder / "backup")))
         self.assertEqual(self.facts(self.run_command("status", "backup", "--json"))["keys"], 3)
-        restored = self.make_node("restored", **settings)
+        restored = self.make_node("restored")
         self.facts(self.run_command("restore", "backup", "--config", restored.path.name, "--json"))
         restored.start()
         self.wait_ready(restored)
@@ -33,3 +33,7 @@ class EtcdBackupTests(EtcdctlTestCase, BackupTestCase):
     def test_from_etcd(self):
         """A node starts with the state of a real etcd."""
         self.assert_restored(self.start_etcd())
+
+    def test_from_raftkv(self):
+        """A node starts with the file that etcdctl has saved from another one."""
+        self.assert_restored(*self.make_cluster(1))
