@@ -55,7 +55,8 @@ class ManualTests(SynchronousTestCase):
     def test_page(self) -> None:
         """Every block runs, and prints the output on the page."""
         shown: list[str] = []
-        for block in re.findall(r"^```python\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL):
+        text = "".join(page.read_text(encoding="utf-8") for page in (PAGE, PAGE.with_name("native-client.md")))
+        for block in re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
             # After the print, or below a loop on separate lines.
             shown.extend(re.findall(r"(?:print\(.*\)  |^)# (.*)$", block, re.MULTILINE))
             code = compile(block, str(PAGE), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)

@@ -50,7 +50,7 @@ class TranscriptTests(FunctionalTestCase):
 
     def test_accounts(self) -> None:
         """The page about accounts."""
-        self.check("accounts.md", at_least=5)
+        self.check("accounts.md", at_least=4, address="unix:data/n1/control.sock")
 
     def test_examples(self) -> None:
         """The page of examples."""
@@ -66,7 +66,7 @@ class TranscriptTests(FunctionalTestCase):
         """The page about the ``raftkv`` command."""
         self.check("commands.md", at_least=10)
 
-    def check(self, name: str, *, at_least: int) -> None:
+    def check(self, name: str, *, at_least: int, address: str = "") -> None:
         """Run the commands of a page in order on a new node, and compare their output with the page."""
         page = ROOT / "docs" / name
         node = self.make_node()
@@ -81,7 +81,7 @@ class TranscriptTests(FunctionalTestCase):
             done = subprocess.run(
                 ["bash", "-c", _COMMANDS + text],
                 cwd=self.folder,
-                env=environment({"RAFTKV_ADDRESSES": node.url, "PYTHON": sys.executable}),
+                env=environment({"RAFTKV_ADDRESSES": address or node.url, "PYTHON": sys.executable}),
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
