@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 #: A restart replays the log after the newest snapshot. Small writes take longer to replay than their bytes suggest.
-MAX_REPLAY_SECONDS: Final = 5.0
+MAX_REPLAY_SECONDS: Final = 4.0
 _GRACE: Final = 0.25  # share of a limit by which the last member may exceed it
 _STATE_SHARE: Final = 0.6
 _HELD_LOGS: Final = 3

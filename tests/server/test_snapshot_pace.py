@@ -61,7 +61,7 @@ class OverdueTests(PaceTestCase):
         self.write(1)
         replica.snapshotter.take()
         replica.state_machine.apply_seconds += 2
-        for more_seconds, taken in ((0, 1), (2, 1), (0.5, 2)):
+        for more_seconds, taken in ((0, 1), (0.75, 1), (0.5, 2)):
             self.advance(0.5)
             self.write(1)
             replica.state_machine.apply_seconds += more_seconds

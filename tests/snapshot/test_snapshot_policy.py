@@ -13,11 +13,11 @@ class PolicyTests(SynchronousTestCase):
     def test_due(self) -> None:
         """A snapshot is due if the log is large or slow to replay (field-A12), and the snapshot holds something new."""
         for log_bytes, replay_seconds, applied, due in (
-            (99, 4.9, 10, False),
+            (99, 3.9, 10, False),
             (100, 0.0, 10, True),
             (500, 9.0, 5, False),
             (500, 0.0, 6, True),
-            (99, 5.0, 6, True),
+            (99, 4.0, 6, True),
         ):
             found = snapshot_is_due(
                 log_bytes=log_bytes,
