@@ -21,7 +21,7 @@ from raftkv.errors import BadRequest, Conflict, NotFound, OutcomeUnknown, RaftKV
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, User, token_id
-from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, MONITOR, RANGE_RIGHTS
@@ -283,6 +283,11 @@ class AccountManagement:
         access.require(MONITOR)
         store = self._local.key_value.state()
         return sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
+
+    def quota_bytes(self) -> int:
+        """Return the limit on the size of the namespace ``default``; 0 if it has none."""
+        namespace = self._local.accounts.namespace(DEFAULT_NAMESPACE)
+        return namespace.max_bytes if namespace else 0
 
     def callers(self, access: Access, user: str) -> Document:
         """List the recent callers of this node."""

@@ -84,6 +84,7 @@ async def status(call: EtcdCall, request: Request) -> Response:
         "dbSizeInUse": size_bytes,
         "isLearner": found["role"] == "learner",
         "storageVersion": minor_version(call.member.version),
+        "dbSizeQuota": call.member.authorizer.management.quota_bytes(),
         "downgradeInfo": {},
     }
 

@@ -119,7 +119,11 @@ class ResponseMemory:
         if self._first not in (None, reservation):
             raise _NoRoom
         self._first = reservation
+        if reservation.waits_until is None:  # smaller reads may keep passing it
+            reservation.waits_until = self._clock.seconds() + self._limits.idle_timeout_seconds
         while not self.has_room(size_bytes, reservation):
+            if self._clock.seconds() >= reservation.waits_until:
+                return
             if self._are_clients_stalled(self._others_bytes(reservation)):
                 return  # at the limit, the server drops the output that has not been read for longest
             await reservation.call.interruptible(self._look_later)
@@ -169,12 +173,13 @@ class ResponseMemory:
 class Reservation:
     """The memory of one read."""
 
-    __slots__ = ("_memory", "call", "size_bytes")
+    __slots__ = ("_memory", "call", "size_bytes", "waits_until")
 
     def __init__(self, memory: ResponseMemory, call: WaitingCall) -> None:
         self._memory = memory
         self.call = call
         self.size_bytes = 0
+        self.waits_until: float | None = None
 
     async def grow(self, size_bytes: int) -> None:
         """Reserve a total size, for records that the read has just collected. The state may change meanwhile."""

@@ -158,7 +158,8 @@ class RightsTests(EtcdTestCase):
 
     def test_quotas(self) -> None:
         """Quotas and rates apply."""
-        self.native(account_commands.set_namespace("default", max_keys=1))
+        self.native(account_commands.set_namespace("default", max_keys=1, max_bytes=999))
+        self.assertEqual(self.call("Status").dbSizeQuota, 999)
         self.assert_fails(8, "mvcc: database space exceeded", "Put", key=b"second")
         self.native(account_commands.set_user("root", requests_per_second=2))
         refused = [self.begin("Range", key=b"k") for _ in range(10)][-1]

@@ -82,6 +82,15 @@ class LargeReadsTests(SynchronousTestCase):
         self.assert_answered(large, 600_000)
         self.assertEqual((unread.status[0], self.client.transport.aborted), (14, False))
 
+    def test_constant_traffic(self) -> None:
+        """Other responses that never leave enough room delay a read for at most ``limits.idleTimeout``."""
+        self.server.api.etcd.memory.unread_bytes = lambda: 200_000 + int(self.server.clock.seconds()) % 2 * 100_000
+        streams = self.begin(self.client, 1, **ALL)
+        self.run_for(74, self.client)
+        self.assertIsNone(streams[0].status)
+        self.run_for(2, self.client)
+        self.assert_answered(streams, 600_000)
+
     def test_connections_take_turns(self) -> None:
         """A read does not wait for all earlier ones of another connection."""
         other = self.connect()
