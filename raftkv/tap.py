@@ -50,6 +50,7 @@ class Options(usage.Options):
         ("config", "c", None, "The YAML file that configures the node."),
         ("data-dir", "d", None, "Instead of --config: the data directory of a cluster of one."),
         ("http-addr", None, "127.0.0.1:8080", "With --data-dir: the address of the HTTP server."),
+        ("tls-dir", None, None, "tls.dir, unless the file has settings for TLS."),
     )
 
     config: NodeConfig
@@ -79,7 +80,7 @@ class Options(usage.Options):
                 config = load_config(self["config"])
         except ConfigurationError as error:
             raise SystemExit(f"raftkv: {error}") from None
-        self.live = LiveConfig(config, self["config"])
+        self.live = LiveConfig(config, self["config"], tls_dir=self["tls-dir"])
         self.config = self.live.current
         self.pidfile = None
         twistd = self.parent if self.parent is not None else usage.Options()

@@ -113,17 +113,22 @@ class CallerRights:
         permissions = self.permissions()
         if permissions is None:
             if self._proof.how == "certificate" and self.user is None:
-                names = brief(", ".join(self._peer.user_names))
-                return Unauthenticated(f"expected a certificate that names exactly one user, got one for {names}")
+                return self._unidentified()
             return (tls_refusal(self._local, self._peer) if self._lacks_tls else None) or Unauthenticated()
         if right in ("login", "keys"):
-            return None if permissions.roles or self.caller.user != ANONYMOUS_USER else Unauthenticated()
+            return None if permissions.roles or self.caller.user != ANONYMOUS_USER else self._unidentified()
         if right in permissions.cluster:
             return None
         if not self._local.accounts.has_users:
             advice = "create the first administrator through the control socket of a node"
             return MissingRight(f"{missing_right(right)}; {advice}", {"right": right})
         return self.for_client(missing_right(right))
+
+    def _unidentified(self) -> Unauthenticated:
+        if self._proof.how != "certificate":
+            return Unauthenticated()
+        names = brief(", ".join(self._peer.user_names))
+        return Unauthenticated(f"expected a certificate that names exactly one user, got one for {names}")
 
     def range_refusal(self, right: str, start: bytes, end: bytes) -> RaftKVError | None:
         """Return why the client lacks a right to some key of a range; ``None`` if it has it."""
@@ -143,7 +148,7 @@ class CallerRights:
 
     def for_client(self, error: RaftKVError) -> RaftKVError:
         """Return the error that the client gets: without credentials, it has to log in."""
-        return Unauthenticated() if isinstance(error, Forbidden) and self.caller.user == ANONYMOUS_USER else error
+        return self._unidentified() if isinstance(error, Forbidden) and self.caller.user == ANONYMOUS_USER else error
 
     def require_range(self, right: str, start: bytes, end: bytes) -> Namespace:
         """Return the namespace in which the client may read a range, or raise the :meth:`range_refusal`."""

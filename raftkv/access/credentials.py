@@ -88,8 +88,10 @@ def principal_of(accounts: Accounts, peer: ConnectionFacts, proof: Proof) -> Pri
         numbers = {user.number for user in named if user is not None}
         if len(numbers) == 1:  # the order of the names must not decide
             return Principal(numbers.pop())
-        # The client has worked before there were users, and would work without its certificate.
-        return Principal(ANONYMOUS_USER) if accounts.is_open else None
+        # Nearly every certificate has a common name, so that alone is no claim to be a user. In an open cluster, the
+        # client has worked before there were users, and would work without its certificate.
+        is_claim = bool(numbers) or not all(name.startswith("cn:") for name in peer.user_names)
+        return None if is_claim and not accounts.is_open else Principal(ANONYMOUS_USER)
     if proof.how == "password":
         user = accounts.user(proof.user)
         if user is None or not proof.password_hash or user.password_hash != proof.password_hash:

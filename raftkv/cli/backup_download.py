@@ -76,6 +76,8 @@ def fetch(
                 break
             except (OSError, http.client.HTTPException) as error:
                 reason = str(error) or type(error).__name__
+                if address.startswith("https:"):
+                    reason = settings.tls().refusal(error) or reason
                 if not file.received_bytes:
                     complaints.append(f"{address}: {reason}")
                     break

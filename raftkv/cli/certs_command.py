@@ -25,6 +25,8 @@ from raftkv.tls import ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
 from raftkv.transport.certificate_files import expires_soon, member_name, names_of, read_certificates
 
+_FOLDER: Final = Path("certs")
+_LOCAL_FOLDER: Final = Path("raftkv-data/certs")  # of "raftkv cluster --tls"
 _CONNECT_SECONDS: Final = 10.0
 _COPY: Final = "nodes load changed files within 10 seconds"
 
@@ -49,7 +51,10 @@ def certs() -> None:
 def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
     """Add ``--dir`` and ``--json`` to a command, pass it the folder, and print its report."""
 
-    def call(folder: Path, as_json: bool, **arguments: Any) -> None:
+    def call(folder: Path | None, as_json: bool, **arguments: Any) -> None:
+        if folder is None:
+            is_local = function.__name__ != "create" and not _FOLDER.exists() and _LOCAL_FOLDER.exists()
+            folder = _LOCAL_FOLDER if is_local else _FOLDER
         try:
             report = function(CertificateFolder(folder, now=datetime.now(UTC)), **arguments)
         except ConfigurationError as error:
@@ -69,7 +74,9 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
             click.echo(report.advice)
 
     kind = click.Path(file_okay=False, path_type=Path)
-    option = click.option("--dir", "folder", type=kind, default="certs", show_default=True, help="Folder of the files.")
+    option = click.option(
+        "--dir", "folder", type=kind, help=f"Folder of the files.  [default: {_FOLDER}, or an existing {_LOCAL_FOLDER}]"
+    )
     return option(json_option(update_wrapper(call, function)))
 
 

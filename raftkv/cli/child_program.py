@@ -20,6 +20,7 @@ from raftkv.cli.failures import Failure
 
 POLL_SECONDS = 0.05
 _QUIET_SECONDS = 1.0  # a longer wait for the children of a program is reported
+_HEADER_BYTES = 80  # within which each format of binaries has a zero byte
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126  # exit statuses, as in shells
 # Kills the program if its standard input ends without a second line, which means that this process was killed.
 # Its arguments are a command that kills the children of the program.
@@ -34,11 +35,20 @@ def check_program(program: Sequence[str]) -> None:
         raise Failure(f"command not found: {program[0]}{advice}", "command_failed", exit_code=_NOT_FOUND)
 
 
+def _with_interpreter(program: Sequence[str]) -> Sequence[str]:
+    """Return the command for a program. As in shells and ``flock``, a text without ``#!`` is a script for ``sh``."""
+    if path := shutil.which(program[0]):
+        with suppress(OSError), open(path, "rb") as file:  # a binary need not be readable
+            if not (start := file.read(_HEADER_BYTES)).startswith(b"#!") and b"\0" not in start:
+                return ["/bin/sh", "--", path, *program[1:]]
+    return program
+
+
 @contextmanager
-def starting(program: Sequence[str]) -> Iterator[None]:
-    """Report in one line that a program cannot be started."""
+def starting(program: Sequence[str]) -> Iterator[Sequence[str]]:
+    """Yield the command for a program, and report in one line if it cannot be started."""
     try:
-        yield
+        yield _with_interpreter(program)
     except OSError as error:
         raise Failure(
             f"cannot run {program[0]}: {error.strerror}", "command_failed", exit_code=_NOT_EXECUTABLE
@@ -98,9 +108,9 @@ def run_while(
     ):
         assert guard.stdin is not None
         to_guard = guard.stdin.fileno()
-        with starting(program):
+        with starting(program) as command:
             child = subprocess.Popen(
-                program,
+                command,
                 env={**os.environ, **variables, marker: "1"},
                 process_group=0 if has_group else None,
                 # The child reports itself, since this process may be killed as soon as the program runs.

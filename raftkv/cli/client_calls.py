@@ -168,7 +168,9 @@ class ClusterCalls:
             else:
                 where = ", ".join(f"{url.removeprefix('http://')} ({why})" for url, why in error.reasons.items())
                 advice = "check that the node runs, and that this is its HTTP address"
-            if error.is_tls_failure:
+            if error.is_tls_failure and self.settings.ca:
+                advice = "check that the node uses TLS, with a certificate for this address from the CA of --ca"
+            elif error.is_tls_failure:
                 advice = "check that the node uses TLS, and give the certificate of its CA with --ca or in RAFTKV_CA"
             elif self.is_control:
                 advice = "check that the node runs, and use its user or root"

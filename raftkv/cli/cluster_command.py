@@ -68,8 +68,9 @@ def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, t
                 configs = tuple(local_configs(Path(data_dir or _DATA_DIR), None if nodes is None else int(nodes)))
         if tls:
             _refuse_running([load_config(path) for path in configs])  # before their files change
-            configs = tuple(with_tls(path, Path(data_dir or _DATA_DIR)) for path in configs)
-        members = [LocalNode(path, load_config(path)) for path in configs]
+        folder = Path(data_dir or _DATA_DIR)
+        tls_dirs = {path: with_tls(path, folder) for path in configs if tls}
+        members = [LocalNode(path, load_config(path), tls_dirs.get(path)) for path in configs]
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
     raise SystemExit(_LocalCluster(members, as_json).run())
@@ -213,11 +214,12 @@ class LocalNode:
 
     :param path: its configuration file.
     :param config: the contents of that file.
+    :param tls_dir: to use, although the file has none.
     """
 
-    def __init__(self, path: str, config: NodeConfig) -> None:
-        self.path = path
-        self.config = config
+    def __init__(self, path: str, config: NodeConfig, tls_dir: str | None = None) -> None:
+        self._arguments = [path] if tls_dir is None else [path, f"--tls-dir={_short(tls_dir)}"]
+        self.config = config.with_tls_dir(tls_dir)
         self.log = _short(os.path.join(config.data_dir, "raftkv.log"))
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - open for as long as the node may write to it
         self._process: subprocess.Popen[bytes] | None = None
@@ -236,7 +238,7 @@ class LocalNode:
         """Start it; its log goes into its data directory."""
         self._process = subprocess.Popen(
             # -P: a module in the working directory must not replace one that the node imports.
-            [sys.executable, "-P", "-m", "raftkv.cli", "run", f"--logfile={self.log}", self.path],
+            [sys.executable, "-P", "-m", "raftkv.cli", "run", f"--logfile={self.log}", *self._arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=self._errors,
@@ -278,7 +280,7 @@ class LocalNode:
 
     def command_line(self) -> str:
         """Return the command that starts it alone."""
-        return f"{_command()} run {self.path}"
+        return f"{_command()} run {shlex.join(self._arguments)}"
 
     def _last_words(self) -> str:
         self._errors.seek(0)

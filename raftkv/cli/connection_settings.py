@@ -144,7 +144,7 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
 def stored_token(urls: Sequence[str]) -> str | None:
     """Return the token of ``raftkv login`` if it is for all of these nodes, so that no other cluster receives it."""
     logins = _read_logins()
-    tokens = {logins.get(url) for url in urls}
+    tokens = {logins.get(_login_name(url)) for url in urls}
     return tokens.pop() if len(tokens) == 1 else None
 
 
@@ -152,13 +152,18 @@ def store_token(urls: Sequence[str], token: str | None) -> None:
     """Store the token for some nodes. ``None`` removes their token, also for other nodes that have it."""
     logins = _read_logins()
     if token is None:
-        removed = {logins.get(url) for url in urls}
+        removed = {logins.get(_login_name(url)) for url in urls}
         logins = {url: each for url, each in logins.items() if each not in removed}
     else:
-        logins |= dict.fromkeys(urls, token)
+        logins |= dict.fromkeys(map(_login_name, urls), token)
     os.makedirs(os.path.dirname(_logins_path()), mode=0o700, exist_ok=True)
     with replacing_file(_logins_path()) as file:
         file.write(json_line(logins))
+
+
+def _login_name(url: str) -> str:
+    """Return the same name for the two usual spellings of a node on this machine."""
+    return url.replace("://localhost:", "://127.0.0.1:", 1)
 
 
 def _logins_path() -> str:
@@ -174,6 +179,6 @@ def _read_logins() -> dict[str, str]:
 
     try:
         with open(path, "rb") as file:
-            return {url: token.strip() for url, token in json.load(file).items()}
+            return {_login_name(url): token.strip() for url, token in json.load(file).items()}
     except (ValueError, AttributeError):
         raise Failure(f"{path} is damaged; delete it, and log in again", "failed") from None

@@ -45,7 +45,7 @@ def _certificates(config: NodeConfig) -> None:
     from raftkv.transport.tls_contexts import TlsContexts
 
     now = datetime.now(UTC)
-    contexts = TlsContexts(Path(config.tls_dir), node_id=config.node_id, node_name=config.tls_node_name, now=now)
+    contexts = TlsContexts(config, now=now)
     if problem := contexts.problem(now):
         raise ConfigurationError(problem)
 

@@ -85,8 +85,8 @@ def _run(program: Sequence[str], event: Event, variables: Mapping[str, str]) -> 
         "RAFTKV_WATCH_KEY": event.key.replace("\0", "\\x00"),  # no variable can contain it
     }
     value = event.record.value if event.record else b""
-    with starting(program):
-        done = subprocess.run(program, input=value, env={**os.environ, **variables, **about}, check=False)
+    with starting(program) as command:
+        done = subprocess.run(command, input=value, env={**os.environ, **variables, **about}, check=False)
     if done.returncode:
         message = f"{program[0]} failed; to continue with this change, add --from-revision {event.revision}"
         raise Failure(message, "command_failed", exit_code=exit_status(done.returncode), revision=event.revision)

@@ -56,16 +56,16 @@ def local_configs(folder: Path, size: int | None) -> Sequence[str]:
     return [str(path) for path in paths]
 
 
-def with_tls(path: str, folder: Path) -> str:
-    """Create a node's certificate in ``folder/certs``, and return the path of a configuration that uses it.
+def with_tls(path: str, folder: Path) -> str | None:
+    """Create a node's certificate in ``folder/certs``, and return the ``tls.dir`` that its configuration lacks, if any.
 
-    Files of :func:`local_configs` are changed, so that TLS stays on. The user's own files are copied.
+    Files of :func:`local_configs` get the setting, so that TLS stays on. The user's own files are not changed.
     """
     from raftkv.transport.certificate_authority import CertificateFolder
 
     config = load_config(path)
     if config.has_tls:
-        return path
+        return None
     if config.tls_mode:
         raise ConfigurationError(f"{path}: tls.mode: found {config.tls_mode}; expected none with --tls")
     certificates = CertificateFolder(folder.resolve() / "certs", now=datetime.now(UTC))
@@ -74,20 +74,10 @@ def with_tls(path: str, folder: Path) -> str:
     certificates.add_node(config.node_id, hosts, node_name=config.tls_node_name)
     tls_dir = certificates.node_path(config.node_id).parent
     text, line = Path(path).read_bytes(), f"\ntls.dir: {_quoted(tls_dir)}\n".encode()
-    if text.startswith(_TEXT.partition("\n")[0].format(name=config.node_id).encode()):
-        Path(path).write_bytes(text + line)
-        return path
-    # Nodes of YAML keep each value as it was written.
-    try:
-        settings, added = (yaml.compose(each, yaml.SafeLoader) for each in (text, line))
-    except yaml.YAMLError:  # a node also accepts some files that are not strictly YAML
-        raise ConfigurationError(f"{path}: cannot be copied; add this line to it: tls.dir: {tls_dir}") from None
-    assert settings is not None
-    assert added is not None
-    settings.value += added.value
-    copy = folder / "certs" / f"{config.node_id}.yaml"
-    copy.write_text(f'# A copy that each "raftkv cluster --tls" writes again.\n{yaml.serialize(settings)}')
-    return str(copy)
+    if not text.startswith(_TEXT.partition("\n")[0].format(name=config.node_id).encode()):
+        return str(tls_dir)
+    Path(path).write_bytes(text + line)
+    return None
 
 
 def _quoted(path: Path) -> str:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from raftkv.cli.client_calls import ClusterCalls
-from raftkv.client import Cluster
+from raftkv.client import CertificateRefused, Cluster
 from raftkv.errors import NotFound, RaftKVError
 
 NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
@@ -46,5 +46,8 @@ def status_at(calls: ClusterCalls, url: str, timeout_seconds: float = _NODE_TIME
     with calls.client_of([url], timeout=timeout_seconds, follow_leader=False) as client:
         try:
             return client.status().raw
+        except CertificateRefused as error:
+            calls.note(str(error))
+            return None
         except RaftKVError:
             return None

@@ -21,11 +21,19 @@ from raftkv.cli.argument_parsing import InputFile
     metavar="HOST:PORT",
     help="With --data-dir: address of the HTTP server. The next two ports are used as well.  [default: 127.0.0.1:8080]",
 )
+@click.option("--tls-dir", type=click.Path(file_okay=False), help="tls.dir, unless CONFIG has settings for TLS.")
 @click.option(
     "--logfile", type=click.Path(dir_okay=False), help="Write the log to this file.  [default: standard output]"
 )
 @click.option("--json", "as_json", is_flag=True, help="Write the log, and errors of the start, as JSON.")
-def run(config: str | None, data_dir: str | None, http_addr: str | None, logfile: str | None, as_json: bool) -> None:
+def run(
+    config: str | None,
+    data_dir: str | None,
+    http_addr: str | None,
+    tls_dir: str | None,
+    logfile: str | None,
+    as_json: bool,
+) -> None:
     """Run the node that the file CONFIG describes, until Ctrl-C or SIGTERM.
 
     Without CONFIG, --data-dir runs a cluster of one. The exit status is 0 after a signal, 1 if the start was refused,
@@ -35,7 +43,7 @@ def run(config: str | None, data_dir: str | None, http_addr: str | None, logfile
         raise click.UsageError("expected either a configuration file, or --data-dir DIR for a cluster of one")
     if config is not None and http_addr is not None:
         raise click.UsageError("--http-addr: expected only with --data-dir; set httpAddr in the configuration file")
-    options = {"--config": config, "--data-dir": data_dir, "--http-addr": http_addr}
+    options = {"--config": config, "--data-dir": data_dir, "--http-addr": http_addr, "--tls-dir": tls_dir}
     given = [f"{name}={value}" for name, value in options.items() if value is not None]
     try:
         run_node([*given, "--json"] if as_json else given, logfile or "-")

@@ -24,6 +24,9 @@ PATH_KEYS: Final = (
     "audit.file",
     "encryption.keyFile",
     "discovery.tokenFile",
+    "discovery.caFile",
+    "discovery.certFile",
+    "discovery.keyFile",
 )
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
 
@@ -153,6 +156,8 @@ def _check(config: NodeConfig, document: YamlDocument) -> None:
         document.refuse("encryption.keyFile", expected, "raft.engine")
     if config.has_tls and not config.tls_dir:
         document.refuse("tls.dir", f"the directory with the certificates, as tls.mode is {config.tls_mode}", "tls.dir")
+    if config.tls_requires_client_cert and config.tls_mode != "required":
+        document.refuse("tls.requireClientCert", "it only with tls.dir and without tls.mode, since plain text has none")
 
 
 def _check_addresses(config: NodeConfig, document: YamlDocument) -> None:
@@ -189,14 +194,15 @@ def _check_cluster(config: NodeConfig, document: YamlDocument) -> None:
 
 
 def _check_discovery(config: NodeConfig, document: YamlDocument) -> None:
-    for key in ("discovery.expect", "discovery.tokenFile"):
+    files = [f"discovery.{name}File" for name in ("token", "ca", "cert", "key")]
+    for key in ("discovery.expect", *files):
         if document.has(key) and not config.discovery_source:
             document.refuse("discovery.source", f"a source, as {key} is set")
     if config.discovery_expect and (config.peers or config.join):
         other = "raft.peers" if config.peers else "raft.join"
         document.refuse("discovery.expect", f"either discovery.expect or {other}, not both")
-    if config.discovery_token_file and config.discovery_source.startswith("dns:"):
-        document.refuse("discovery.tokenFile", "it only with an etcd or Consul source")
+    for key in filter(document.has, files if config.discovery_source.startswith("dns:") else ()):
+        document.refuse(key, "it only with an etcd or Consul source")
 
 
 def _holds_data(data_dir: str) -> bool:

@@ -18,15 +18,17 @@ class LiveConfig:
     """The configuration of a running node.
 
     :param path: of the file; ``None`` if there is none, so that a reload changes no setting.
+    :param tls_dir: of the command line, for a file without settings for TLS.
     :ivar current: the configuration in force, with absolute paths. Its ``limits`` are always the same object.
     """
 
-    def __init__(self, config: NodeConfig, path: str | None = None) -> None:
+    def __init__(self, config: NodeConfig, path: str | None = None, *, tls_dir: str | None = None) -> None:
+        self._tls_dir = tls_dir
         self._directory = os.getcwd()  # twistd may change it later
         self._path = path and os.path.abspath(path)
         self._needs_restart: dict[str, Callable[[Any], bool]] = {}
         self._steps: list[Callable[[NodeConfig], Callable[[], object]]] = []
-        self.current = self._with_absolute_paths(config)
+        self.current = self._completed(config)
 
     def subscribe(self, apply: Callable[[NodeConfig], object]) -> None:
         """Call a function with the configuration after each reload."""
@@ -55,7 +57,7 @@ class LiveConfig:
 
         :raises raftkv.errors.ConfigurationError: the configuration is invalid; nothing has changed.
         """
-        read = self._with_absolute_paths(load_config(self._path)) if self._path else self.current
+        read = self._completed(load_config(self._path)) if self._path else self.current
         changed = [each for each in SETTINGS if _value(read, each) != _value(self.current, each)]
         applied = [each for each in changed if each.is_reloadable and not self._is_fixed(each, read)]
         config = replace(self.current, **{each.field: _value(read, each) for each in applied if not each.is_limit})
@@ -73,7 +75,9 @@ class LiveConfig:
         condition = self._needs_restart.get(setting.key)
         return condition is not None and condition(_value(config, setting))
 
-    def _with_absolute_paths(self, config: NodeConfig) -> NodeConfig:
+    def _completed(self, config: NodeConfig) -> NodeConfig:
+        """Return the content of a file with the option of the command line, and with absolute paths."""
+        config = config.with_tls_dir(self._tls_dir)
         paths: dict[str, Any] = {}
         for each in SETTINGS:
             path = _value(config, each)

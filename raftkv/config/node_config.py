@@ -10,7 +10,7 @@ import math
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final, Literal
 
@@ -161,6 +161,9 @@ class NodeConfig:
     discovery_expect: int = 0
     discovery_announce: bool = True
     discovery_token_file: str = ""
+    discovery_ca_file: str = ""
+    discovery_cert_file: str = ""
+    discovery_key_file: str = ""
     election_timeout_seconds: float = 1.0
     heartbeat_interval_seconds: float = 0.1
     lease_reads: bool = False
@@ -173,6 +176,8 @@ class NodeConfig:
     tls_dir: str = ""
     tls_mode: TlsMode = ""
     tls_node_name: str = DEFAULT_NODE_NAME
+    tls_requires_client_cert: bool = False
+    tls_prefers_http2: bool = False
     login_ttl_seconds: float = 43_200.0
     etcd_login_max_age_seconds: float = 0.0
     max_staleness_seconds: float = 60.0
@@ -193,6 +198,10 @@ class NodeConfig:
             object.__setattr__(self, name, getattr(self, name) or str(Address(host, listener.port)))
         if self.tls_dir and not self.tls_mode:
             object.__setattr__(self, "tls_mode", "required")
+
+    def with_tls_dir(self, folder: str | None) -> NodeConfig:
+        """Return the configuration with this ``tls.dir``, unless it has one or a ``tls.mode``."""
+        return replace(self, tls_dir=folder) if folder and not self.tls_mode else self
 
     @property
     def has_tls(self) -> bool:

@@ -160,6 +160,18 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=CertificateName(),
         doc="The name that makes a certificate that of member `{id}`. Without `{id}`, one certificate serves all.",
     ),
+    Setting(
+        key="tls.requireClientCert",
+        field="tls_requires_client_cert",
+        kind=Boolean(),
+        doc="Refuse clients without a certificate from `ca.crt`, also for health checks.",
+    ),
+    Setting(
+        key="tls.preferHTTP2",
+        field="tls_prefers_http2",
+        kind=Boolean(),
+        doc="Choose HTTP/2 if a client offers both versions, as [proxies for gRPC](etcd.md) do.",
+    ),
     # -- auth: accounts
     Setting(
         key="auth.initial",
@@ -195,6 +207,27 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Text("the path of a file"),
         derived="none",
         doc="File with `user:password` for etcd, or an ACL token for Consul.",
+    ),
+    Setting(
+        key="discovery.caFile",
+        field="discovery_ca_file",
+        kind=Text("the path of a file"),
+        derived="`ca.crt` in `tls.dir`",
+        doc="CAs of an `https` source, besides the system's.",
+    ),
+    Setting(
+        key="discovery.certFile",
+        field="discovery_cert_file",
+        kind=Text("the path of a file"),
+        derived="`tls.crt`, if the source demands one",
+        doc="Client certificate for such a source.",
+    ),
+    Setting(
+        key="discovery.keyFile",
+        field="discovery_key_file",
+        kind=Text("the path of a file"),
+        derived="in `discovery.certFile`",
+        doc="Its private key.",
     ),
     # -- raft: the node, its cluster, its data directory, its log and its clocks
     Setting(

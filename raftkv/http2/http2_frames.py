@@ -40,6 +40,7 @@ class Http2Code(IntEnum):
     REFUSED_STREAM = 7
     COMPRESSION_ERROR = 9
     ENHANCE_YOUR_CALM = 11
+    HTTP_1_1_REQUIRED = 13
 
 
 class Http2Error(Exception):

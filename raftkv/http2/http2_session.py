@@ -415,6 +415,11 @@ class Http2Session:
         if stream.is_receiving:
             self._reset(stream.stream_id, Http2Code.NO_ERROR)  # asks the client to stop sending (RFC 9113, 8.1)
 
+    def refuse(self, stream: Http2Stream, code: Http2Code) -> None:
+        """Reset an open stream that has sent nothing."""
+        del self.streams[stream.stream_id]
+        self._reset(stream.stream_id, code)
+
     def discard_queue(self, stream: Http2Stream) -> None:
         """Free the data that a stream has not sent. It may be left within a message, so it has to end."""
         self._sendable.pop(stream.stream_id, None)

@@ -189,8 +189,8 @@ def _check_rights(rights: Any, field: str, known: tuple[str, ...]) -> None:
 def _check_certificates(names: Any, field: str) -> None:
     for name in _items(names, field):
         _check_text(name, field)
-        if not name.startswith(("dns:", "uri:")) or len(name) == len("dns:"):
-            raise BadRequest(f"{field}: expected dns:NAME or uri:NAME, got {brief(name)}")
+        if not name.startswith(("dns:", "uri:", "cn:")) or not name.partition(":")[2]:
+            raise BadRequest(f"{field}: expected dns:NAME, uri:NAME or cn:NAME, got {brief(name)}")
 
 
 def _check_password_hash(text: Any, field: str) -> None:

@@ -52,7 +52,7 @@ from raftkv.kvstore.commands import (
     innermost,
     unpack_payload,
 )
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL, TENANCY_LEVEL
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL, TENANCY_LEVEL, has_common_name
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
@@ -464,6 +464,9 @@ class EntryExecution:
             return (FEATURES_IN_USE, in_use)
         if level < TENANCY_LEVEL and self.accounts.share_table.rows:
             return (FEATURES_IN_USE, ("quotas of sessions, leases, locks or watches",))
+        users = self.accounts.user_table.rows.values()
+        if level < TENANCY_LEVEL and any(has_common_name(user.certificates) for user in users):
+            return (FEATURES_IN_USE, ("common names in the certificates of users",))
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
         if level >= ACCOUNTS_LEVEL:

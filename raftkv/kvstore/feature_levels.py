@@ -8,6 +8,7 @@ every member supports it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from raftkv.kvstore.command_table import ROWS
@@ -21,6 +22,7 @@ from raftkv.kvstore.commands import (
     SESSION,
     SET_FEATURE_LEVEL,
     SET_NAMESPACE,
+    SET_USER,
     TXN,
     Command,
     Operation,
@@ -53,7 +55,14 @@ def level_of(command: Command) -> int:
         return max(level, 1)
     if code == SET_NAMESPACE and any(field in SHARE_FIELDS for field, _ in command[2] or ()):
         return TENANCY_LEVEL
+    if code == SET_USER and has_common_name(dict(command[2] or ()).get("certificates", ())):
+        return TENANCY_LEVEL
     return max(level, int(command[1])) if code == SET_FEATURE_LEVEL else level
+
+
+def has_common_name(certificates: Iterable[str]) -> bool:
+    """Return whether a user's ``certificates`` have a common name, which programs below level 4 would ignore."""
+    return any(name.startswith("cn:") for name in certificates)
 
 
 def _level_of_operation(operation: Operation) -> int:

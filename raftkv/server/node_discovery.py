@@ -11,7 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from raftkv.config import Address
+from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.discovery import open_source
 from raftkv.discovery.source_model import NodeEntry, NodeRegistry, SourceAccess, SourceFailed, SourceName
@@ -20,6 +20,36 @@ from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Identity, IPeerTransport
 from raftkv.membership.discovery_services import MemberSearch, NodeFinder, SourceRegistration
 from raftkv.server.peer_network import PeerNetwork
+from raftkv.tls import ClientTls
+
+
+def _access_of(config: NodeConfig, name: SourceName) -> SourceAccess:
+    """Return the files for the source, whose paths are absolute.
+
+    :raises ConfigurationError: one of them cannot be used.
+    """
+    try:
+        read_credentials(config.discovery_token_file, name.kind)
+    except SourceFailed as error:
+        raise ConfigurationError(f"discovery.tokenFile: {error}") from None
+    ca, cert, key = config.discovery_ca_file, config.discovery_cert_file, config.discovery_key_file
+    try:
+        ClientTls(ca=ca or None, cert=cert or None, key=key or None)
+    except ValueError as error:
+        argument, _, reason = str(error).partition(": ")
+        raise ConfigurationError(f"discovery.{argument}File: {reason}") from None
+    if config.tls_dir:
+        ca = ca or os.path.join(config.tls_dir, "ca.crt")
+        if not cert:
+            cert, key = (os.path.join(config.tls_dir, each) for each in ("tls.crt", "tls.key"))
+            key = key if os.path.exists(key) else ""
+    return SourceAccess(
+        token_file=config.discovery_token_file,
+        ca_file=ca,
+        cert_file=cert,
+        key_file=key,
+        is_cert_on_demand=not config.discovery_cert_file,
+    )
 
 
 class NodeDiscovery:
@@ -39,14 +69,7 @@ class NodeDiscovery:
     ) -> None:
         config = self._config = live.current
         name = SourceName.parse(config.discovery_source)
-        try:
-            read_credentials(config.discovery_token_file, name.kind)
-        except SourceFailed as error:
-            raise ConfigurationError(f"discovery.tokenFile: {error}") from None
-        access = SourceAccess(
-            token_file=config.discovery_token_file and os.path.abspath(config.discovery_token_file),
-            ca_file=config.tls_dir and os.path.abspath(os.path.join(config.tls_dir, "ca.crt")),
-        )
+        access = _access_of(config, name)
         self._open = partial(open_source, name, access)  # one for each service, since they use different threads
         self._live = live
         self._network = network

@@ -147,6 +147,7 @@ class CertificateFolder:
             .last_update(self.now - _CLOCK_SKEW)
             .next_update(self.now + _AUTHORITY_LIFE)
             .add_extension(x509.CRLNumber(len(dates)), critical=False)
+            .add_extension(_key_identifier(authority), critical=False)
         )
         for serial, date in dates.items():
             entry = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(date).build()
@@ -158,7 +159,9 @@ class CertificateFolder:
 
     def _authority(self) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
         if not self.authority_path.exists():
-            raise ConfigurationError(f"{self.authority_path} does not exist; to create it: raftkv certs create")
+            raise ConfigurationError(
+                f"{self.authority_path} does not exist; give its folder with --dir, or run: raftkv certs create"
+            )
         key = read_key(self.authority_path)
         if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
             raise ConfigurationError(f"{self.authority_path}: expected a CA with an EC or RSA key")
@@ -179,7 +182,7 @@ class CertificateFolder:
         text = (
             self._builder(subject, public, is_authority=False)
             .issuer_name(authority.subject)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
+            .add_extension(_key_identifier(authority), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(x509.SubjectAlternativeName(map(_general_name, names)), critical=False)
             .sign(key, SHA256())
@@ -225,6 +228,15 @@ def host_name(host: str) -> str:
     if not _HOST_NAME.fullmatch(name):
         raise ConfigurationError(f"expected a host name in ASCII or an IP address, without a port, got {host!r}")
     return f"dns:{name}"
+
+
+def _key_identifier(authority: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    """Return the reference to a CA. One that another tool has created may derive its identifier in another way."""
+    try:
+        own = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        own = x509.SubjectKeyIdentifier.from_public_key(authority.public_key())
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
 
 def _general_name(name: str) -> x509.GeneralName:

@@ -89,6 +89,11 @@ def names_of(certificate: x509.Certificate) -> list[str]:
     return [f"{_KINDS[type(name)]}:{name.value}" for name in names if type(name) in _KINDS]
 
 
+def common_names_of(certificate: x509.Certificate) -> list[str]:
+    """Return the common names of the subject as ``cn:…``."""
+    return [f"cn:{each.value!s}" for each in certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
+
+
 def member_name(node_name: str, node_id: str) -> str:
     """Return the name that the certificate of a member has, as :func:`names_of` does.
 

@@ -15,8 +15,8 @@ class ConnectionFacts:
 
     :ivar host: its IP address; ``unix`` on the control socket.
     :ivar is_control: it uses the control socket, and is the node's user or root.
-    :ivar user_names: the names in its verified certificate, such as ``uri:raftkv:user:alice`` and ``dns:ci.example``
-        (DNS names in lower case). Empty for a member's certificate, which identifies no user.
+    :ivar user_names: the names in its verified certificate, such as ``uri:raftkv:user:alice``, ``dns:ci.example``
+        (in lower case) and ``cn:Job``. Empty for a member's certificate, which identifies no user.
     :ivar member_ids: the members that its verified certificate names.
     :ivar is_any_member: it has the certificate that all members share.
     """

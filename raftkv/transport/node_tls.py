@@ -100,9 +100,7 @@ class NodeTls(Service):
             from raftkv.transport.tls_contexts import TlsContexts  # a node without TLS starts sooner without it
 
             fingerprint = _fingerprint(config.tls_dir)  # first, so that a change during the load is seen later
-            contexts = TlsContexts(
-                Path(config.tls_dir), node_id=config.node_id, node_name=config.tls_node_name, now=self._now()
-            )
+            contexts = TlsContexts(config, now=self._now())
 
         def apply() -> None:
             self._config, self._loaded = config, fingerprint

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any, Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from raftkv.config.node_config import NODE_ID_PATTERN
+from raftkv.config.node_config import NODE_ID_PATTERN, NodeConfig
 from raftkv.errors import ConfigurationError
 from raftkv.tls import node_context, ssl_problem
 from raftkv.transport.certificate_files import (
@@ -21,6 +21,7 @@ from raftkv.transport.certificate_files import (
     HTTP_FILE,
     NODE_FILE,
     REVOCATION_FILE,
+    common_names_of,
     date_text,
     expires_soon,
     key_path,
@@ -36,8 +37,6 @@ from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.transport.tls_connection import TlsRefusal
 
 _EXPIRY_WARNING: Final = timedelta(days=30)
-# Browsers and curl offer both and need the API, which only HTTP/1.1 serves. gRPC clients offer only h2.
-_HTTP_PROTOCOLS: Final = ("http/1.1", "h2")
 _HANDSHAKE_FLIGHTS: Final = 4
 _MAX_CHAINS: Final = 4096
 
@@ -47,12 +46,13 @@ Chain = tuple[x509.Certificate, ...]  #: a certificate and its issuers
 class TlsContexts:
     """One version of a node's certificate files.
 
-    :param node_name: the setting ``tls.nodeName``.
     :raises ConfigurationError: a file is malformed or has expired, or the other members would refuse the certificate.
     :ivar expires: the first expiry among the node's certificates and their issuers.
     """
 
-    def __init__(self, folder: Path, *, node_id: str, node_name: str, now: datetime) -> None:
+    def __init__(self, config: NodeConfig, *, now: datetime) -> None:
+        folder, node_id, node_name = Path(config.tls_dir), config.node_id, config.tls_node_name
+        self._needs_certificate = config.tls_requires_client_cert
         own, http = folder / NODE_FILE, folder / HTTP_FILE
         if not (http.exists() or http.with_suffix(".key").exists()):
             http = own
@@ -62,7 +62,9 @@ class TlsContexts:
         self._authorities = read_certificates(folder / AUTHORITY_FILE)
         self.dialing = self._context(own, is_server=False)
         self.listening = self._context(own, is_server=True)
-        self.http = self._context(http, is_server=True, protocols=_HTTP_PROTOCOLS)
+        # Only HTTP/1.1 serves the API, and only HTTP/2 serves gRPC. Browsers, curl and proxies offer both.
+        protocols = ("h2", "http/1.1") if config.tls_prefers_http2 else ("http/1.1", "h2")
+        self.http = self._context(http, is_server=True, protocols=protocols)
         self._own_chain = self._connect_to_self()
 
         lists = read_revocation_lists(folder / REVOCATION_FILE)
@@ -76,11 +78,18 @@ class TlsContexts:
 
         pattern = re.escape(member_name(node_name, "{id}")).replace(re.escape("{id}"), f"({NODE_ID_PATTERN})")
         self._member_pattern = re.compile(pattern, re.ASCII | re.IGNORECASE if pattern.startswith("dns:") else 0)
+        self._member_network = _network(node_name)
         names = names_of(self._certificates[own])
-        if self._facts_of_names(names, "").reason_to_refuse_member(node_id):
+        if self._facts_of(self._certificates[own], "").reason_to_refuse_member(node_id):
+            has_only_addresses = names and all(name.startswith("ip:") for name in names)
             raise ConfigurationError(
                 f"{own}: expected a certificate with the name {member_name(node_name, node_id)} (tls.nodeName), "
                 f"got {', '.join(names) or 'one without subject alternative names'}"
+                + (
+                    "; tls.nodeName can also be the members' network, such as ip:10.0.0.0/24"
+                    if has_only_addresses
+                    else ""
+                )
             )
         used = {f"the CA {each.subject.rfc4514_string()!r}": each for each in self._own_chain[1:]}
         used.update((str(path), each) for path, each in self._certificates.items())
@@ -119,6 +128,7 @@ class TlsContexts:
         try:
             chain = _verified_chain(session)
             names_of(chain[0])
+            common_names_of(chain[0])
         except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
             raise TlsRefusal(f"malformed certificate: {error}") from None
         if len(self._chains) >= _MAX_CHAINS:
@@ -132,9 +142,11 @@ class TlsContexts:
         :raises TlsRefusal: these files reject it.
         """
         if not chain:
+            if self._needs_certificate:
+                raise TlsRefusal("expected a client certificate (tls.requireClientCert)")
             return ConnectionFacts(host=host, is_tls=True)
-        names = names_of(chain[0])
         if not self._revoked.isdisjoint(map(serial_of, chain)):
+            names = names_of(chain[0]) or common_names_of(chain[0])
             raise TlsRefusal(f"the certificate of {', '.join(names[:1])!r} is revoked ({REVOCATION_FILE})")
         # By name and key, which a renewed certificate of a CA keeps.
         if not any(
@@ -143,13 +155,17 @@ class TlsContexts:
             for authority in self._authorities
         ):
             raise TlsRefusal(f"the issuer of its certificate is not in {AUTHORITY_FILE}")
-        return self._facts_of_names(names, host)
+        return self._facts_of(chain[0], host)
 
-    def _facts_of_names(self, names: Sequence[str], host: str) -> ConnectionFacts:
+    def _facts_of(self, certificate: x509.Certificate, host: str) -> ConnectionFacts:
+        names, network = names_of(certificate), self._member_network
+        if network and any(name.startswith("ip:") and _is_within(name.removeprefix("ip:"), network) for name in names):
+            return ConnectionFacts(host=host, is_tls=True, is_any_member=True)
+        # Never by the common name, which few CAs check.
         matches = [match for match in map(self._member_pattern.fullmatch, names) if match]
         if not matches:
             kept = (name.lower() if name.startswith("dns:") else name for name in names if not name.startswith("ip:"))
-            return ConnectionFacts(host=host, is_tls=True, user_names=tuple(kept))
+            return ConnectionFacts(host=host, is_tls=True, user_names=(*kept, *common_names_of(certificate)))
         if not self._member_pattern.groups:
             return ConnectionFacts(host=host, is_tls=True, is_any_member=True)
         return ConnectionFacts(host=host, is_tls=True, member_ids=tuple(match[1] for match in matches))
@@ -157,7 +173,9 @@ class TlsContexts:
     def _context(self, certificate: Path, **options: Any) -> ssl.SSLContext:
         authorities = b"".join(each.public_bytes(Encoding.DER) for each in self._authorities)
         try:
-            return node_context(authorities, certificate, key_path(certificate), **options)
+            return node_context(
+                authorities, certificate, key_path(certificate), needs_certificate=self._needs_certificate, **options
+            )
         except OSError as error:
             raise ConfigurationError(f"{certificate}: cannot be used: {ssl_problem(error)}") from None
 
@@ -175,6 +193,18 @@ class TlsContexts:
                 f"authentication from a CA in {AUTHORITY_FILE}"
             ) from None
         return _verified_chain(client)
+
+
+def _network(node_name: str) -> IPv4Network | IPv6Network | None:
+    """Return the network of a ``tls.nodeName`` such as ``ip:10.0.0.0/24``; ``None`` for another kind of name."""
+    try:
+        return ip_network(node_name.removeprefix("ip:"), strict=False) if node_name.startswith("ip:") else None
+    except ValueError:  # so it is a URI
+        return None
+
+
+def _is_within(address: str, network: IPv4Network | IPv6Network) -> bool:
+    return "/" not in address and ip_address(address) in network  # a malformed certificate can have a network
 
 
 def _valid_certificate(path: Path, now: datetime) -> x509.Certificate:

@@ -271,7 +271,7 @@ def _account_fields() -> dict[str, Schema]:
     rate, quota = _either({"type": "number", "minimum": 0, "maximum": 10**9}), _either(_integer())
     bounds = dict.fromkeys(("namespace", "key", "prefix", "start", "end"), _TEXT)
     grant = _request(bounds, {"rights": _list({"enum": list(RANGE_RIGHTS)})})
-    lists = {"roles": _list(ACCOUNT_NAME), "certificates": _list({"type": "string", "pattern": "^(dns|uri):."})}
+    lists = {"roles": _list(ACCOUNT_NAME), "certificates": _list({"type": "string", "pattern": "^(dns|uri|cn):."})}
     usage = {field: _integer(readOnly=True) for field in USAGE_FIELDS}
     quotas = {f"max_{field}": quota for field in USAGE_FIELDS}
     name = {"name": {**ACCOUNT_NAME, "readOnly": True}}

@@ -229,11 +229,28 @@ def _admitted(method: RouteMethod, exchange: Exchange, credentials: Credentials,
 # -- Klein ------------------------------------------------------------------------------------------------------------
 
 
+#: The status ``Unimplemented``, in the form that gRPC clients show. Only a proxy sends their calls with HTTP/1.1.
+_NO_GRPC = HttpResponse(
+    200,
+    (
+        (b"Content-Type", b"application/grpc"),
+        (b"Grpc-Status", b"12"),
+        (
+            b"Grpc-Message",
+            b"gRPC needs HTTP/2, but a proxy uses HTTP/1.1; let it offer only h2, or set tls.preferHTTP2",
+        ),
+    ),
+    b"",
+)
+
+
 def _make_app(api: Api) -> ApiKlein:
     app = ApiKlein(api.routes, partial(_handler, api))
 
     @app.handle_errors(HTTPException)
     def unrouted(request: IRequest, failure: Failure) -> Deferred[bytes]:
+        if (request.getHeader(b"content-type") or b"").startswith(b"application/grpc"):
+            return _answered(request, api, lambda exchange: exchange.answer(_NO_GRPC))
         error = NotFound(f"unknown path {shown(request.uri.partition(b'?')[0])}")
         return _answered(request, api, lambda exchange: api.refuse(exchange, error))
 

@@ -28,7 +28,15 @@ from raftkv.workers.tunnels import Tunnel, TunnelLink
 from raftkv.workers.worker_link import BatchKind
 
 _SMALL_VALUE_BYTES: Final = 8192  # larger ones count against limits.maxUnreadBytes on their way
-_WORKER_SETTINGS: Final = ("node_id", "http_access_log", "tls_dir", "tls_mode", "tls_node_name")
+_WORKER_SETTINGS: Final = (
+    "node_id",
+    "http_access_log",
+    "tls_dir",
+    "tls_mode",
+    "tls_node_name",
+    "tls_requires_client_cert",
+    "tls_prefers_http2",
+)
 
 _ByTunnel = dict[Tunnel, Any]  # operations, or their outcomes
 

@@ -46,6 +46,12 @@ class ConnectionSettingsTests(SynchronousTestCase):
         store_token(["https://a:1"], None)
         self.assertEqual([stored_token(["https://b:1"]), stored_token(["https://c:1"])], [None, "rkv_2"])
 
+    def test_localhost(self) -> None:
+        """A login for 127.0.0.1 is one for localhost, with the same scheme and port."""
+        store_token(["http://127.0.0.1:8080"], "rkv_1")
+        found = [stored_token([f"http://{host}"]) for host in ("localhost:8080", "localhost:1", "localhost.a:8080")]
+        self.assertEqual(found, ["rkv_1", None, None])
+
     def test_login_is_not_inherited(self) -> None:
         """A child program does not get the token of a login, since its commands would send it to any address."""
         for source in (None, client_source("dns:kv.example", has_tls=False, ca=None)):

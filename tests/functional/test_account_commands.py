@@ -151,7 +151,10 @@ class ClosedClusterTests(CommandTestCase):
             self.assertIn("--ca", self.call(f"{line} -a {nodes[0].url}", RAFTKV_CA=None, status=1))
 
     def test_local_cluster(self) -> None:
-        """``raftkv cluster --tls`` creates certificates, and starts a closed cluster also without a control socket."""
+        """``raftkv cluster --tls`` creates certificates, and starts a closed cluster also without a control socket.
+
+        A reload reads the user's file, and ``raftkv certs`` finds the CA.
+        """
         node = self.make_node()
         for expected in ("n1 leads", "n1 leads", "the cluster is ready"):
             if "ready" in expected:
@@ -161,6 +164,9 @@ class ClosedClusterTests(CommandTestCase):
             self.assertIn(expected, cluster.stdout.readline())
             if not self.variables:
                 self.close(node, self.folder / "raftkv-data/certs/ca.crt")
+                self.assertIn("raftkv-data/certs/users/ann.crt", self.raftkv("certs", "user", "ann").stdout)
+                node.path.write_text(node.path.read_text() + "limits.maxWatchers: 7\n")
+                self.assertIn("applied: limits.maxWatchers\n", self.call("reload"))
             self.call("incr starts")
             cluster.terminate()
             self.assertEqual(cluster.wait(60), 0)

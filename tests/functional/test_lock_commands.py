@@ -40,6 +40,12 @@ class LockCommandTests(CommandTestCase):
         self.call("elect e --leader", status=1)
         self.assertIn("command not found", self.call("lock l -- no-such-program", status=127))
 
+    def test_script_without_interpreter(self) -> None:
+        """An executable text without ``#!`` is run by the shell."""
+        (self.folder / "job").write_text('echo "got $1"\n')
+        (self.folder / "job").chmod(0o755)
+        self.assertEqual(self.raftkv("lock", "l", "--", "./job", "a b").stdout, "got a b\n")
+
     def test_signals(self) -> None:
         """A program gets signals and the terminal, and does not survive a killed ``raftkv lock``."""
         stopped = self.spawn("lock", "a", "sh", "-c", "echo running; sleep 100")

@@ -6,8 +6,11 @@ import itertools
 import json
 import subprocess
 import threading
+from typing import Any
 from unittest import skipUnless
 
+from raftkv.client.discovered_route import Discovery, client_source
+from raftkv.discovery.source_model import SourceFailed
 from raftkv.mirror.etcd_endpoint import RemoteEndpoint
 from tests.functional.processes import RAFTKV, Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
@@ -99,6 +102,37 @@ class MirrorCommandTests(ProxyTestCase):
         self.wait_until(lambda: node.get("b/a/2") == "after", "the key to return")
         result = json.loads(self.check(*back, "--json"))
         self.assertEqual((result["keys"], result["differences"]), (2, []))
+
+    def test_client_certificates(self) -> None:
+        """Mirror and discovery use an etcd that demands client certificates, and name the options without one."""
+        self.certs.create_authority()
+        self.certs.add_node("etcd", [])
+        self.certs.add_user("mirror")
+        ca, own, user = str(self.certs.authority_path), self.certs.node_path("etcd"), self.certs.user_path("mirror")
+        url, cert, key = f"https://127.0.0.1:{free_port()}", str(user), str(user.with_suffix(".key"))
+        self.start_etcd(
+            *("--listen-client-urls", url, "--advertise-client-urls", url, "--client-cert-auth"),
+            *("--trusted-ca-file", ca, "--cert-file", str(own), "--key-file", str(own.with_suffix(".key"))),
+        )
+        node = self.make_node(
+            discovery={"source": f"etcd:{url}/kv", "expect": 1, "caFile": ca, "certFile": cert, "keyFile": key}
+        )
+        node.start()
+        self.wait_ready(node)
+
+        sides = ("--from", url, "--from-ca", ca, "--to", node.url)
+        self.assertRegex(self.check(*sides, status=1), "needs a client certificate.*--from-cert")
+        self.assertIn("'kv/members/n1'", self.check(*sides, "--from-cert", cert, "--from-key", key, status=1))
+
+        def look_up(given: Discovery, **files: Any) -> list[str]:
+            source = client_source(given, has_tls=False, **{"ca": None, **files})
+            assert source is not None
+            return source.looking_up("http")()
+
+        source = f"etcd:{url}/kv"
+        self.assertIn("RAFTKV_DISCOVER_CERT", str(self.assertRaises(SourceFailed, look_up, Discovery(source, ca=ca))))
+        self.assertEqual(look_up(Discovery(source, ca=ca, cert=cert, key=key)), [node.url])
+        self.assertEqual(look_up(Discovery(source), ca=ca, cert=cert, key=key), [node.url])
 
     @skipUnless(NGINX, "nginx is not installed")
     def test_buffering_proxy(self) -> None:

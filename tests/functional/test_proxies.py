@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import http.client
 import shutil
+import subprocess
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
 from unittest import skipUnless
 
+from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import Node, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
 
@@ -87,6 +89,28 @@ class CacheTests(ProxyTestCase):
         """field-B2: nginx with a cache for all cacheable responses returns no old values."""
         node = self.started()
         self.check_cache(node, self.run_nginx("proxy_cache all; proxy_cache_valid any 10m;", node))
+
+
+class GrpcProxyTests(ProxyTestCase, EtcdctlTestCase):
+    """A proxy that offers HTTP/2 and HTTP/1.1 to a node with TLS."""
+
+    @skipUnless(HAPROXY and shutil.which("curl"), "haproxy or curl is not installed")
+    def test_both_versions(self) -> None:
+        """A gRPC client gets the name of the setting. With that, it works, and curl falls back to HTTP/1.1."""
+        (node,), port = self.make_cluster(1, tls=True), free_port()
+        server = f"    server n1 127.0.0.1:{node.http_port} ssl ca-file {self.certs.authority_path} alpn h2,http/1.1"
+        text = HAPROXY_CONF.format(
+            port=f"{port} proto h2", check="", servers=f"    http-reuse never\n{server} no-check"
+        )
+        (conf := self.folder / "haproxy.cfg").write_text(text)
+        self.run_proxy(port, str(HAPROXY), "-db", "-f", str(conf))
+        proxy = [Node(self.folder, "proxy", {}, port)]
+        self.assertIn("set tls.preferHTTP2", self.etcdctl(proxy, "put", "a", "1"))
+        node.path.write_text(node.path.read_text() + "tls.preferHTTP2: true\n")
+        node.control("POST", "/v1/reload")
+        self.assertEqual(self.etcdctl(proxy, "put", "a", "1"), "OK\n")
+        curl = ["curl", "-sS", "--noproxy", "*", "--cacert", str(self.certs.authority_path), f"{node.url}/v1/kv/a"]
+        self.assertIn(b'"value":"1"', subprocess.run(curl, capture_output=True, timeout=60, check=True).stdout)
 
 
 class BalancerTests(ProxyTestCase):

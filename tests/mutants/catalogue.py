@@ -6,6 +6,7 @@ from tests.mutants import (
     admitted_requests,
     authorized_writes,
     backups,
+    certificates,
     clients,
     command_table,
     damaged_logs,
@@ -39,6 +40,8 @@ from tests.mutants.mutant import Mutant
 
 #: The tests of each part of the package, besides the simulation.
 SUITES: dict[str, tuple[str, ...]] = {
+    "transport": ("tests.transport",),
+    "tls.py": ("tests.transport",),
     "raft": ("tests.raft", "tests.interaction"),
     "kvstore": ("tests.kvstore",),
     "membership": ("tests.membership",),
@@ -82,6 +85,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Leases, locks, elections": locks.MUTANTS,
     "Accounts and namespaces": authorized_writes.MUTANTS,
     "Logins through etcd's API": etcd_logins.MUTANTS,
+    "Certificates": certificates.MUTANTS,
     "Admission of clients": admitted_requests.MUTANTS,
     "Rules of all ports": request_rules.MUTANTS,
     "Shares of namespaces": namespace_shares.MUTANTS,

@@ -94,6 +94,15 @@ class DataTests(TlsTestCase):
             Port(self, self.tls, "http").accept(client := Client(context))
             self.assertEqual(client.tls.selected_alpn_protocol(), chosen)
 
+    def test_preferred_http2(self) -> None:
+        """With ``tls.preferHTTP2``, a proxy that offers both versions gets the one for gRPC."""
+        port = Port(self, self.node("n2", tls_prefers_http2=True), "http")
+        for offered, chosen in ((["http/1.1", "h2"], "h2"), (["http/1.1"], "http/1.1")):
+            context = self.context()
+            context.set_alpn_protocols(offered)
+            port.accept(client := Client(context))
+            self.assertEqual(client.tls.selected_alpn_protocol(), chosen)
+
     def test_b72_damaged_records(self) -> None:
         """A changed bit anywhere in a record keeps its content from the protocol (B72)."""
         context = self.context()

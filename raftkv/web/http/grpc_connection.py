@@ -170,7 +170,14 @@ class GrpcCall(Http2Stream):
         connection, method = self._connection, headers.get(b":method", b"")
         path, _, query = headers.get(b":path", b"").partition(b"?")
         route = connection.api.probes.get(path)
-        if route is None or method not in READING_METHODS:
+        is_probe = route is not None and method in READING_METHODS
+        if not is_probe and connection.last_context.peer.is_tls and b"grpc" not in headers.get(b"content-type", b""):
+            # tls.preferHTTP2 has made the choice. Browsers and curl repeat the request with HTTP/1.1.
+            self._release()
+            connection.session.refuse(self, Http2Code.HTTP_1_1_REQUIRED)
+            connection.flush_soon()
+            return
+        if route is None or not is_probe:
             text = "HTTP/2 serves only gRPC and health checks; use HTTP/1.1 for other requests"
             self._finish(
                 encode_response_head(415, _CONTENT_TYPE) + _trailers(EtcdError(codes.INVALID_ARGUMENT, text)), 415
