@@ -175,6 +175,20 @@ _TABLE: Final = (
         "Clients that hold a lock or wait for one.",
         "near limits.maxLockWaiters: raise the limit, or look for a client that keeps a lock",
     ),
+    Metric(
+        "raftkv_namespace_usage",
+        "gauge",
+        "Keys, bytes, sessions, leases, locks, lock_bytes and watches of a namespace; in a cluster with accounts.",
+        "near a limit of the cluster: find the namespace that uses it up, and give it a quota",
+        ("namespace", "resource"),
+    ),
+    Metric(
+        "raftkv_namespace_quota",
+        "gauge",
+        "The quotas that are set for these.",
+        "if the usage is near it: raise it, or ask the tenant to use less",
+        ("namespace", "resource"),
+    ),
     # -- reads and watches
     Metric("raftkv_read_barriers_total", "counter", "Reads.", "its rate, summed over the nodes, is the read load"),
     Metric(

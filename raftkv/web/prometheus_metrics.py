@@ -20,6 +20,8 @@ from prometheus_client.registry import Collector
 
 from raftkv.alarms import ALARMS
 from raftkv.interfaces import INode
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.web.http.exchange import Exchange
 from raftkv.web.metric_descriptions import METRICS
 
@@ -144,6 +146,7 @@ class NodeMetrics(Collector):
         for name in sorted({*(alarm.name for alarm in ALARMS), *raised}):
             alarms.add_metric((name,), float(name in raised))
         yield alarms
+        yield from self._namespaces(status.get("feature_level", 0))
         machine = status.get("machine", {})
         values = {
             **status,
@@ -158,6 +161,16 @@ class NodeMetrics(Collector):
             value = values.get(metric.key)
             if not metric.labels and isinstance(value, (int, float)):
                 yield _FAMILIES[metric.kind](metric.name, metric.help, value=float(value))
+
+    def _namespaces(self, feature_level: int) -> Iterator[Metric]:
+        usage, quotas = (_labelled(f"raftkv_namespace_{name}", GaugeMetricFamily) for name in ("usage", "quota"))
+        # Below that level, the first count of keys and bytes would visit all records, and slow down later writes.
+        for document in self._node.namespace_documents() if feature_level >= ACCOUNTS_LEVEL else ():
+            for resource in USAGE_FIELDS:
+                usage.add_metric((document["name"], resource), document[resource])
+                if quota := document[f"max_{resource}"]:
+                    quotas.add_metric((document["name"], resource), quota)
+        yield from (usage, quotas)
 
 
 def make_registry(node: INode, requests: RequestMetrics, *others: Collector) -> CollectorRegistry:

@@ -107,7 +107,7 @@ class LoginTests(DashboardTestCase):
         self.click("Log in", "Accounts", "Namespaces", "New namespace")
         self.assertEqual(browser.run("[document.cookie, localStorage.length, sessionStorage.length]"), ["", 0, 0])
         self.fill("Name", "shop")
-        self.fill("Maximum number", "100")
+        self.fill("Maximum number of keys", "100")
         self.click("Save")
         self.see("0 of 100")
         self.click("Roles", "New role", "Grant rights to keys", "write", "lock")

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+
+from tests.functional.processes import RAFTKV, environment
 from tests.released.programs import NEWEST_RELEASE, MixedClusterTestCase
 
 
@@ -35,7 +38,7 @@ class MixedTests(MixedClusterTestCase):
         self.assertEqual(old.request("POST", "/ns/team/v1/leases", {"ttl": 600}).status, 507)
         self.assertEqual(new.control("POST", "/v1/cluster/feature-level", {"level": 2}).status, 409)
         self.assertEqual(new.control("PUT", "/v1/namespaces/team", {"max_leases": None}).status, 200)
-        self.assertEqual(new.control("POST", "/v1/cluster/feature-level", {"level": 2}).status, 200)
-        self.wait_until(lambda: old.status()["feature_level"] == 2, "the lower level")
+        command = [*RAFTKV, "feature-level", "2", "-a", f"unix:data/{new.name}/control.sock"]
+        subprocess.run(command, cwd=self.folder, env=environment(), capture_output=True, check=True)
         self.restart_with(old, NEWEST_RELEASE)
         self.assert_same_state(nodes)

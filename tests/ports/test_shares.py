@@ -97,6 +97,11 @@ class UsageTests(PathsTestCase):
         self.assertEqual(document, {**document, **usage})
         self.control("PUT /v1/namespaces/default", document)
         self.assertEqual(self.node.replica.state().feature_level, 2)
+        self.control("PUT /v1/namespaces/default", {"max_locks": 5})
+        metrics = self.ask("GET /metrics", peer=CONTROL).body.decode()
+        for resource, number in usage.items():
+            self.assertIn(f'raftkv_namespace_usage{{namespace="default",resource="{resource}"}} {number}.0', metrics)
+        self.assertIn('raftkv_namespace_quota{namespace="default",resource="locks"} 5.0', metrics)
 
 
 class OpenClusterTests(PathsTestCase):

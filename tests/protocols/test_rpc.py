@@ -877,6 +877,7 @@ class ErrorTests(SynchronousTestCase):
             errors.Unauthenticated(),
             errors.TlsRequired("a login needs TLS"),
             errors.QuotaExceeded("no"),
+            errors.ShareExceeded("max_leases"),
             errors.KeyNotFound(b"k"),
             errors.NotFound("no"),
             errors.MethodNotAllowed("PUT", ("GET",)),
@@ -923,7 +924,7 @@ class ErrorTests(SynchronousTestCase):
             for cls in vars(errors).values()
             if isinstance(cls, type) and issubclass(cls, RaftKVError) and cls is not RaftKVError and cls not in covered
         }
-        self.assertEqual(missing, set())
+        self.assertEqual(missing, {errors.OverloadTimeout})  # which only clients create
 
     def test_unknown_code(self) -> None:
         """An unknown error keeps its outcome, message and retry time."""
