@@ -15,7 +15,7 @@ from raftkv.etcd.sorted_ranges import RevisionReader
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Operation
-from raftkv.reading.lease_listing import LISTED, listed_leases, living_lease, remaining_ms
+from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 
 _LEASE_ID_BITS: Final = 53  # exact in the numbers of JavaScript and Lua
 _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a TTL; with this bit it is 0 (RFC 2181)
@@ -142,6 +142,12 @@ async def keep_alive(call: EtcdCall, lease: int) -> Response:
 async def time_to_live(call: EtcdCall, request: Request) -> Response:
     """Describe a lease. A lost lease is no error: its TTL is -1."""
     state = await call.read()
+    keys = page = state.lease_keys(request.ID, limit=MAX_LISTED) if request.keys else []
+    while len(page) == MAX_LISTED:
+        await call.pause()
+        state = call.store.state()
+        page = state.lease_keys(request.ID, keys[-1], limit=MAX_LISTED)
+        keys += page
     try:
         lease = living_lease(state, request.ID)
     except LeaseNotFound:
@@ -152,7 +158,7 @@ async def time_to_live(call: EtcdCall, request: Request) -> Response:
         # The cluster time of the state is in the past, so less remains than it says.
         "TTL": (remaining_ms(lease, state) - 1) // 1000,
         "grantedTTL": max(lease.ttl_ms // 1000, 1),
-        "keys": state.lease_keys(request.ID, limit=lease.keys) if request.keys else [],
+        "keys": keys,
     }
 
 

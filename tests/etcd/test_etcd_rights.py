@@ -6,7 +6,8 @@ from hashlib import sha256
 from typing import Any
 
 from raftkv.access.passwords import hash_password
-from raftkv.etcd.etcd_calls import CallContext
+from raftkv.etcd import kv_service
+from raftkv.etcd.etcd_calls import CallContext, EtcdCall
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.kvstore import account_commands, commands
 from raftkv.kvstore.accounts import token_id
@@ -155,6 +156,16 @@ class RightsTests(EtcdTestCase):
         self.assert_fails(7, DENIED, "LeaseTimeToLive", ID=8, keys=True)
         self.assertEqual(str(self.open("LeaseKeepAlive", {"ID": 8}).ends[0]), DENIED)
         self.assertEqual([*self.call("LeaseLeases").leases], [])
+
+    def test_many_keys_of_lease(self) -> None:
+        """The keys of a lease are read in steps, between which other clients are served."""
+        self.patch(kv_service, "MAX_LISTED", 30)
+        self.use("app")
+        keys, lease = [b"app/%03d" % number for number in range(90)], self.call("LeaseGrant", TTL=1000).ID
+        self.call("Txn", success=[{"request_put": {"key": key, "lease": lease}} for key in reversed(keys)])
+        pauses, pause = [], EtcdCall.pause
+        self.patch(EtcdCall, "pause", lambda call: pauses.append(call) or pause(call))
+        self.assertEqual(([*self.call("LeaseTimeToLive", ID=lease, keys=True).keys], len(pauses)), (keys, 3))
 
     def test_quotas(self) -> None:
         """Quotas and rates apply."""
