@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.kvstore import lease_rights
 from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.simulation.simulation import run_seed
 
 SHARES = ("writes_over_quota", "writes_over_share", "writes_over_limit", "writes_in_reserve")
 LOGINS = ("token_renewals", "uses_of_renewed_tokens", "logouts")
+LEASES = ("lease_requests_authorized", "lease_requests_refused", "renewals_with_keys_of_administrators")
 
 
 class AccountSimulationTests(SynchronousTestCase):
@@ -16,7 +18,7 @@ class AccountSimulationTests(SynchronousTestCase):
         """Under faults and with lost disks, all nodes have the same accounts, and writes obey them (B76, B77, B78)."""
         outcomes = [run_seed(seed, features=["accounts"]) for seed in range(4)]
         self.assertEqual([outcome.details for outcome in outcomes if outcome.failure], [])
-        for what in ("account_changes", "writes_authorized", "writes_refused", *SHARES, *LOGINS):
+        for what in ("account_changes", "writes_authorized", "writes_refused", *SHARES, *LOGINS, *LEASES):
             self.assertGreater(sum(outcome.operations.get(what, 0) for outcome in outcomes), 5, what)
         self.assertTrue(any(outcome.faults.get("disks lost") for outcome in outcomes))
 
@@ -26,3 +28,9 @@ class AccountSimulationTests(SynchronousTestCase):
         self.assertTrue(
             any("written without the right" in run_seed(seed, features=["accounts"]).failure for seed in range(10))
         )
+
+    def test_leases_without_rights(self) -> None:
+        """If owning a lease is enough, the log has a renewal or revocation without the right to a key."""
+        self.patch(lease_rights, "_holdings_refusal", lambda *arguments: None)
+        failures = (run_seed(seed, features=["accounts"]).failure for seed in range(1, 10))
+        self.assertTrue(any("lease used without the right" in failure for failure in failures))

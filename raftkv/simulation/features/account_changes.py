@@ -24,6 +24,7 @@ from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.etcd_logins import LoginWorkload
 from raftkv.simulation.features.feature import Feature, Run
+from raftkv.simulation.features.lease_users import LeaseWorkload
 from raftkv.simulation.features.tenant_shares import TenantWorkload
 from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
@@ -68,7 +69,7 @@ class RightsModel:
             {
                 (token, namespace)
                 for token, user in self.tokens.items()
-                for namespace in self._granted[user] & self._namespaces
+                for namespace in self._granted.get(user, set()) & self._namespaces
                 if self._is_enabled[user]
             }
         )
@@ -222,7 +223,7 @@ class AccountWorkload(ClusterObserver):
 
 
 class Accounts(Feature):
-    """Change accounts and namespaces while users write and keep their logins alive.
+    """Change accounts and namespaces while users write and keep their logins and leases alive.
 
     The reference store knows no accounts. So the run has neither watchers nor corrupted states, and of the other
     clients' results only those for plain keys are checked.
@@ -237,6 +238,7 @@ class Accounts(Feature):
         rng = random.Random(f"tenants {simulation.seed}")
         self._tenants = TenantWorkload(self.cluster, rng, self.counts) if rng.random() < _TENANT_SHARE else None
         self._logins = LoginWorkload(self.cluster, random.Random(f"logins {simulation.seed}"), self.counts)
+        self._leases = LeaseWorkload(self.cluster, random.Random(f"leases {simulation.seed}"), self.counts)
 
     def prepare(self) -> None:
         self.cluster.starts_empty = False
@@ -250,6 +252,7 @@ class Accounts(Feature):
         if self._tenants is not None:
             self._tenants.step()
         self._logins.step()
+        self._leases.step()
 
     def recover(self) -> None:
         self.simulation.workload.stop()
@@ -257,6 +260,7 @@ class Accounts(Feature):
             self._tenants.stop()
         self.cluster.clock.run_until(self.simulation.fault_seconds + 2 * self.cluster.settings.request_timeout_seconds)
         self._accounts.stop()
+        self._leases.stop()
 
     def settle(self) -> None:
         live = self.simulation.liveness
