@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import subprocess
+
 from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
-from tests.functional.processes import free_port
+from tests.functional.processes import RAFTKV, environment, free_port
 from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, MixedClusterTestCase, released_program
 
 
@@ -27,6 +29,51 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
                     await self.step(self.make_leader, leader)
             self.assertEqual([node.status()["feature_level"] for node in nodes], [level] * 3)
         await self.finish()
+        self.assert_same_state(nodes)
+
+    def test_closed_cluster(self) -> None:
+        """An upgraded leader protects leases at level 2. Only a new field raises the level, and it can be lowered."""
+        _, second, third = nodes = self.make_mixed_cluster(released=3)
+
+        def change(method: str, path: str, body: object = None) -> dict:
+            response = second.control(method, path, body)
+            self.assertEqual(response.status, 200, response.body)
+            return response.json
+
+        def check_leases(*, level: int) -> None:
+            for node in nodes:
+                path = f"/v1/leases/{node.request('PUT', '/v1/kv/prod/k?ttl=600', b'v').json['lease']}"
+                for method, ending in (("POST", "/keepalive"), ("DELETE", "")):
+                    self.assertEqual(node.request(method, path + ending, headers=limited).status, 403)
+                    self.assertEqual(node.request(method, path + ending).status, 200)
+            self.assert_same_state(nodes)
+            self.assertEqual([node.status()["feature_level"] for node in nodes], [level] * 3)
+
+        change("PUT", "/v1/auth/roles/ci", {"grants": [{"prefix": "ci/", "rights": ["write"]}]})
+        change("PUT", "/v1/auth/users/bob", {"roles": ["admin", "ci"]})
+        full, limited = (
+            {"Authorization": "Bearer " + change("POST", "/v1/auth/tokens", {"user": "bob", **roles})["token"]}
+            for roles in ({}, {"roles": ["ci"]})
+        )
+        for node in nodes:
+            node.headers.update(full)
+        change("POST", "/v1/auth/close", {"plaintext": True})
+        for node in nodes:
+            self.restart_with(node, None)
+            self.make_leader(node)
+            check_leases(level=2)
+
+        self.wait_until(lambda: second.control("PUT", "/v1/namespaces/a", {"max_locks": 1}).status == 200, "a quota")
+        check_leases(level=4)
+        change("PUT", "/v1/namespaces/a", {"max_locks": None})
+        token = {"RAFTKV_TOKEN": full["Authorization"].split()[1]}
+        subprocess.run(
+            [*RAFTKV, "feature-level", "2", "-a", third.url], env=environment(token), capture_output=True, check=True
+        )
+        for node in nodes:
+            self.restart_with(node, NEWEST_RELEASE)
+            self.make_leader(node)
+            self.assertEqual(node.request("PUT", "/v1/kv/back", b"v").status, 200)
         self.assert_same_state(nodes)
 
     async def test_b101_upgrade_and_downgrade(self) -> None:

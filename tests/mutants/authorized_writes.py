@@ -7,7 +7,9 @@ from tests.mutants.mutant import Edit, Mutant
 NAMESPACES = "raftkv/kvstore/namespaces.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
 RIGHTS = "raftkv/kvstore/authorization.py"
+LEASE_RIGHTS = "raftkv/kvstore/lease_rights.py"
 
+LEASE_TESTS = ("tests.kvstore.test_lease_rights",)
 LEADER_TESTS = ("tests.server.test_write_authorization",)
 STORE_TESTS = ("tests.kvstore.test_authorization", "tests.kvstore.test_namespaces")
 
@@ -60,5 +62,47 @@ MUTANTS = (
         reference="B98",
         edits=(Edit(NAMESPACES, "user not in _WITHOUT_ACCOUNT or namespace", "namespace"),),
         hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="lease-without-its-keys",
+        rule="Using a lease needs the right to its keys.",
+        reference="our design",
+        edits=(Edit(LEASE_RIGHTS, "None if next(keys, None) is None else", "None if keys else"),),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
+        name="revoked-key-of-administrator",
+        rule="Only renewals are excused from the right to a key of an administrator.",
+        reference="our design",
+        edits=(Edit(LEASE_RIGHTS, "revokes=inner[0] == REVOKE", "revokes=False"),),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
+        name="lost-right-excused",
+        rule="A key from before a change of the owner's rights may be the owner's.",
+        reference="our design",
+        edits=(Edit(LEASE_RIGHTS, "if record[2] <= changed_revision:", "if False:"),),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
+        name="release-deletes-any-key",
+        rule="Releasing a lock needs the right to the keys that end with it.",
+        reference="our design",
+        edits=(Edit(LEASE_RIGHTS, "return _release_refusal(store, caller, inner)", "return None"),),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
+        name="candidate-without-write",
+        rule="A wait for etcd's lock ends with the right to write.",
+        reference="our design",
+        edits=(Edit("raftkv/etcd/lock_service.py", ", for_write=candidacy", ""),),
+        hints=("tests.etcd.test_etcd_rights",),
+    ),
+    Mutant(
+        name="tokens-flush-the-trail",
+        rule="Changes of tokens do not displace other changes of the accounts.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/displaced_changes.py", "if change.action not in TOKEN_ACTIONS:", "if True:"),),
+        hints=("tests.kvstore.test_displaced_changes",),
     ),
 )
