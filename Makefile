@@ -57,7 +57,7 @@ components: ## Install programs that some tests need (as root)
 acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null && command -v ip >/dev/null && test -d /usr/lib/postgresql || \
 		DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends npm iproute2 postgresql >/dev/null
-	@for python in python3.11 python3.12 python3.13; do \
+	@for python in python3.11 python3.12 python3.13 python3.14; do \
 		$$python -V >/dev/null 2>&1 || test -x .components/$$python/bin/python || \
 		micromamba create -qy -p "$(CURDIR)/.components/$$python" -c conda-forge "python=$${python#python}"; \
 	done

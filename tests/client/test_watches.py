@@ -260,6 +260,7 @@ class EndTests(WatchingTestCase):
             self.skipTest("a blocked thread cannot be cancelled")
         watch = self.watch()
         waiting = self.driver.start(self.step(watch))
+        self.run_call(lambda: None)  # a task that is cancelled before it has begun leaves the stream open
         self.assertTrue(waiting.cancel())
         self.streams_end()
         self.put("k", "1")
