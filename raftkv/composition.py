@@ -43,6 +43,7 @@ from raftkv.persistence.data_directory import (
     FENCED_FILE,
     JOINED_FILE,
     META_FILE,
+    NEW_FILE,
     REMOVED_FILE,
     SNAPSHOT_FOLDER,
     refuse_removed,
@@ -88,7 +89,7 @@ _log = Logger()
 _ENGINE_FILES: Final = 2048
 #: Files and folders of the node in its data directory.
 _DATA_FILES: Final = (
-    *(LOCK_FILE, META_FILE, JOINED_FILE, REMOVED_FILE, FENCED_FILE, HARD_STATE_FILE, RESERVE_FILE),
+    *(LOCK_FILE, META_FILE, JOINED_FILE, NEW_FILE, REMOVED_FILE, FENCED_FILE, HARD_STATE_FILE, RESERVE_FILE),
     *(LOG_FOLDER, SNAPSHOT_FOLDER, COMMIT_FOLDER, ENGINE_FOLDER),
 )
 

@@ -90,12 +90,14 @@ class Joined:
         on; ``None`` until then.
     :ivar configuration_index: index of its entry; earlier entries may refer to another node with the same id. 0 for a
         founding member.
+    :ivar is_new: whether the leader that added this node took the cluster for a new one.
     """
 
     incarnation: str
     cluster_id: str = ""
     configuration: Configuration | None = None
     configuration_index: int = 0
+    is_new: bool = False
 
     @property
     def is_founder(self) -> bool:

@@ -32,8 +32,7 @@ def required_rights(command: Command) -> list[RequiredRight]:
     row = ROWS[code]
     required: list[RequiredRight] = [] if row.cluster_right is None else [(row.cluster_right, b"", b"")]
     for place, is_range, rights in row.keys:
-        if place < len(command):
-            start = command[place]
+        if place < len(command) and (start := command[place]) is not None:
             end = command[place + 1] if is_range else start + b"\x00"
             required += [(right, start, end) for right in rights]
             if row.returns_records and READ not in rights and row.holds(row.returns_records, command):

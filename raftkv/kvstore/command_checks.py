@@ -147,6 +147,10 @@ class CommandChecker:
         return 0
 
     def _lock(self, command: Command) -> int:
+        if len(command) == 10:
+            if type(command[9]) is not bool or (command[6] is None and command[7] != b""):
+                raise BadRequest("unknown or malformed command")
+            return check_label(command[8]) + self._lock(commands.without_label(command))
         if len(command) == 7:
             raise BadRequest("lock: a key needs a value")
         _, _, name, lease, ttl_ms, wait_ms, key, value = _filled(command, 6, (b"", b""))
@@ -329,6 +333,23 @@ def check_number(number: Any, field: str, *, lowest: int) -> None:
     """
     if type(number) is not int or not lowest <= number < NUMBER_LIMIT:
         raise BadRequest(f"{field}: must be a number from {lowest} to 2**63 - 1, found {brief(number)}")
+
+
+def check_label(label: Any) -> int:
+    """Check the label of a lock, and return its size in bytes.
+
+    :raises BadRequest: it is empty, not ``bin``, or not UTF-8.
+    :raises TooLarge: it is too long.
+    """
+    if type(label) is not bytes or not label:
+        raise BadRequest("label: must be bin of at least one byte")
+    if len(label) > commands.MAX_LABEL_BYTES:
+        raise TooLarge(f"label: {len(label)} bytes, at most {commands.MAX_LABEL_BYTES} are allowed")
+    try:
+        label.decode("utf-8")
+    except UnicodeDecodeError:
+        raise BadRequest("label: must be UTF-8") from None
+    return len(label)
 
 
 def _check_flags(flags: Any, known: int) -> None:

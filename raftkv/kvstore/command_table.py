@@ -261,7 +261,7 @@ _ROWS: Final = {
         new_value=None,
     ),
     commands.LOCK: Row(
-        "ns name lease ttl_ms wait_ms key value",
+        "ns name lease ttl_ms wait_ms key value label[4] is_default",
         use=Use.CLIENTS,
         level=0,
         keys={"name": (LOCK,), "key": (WRITE,)},

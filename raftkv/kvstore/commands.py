@@ -64,7 +64,7 @@ KEEPALIVE: Final = _code(12)  # (KEEPALIVE, ns, lease)                -> (OK, tt
 REVOKE: Final = _code(13)  # (REVOKE, ns, lease)                      -> (OK, revision, number of keys)
 EXPIRE: Final = _code(14)  # (EXPIRE, limit)                          -> (OK, number, whether more are due)
 # (LOCK, ns, name, lease, ttl_ms, wait_ms[, key, value]) -> (OK, token or 0 if waiting, lease, ticket)
-LOCK: Final = _code(15)
+LOCK: Final = _code(15)  # [4] (..., key or None, value, label, is_default), see :func:`with_label`
 UNLOCK: Final = _code(16)  # (UNLOCK, ns, name, token, ticket)        -> (OK, revision, released)
 FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the result of the command
 SET_FEATURE_LEVEL: Final = _code(22)  # [1] (SET_FEATURE_LEVEL, level) -> (OK, level)
@@ -161,6 +161,7 @@ MAX_RANGE_BYTES: Final = 1024 * 1024  # of keys and values in one RANGE of a tra
 MAX_READ_BYTES: Final = 4 * 1024 * 1024  # of keys and values that a transaction can read, to fit into a message
 RECORD_BYTES: Final = 32  # for each record of a complete range or a deleted one, in addition to key and value
 MAX_ALARMS: Final = 1024  # further ones are not stored; part of the format
+MAX_LABEL_BYTES: Final = 256  # of the label of a lock's holder
 MAX_DEPTH: Final = 16  # of nested transactions; part of the format
 
 # Limits for the unpacker, part of the format. The configurable limits are much lower and are checked before a command
@@ -349,6 +350,29 @@ def lock(
     """
     command = (LOCK, 0, name, lease, ttl_ms, wait_ms)
     return (*command, key, value) if key else command
+
+
+def with_label(command: Command, label: bytes, *, is_default: bool = False) -> Command:
+    """Return a request for a lock with a text that names its client [4].
+
+    Call it after :func:`in_session`. The fingerprint must not depend on the label, since a node removes a label that
+    the cluster cannot store, and the client may repeat its request on a node that knows no labels.
+
+    :param command: a ``LOCK`` without a label, with or without a session or fence.
+    :param is_default: whether the client has added it without being asked to.
+    """
+    if command[0] != LOCK:
+        return (*command[:4], with_label(command[4], label, is_default=is_default))
+    return (*command[:6], *(command[6:] or (None, b"")), label, is_default)
+
+
+def without_label(command: Command, *, only_default: bool = False) -> Command:
+    """Undo :func:`with_label`; return any other command unchanged."""
+    if command[0] in (SESSION, FENCED):
+        return (*command[:4], without_label(command[4], only_default=only_default))
+    if command[0] != LOCK or len(command) <= 8 or (only_default and not command[9]):
+        return command
+    return command[:6] if command[6] is None else command[:8]
 
 
 def unlock(name: bytes, *, token: int = 0, ticket: int = 0) -> Command:

@@ -473,6 +473,8 @@ class EntryExecution:
             self._records.count_usage()
         elif self.feature_level >= ACCOUNTS_LEVEL:
             self._drop_accounts()
+        if level < TENANCY_LEVEL <= self.feature_level:
+            self._leases_and_locks.locks.drop_labels()  # clients add them by default, so they must not prevent this
         self.feature_level = level
         return (OK, level)
 

@@ -22,6 +22,7 @@ from raftkv.kvstore.commands import (
     PRECONDITION_FAILED,
     Command,
     Result,
+    without_label,
 )
 from raftkv.kvstore.leases import GRANTED, OF_KEY, OF_LOCK, Leases
 from raftkv.kvstore.locks import Locks, Ticket
@@ -195,10 +196,11 @@ class LeasesAndLocks:
 
     def lock(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute a ``LOCK``."""
-        _, namespace, name, lease, ttl_ms, wait_ms, *shown = command
+        _, namespace, name, lease, ttl_ms, wait_ms, *shown = without_label(command)
         key, value = shown if shown else (b"", b"")
+        label = command[8] if len(command) > 8 else b""
         _check_namespace(namespace)
-        if not all(type(field) is bytes for field in (name, key, value)) or type(lease) is not int:
+        if not all(type(field) is bytes for field in (name, key, value, label)) or type(lease) is not int:
             raise ValueError(f"invalid lock: {command!r}")
         if type(wait_ms) is not int or wait_ms < 0 or (ttl_ms != 0 if lease else _positive(ttl_ms) != ttl_ms):
             raise ValueError(f"invalid times of a lock: {ttl_ms!r}, {wait_ms!r}")
@@ -213,7 +215,7 @@ class LeasesAndLocks:
         if holder is not None and wait_ms == 0:
             return (LOCK_HELD, holder[1].token)
         number = self._next_number()
-        self.locks.add(number, Ticket(name, 0, lease, ttl_ms, now_ms + wait_ms, key, value))
+        self.locks.add(number, Ticket(name, 0, lease, ttl_ms, now_ms + wait_ms, key, value, label))
         if holder is not None:
             return (OK, 0, lease, number)
         self._take(number, now_ms)

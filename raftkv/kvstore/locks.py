@@ -8,7 +8,7 @@ whole, so a snapshot needs only a copy of the dictionary.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.leases import Deadlines
@@ -28,6 +28,7 @@ class Ticket(NamedTuple):
     :ivar deadline_ms: cluster time at which the wait ends; 0 for a holder.
     :ivar key: set when the lock is acquired, and deleted when it is released; ``b""`` for none.
     :ivar value: the value of this key; ``b""`` for a holder.
+    :ivar label: names the client; ``b""`` for none, as always below feature level 4.
     """
 
     name: bytes
@@ -37,9 +38,14 @@ class Ticket(NamedTuple):
     deadline_ms: int
     key: bytes
     value: bytes
+    label: bytes = b""
+
+    def stored(self) -> tuple[Any, ...]:
+        """Return the fields for snapshots and the digest. Without a label, they are those of feature level 0."""
+        return self if self.label else self[:-1]
 
 
-PackedTicket = tuple[int, bytes, int, int, int, int, bytes, bytes]  #: its number, then the ticket
+PackedTicket = tuple[Any, ...]  #: its number, then :meth:`Ticket.stored`
 
 
 class Locks:
@@ -109,7 +115,7 @@ class Locks:
 
         :raises TypeError: a field has the wrong type.
         """
-        self.weight += digest.numbered_weight(number, ticket)
+        self.weight += digest.numbered_weight(number, ticket.stored())
         self._by_number[number] = ticket
         self._by_name.setdefault(ticket.name, []).append(number)
         self.usage.change(ticket.name, None, _NO_VALUE)
@@ -123,9 +129,7 @@ class Locks:
     def take(self, number: int, *, token: int, lease: int) -> None:
         """Make the first ticket of a queue the holder of its lock."""
         ticket = self._by_number[number]
-        held = ticket._replace(token=token, lease=lease, deadline_ms=0, value=b"")
-        self.weight += digest.numbered_weight(number, held) - digest.numbered_weight(number, ticket)
-        self._by_number[number] = held
+        self._replace(number, ticket._replace(token=token, lease=lease, deadline_ms=0, value=b""))
         self._release_space(ticket)
         if not ticket.lease:
             self._by_lease.setdefault(lease, []).append(number)
@@ -135,13 +139,24 @@ class Locks:
         """Remove a ticket, wherever it is in its queue, and return it."""
         ticket = self._by_number.pop(number)
         self._release_space(ticket)
-        self.weight -= digest.numbered_weight(number, ticket)
+        self.weight -= digest.numbered_weight(number, ticket.stored())
         _drop(self._by_name, ticket.name, number)
         self.usage.change(ticket.name, _NO_VALUE, None)
         if ticket.lease:
             _drop(self._by_lease, ticket.lease, number)
         self.changed.append(number)
         return ticket
+
+    def drop_labels(self) -> None:
+        """Remove the labels of all tickets."""
+        for number, ticket in self._by_number.items():
+            if ticket.label:
+                self._replace(number, ticket._replace(label=b""))
+
+    def _replace(self, number: int, ticket: Ticket) -> None:
+        self.weight -= digest.numbered_weight(number, self._by_number[number].stored())
+        self.weight += digest.numbered_weight(number, ticket.stored())
+        self._by_number[number] = ticket
 
     def _release_space(self, ticket: Ticket) -> None:
         if ticket.key and not ticket.token:
@@ -152,7 +167,7 @@ class Locks:
     def capture(self) -> Iterator[PackedTicket]:
         """Yield all current tickets by number, even if writes follow before they are read."""
         captured = self._by_number.copy()
-        return ((number, *captured[number]) for number in sorted(captured))
+        return ((number, *captured[number].stored()) for number in sorted(captured))
 
     def restore(self, packed: Iterable[PackedTicket]) -> None:
         """Add tickets of a snapshot.
@@ -160,10 +175,10 @@ class Locks:
         :raises ValueError: they are not in the order of their numbers.
         :raises TypeError: a value has the wrong type.
         """
-        for number, name, token, lease, ttl_ms, deadline_ms, key, value in packed:
+        for number, *fields in packed:
             if number <= 0 or number <= next(reversed(self._by_number), 0):
                 raise ValueError(f"ticket {number} is out of order")
-            self.add(number, Ticket(name, token, lease, ttl_ms, deadline_ms, key, value))
+            self.add(number, Ticket(*fields))
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` tickets of a state that is no longer used; return whether more are left."""

@@ -120,7 +120,7 @@ def stored_command(namespace: Namespace, user: int, command: Command) -> Command
     for place, is_range, _ in keys:
         if is_range:
             stored[place : place + 2] = namespace.range(command[place], command[place + 1])
-        elif place < len(command):
+        elif place < len(command) and command[place] is not None:
             stored[place] = namespace.key(command[place])
     if code == FENCED:
         stored[4] = stored_command(namespace, user, command[4])

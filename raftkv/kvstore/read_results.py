@@ -55,6 +55,7 @@ class LockView(NamedTuple):
     :ivar lease: the lock is released when this lease ends.
     :ivar ticket: of the holder.
     :ivar waiting: number of waiting tickets.
+    :ivar label: of the holder; ``b""`` for none.
     """
 
     name: bytes
@@ -62,6 +63,7 @@ class LockView(NamedTuple):
     lease: int
     ticket: int
     waiting: int
+    label: bytes = b""
 
 
 class TicketView(NamedTuple):

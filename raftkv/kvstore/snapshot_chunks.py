@@ -9,7 +9,7 @@ A snapshot is a sequence of chunks. Each one is a msgpack array whose first elem
   the compact one. A revision without changes has only its number. ``previous`` is the previous record, the revision
   that deleted the key, or ``None``; the new record of each change is known from the chunks before it;
 - ``(LEASES, namespace, ((number, ttl, deadline, kind), ...))``, by number;
-- ``(TICKETS, namespace, ((number, name, token, lease, ttl, deadline, key, value), ...))``, by number;
+- ``(TICKETS, namespace, ((number, name, token, lease, ttl, deadline, key, value[, label]), ...))``, by number;
 - ``(MARKS, ((cluster time, revision), ...))``;
 - ``(SESSIONS, ((client id, last write time, ((sequence, fingerprint + packed result), ...)), ...))``, by client id;
 - from feature level 2 on, ``(ACCOUNTS, table, rows)`` for each of :func:`account_tables`, and ``(AUTHORS, ((first
@@ -299,7 +299,7 @@ class SnapshotView:
         chunk_bytes = 0
         for ticket in self._tickets:
             tickets.append(ticket)
-            chunk_bytes += len(ticket[1]) + len(ticket[6]) + len(ticket[7])
+            chunk_bytes += len(ticket[1]) + sum(map(len, ticket[6:]))
             if chunk_bytes >= LARGE_CHUNK_BYTES or len(tickets) == CHUNK_NUMBERS:
                 yield msgpack.packb((TICKETS, 0, tickets))
                 tickets, chunk_bytes = [], 0

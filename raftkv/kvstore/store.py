@@ -517,7 +517,7 @@ class Store:
         if found is None:
             return None
         ticket, holder = found
-        return LockView(name, holder.token, holder.lease, ticket, locks.queued(name) - 1)
+        return LockView(name, holder.token, holder.lease, ticket, locks.queued(name) - 1, holder.label)
 
     def locks(self, after: bytes = b"", *, limit: int, start: bytes = b"", end: bytes = b"") -> list[LockView]:
         """Return up to ``limit`` held locks of a range with names after ``after``, in order."""

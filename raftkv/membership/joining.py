@@ -60,6 +60,7 @@ def joined_from(answer: Any, incarnation: str) -> Joined:
         cluster_id=answer["cluster_id"],
         configuration=configuration,
         configuration_index=index,
+        is_new=answer.get("is_new") is True,
     )
 
 

@@ -58,6 +58,7 @@ class Membership:
     :param describe: returns the JSON object of ``GET /v1/cluster`` as this node knows it.
     :param required_level: returns the feature level in use.
     :param is_level_known: returns whether this leader knows that no unapplied entry raises that level.
+    :param is_new_cluster: returns whether the cluster is new; a node that joins is notified of it.
     :param seconds: the monotonic clock for time-outs.
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
@@ -77,6 +78,7 @@ class Membership:
         describe: Callable[[], dict[str, Any]],
         required_level: Callable[[], int],
         is_level_known: Callable[[], bool],
+        is_new_cluster: Callable[[], bool],
         seconds: Callable[[], float],
         wake: Callable[[], None],
         in_next_turn: Callable[[Callable[[], None]], None],
@@ -91,6 +93,7 @@ class Membership:
         self._describe = describe
         self._required_level = required_level
         self._is_level_known = is_level_known
+        self._is_new_cluster = is_new_cluster
         self._seconds = seconds
         self._wake = wake
         self._in_next_turn = in_next_turn
@@ -155,6 +158,7 @@ class Membership:
                 "cluster_id": self._identity.cluster_id,
                 "configuration": configuration.encode().decode(),
                 "configuration_index": index,
+                "is_new": self._is_new_cluster(),
             }
 
         try:

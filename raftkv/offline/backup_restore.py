@@ -32,6 +32,7 @@ from raftkv.persistence.data_directory import (
     FENCED_FILE,
     JOINED_FILE,
     META_FILE,
+    NEW_FILE,
     REMOVED_FILE,
     SNAPSHOT_FOLDER,
     Meta,
@@ -48,7 +49,7 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 
 _FOLDERS = (SNAPSHOT_FOLDER, LOG_FOLDER, COMMIT_FOLDER)
-_FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, REMOVED_FILE, FENCED_FILE)
+_FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, NEW_FILE, REMOVED_FILE, FENCED_FILE)
 
 REVISION_MARGIN = 1_000_000_000  #: more than any cluster writes between a backup and its loss
 

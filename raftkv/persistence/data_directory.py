@@ -3,6 +3,7 @@
 * ``meta``: node id, cluster id and incarnation. It is written last, so its existence means that the directory is
   complete.
 * ``joined``: written by a node that joins a running cluster, before ``meta``.
+* ``new``: no older program has been a member of the cluster. It is written before ``meta``, or never.
 * ``removed``: this node was removed from its cluster.
 * ``fenced``: the state of this node differed from that of the majority.
 
@@ -41,6 +42,7 @@ FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no l
 ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
 ENGINE_FORMAT_VERSIONS = {"rocksdb": 3, "lmdb": 4}  #: while the directory may have commits of that storage engine
 JOINED_FILE = "joined"
+NEW_FILE = "new"
 REMOVED_FILE = "removed"
 FENCED_FILE = "fenced"
 SNAPSHOT_FOLDER = "snapshots"
@@ -300,7 +302,7 @@ def store_joined(disk: IDisk, joined: Joined) -> None:
         "configuration_index": joined.configuration_index,
         "incarnation": joined.incarnation,
     }
-    write_note(disk, JOINED_FILE, value)
+    write_note(disk, JOINED_FILE, {**value, "is_new": True} if joined.is_new else value)
 
 
 def load_joined(disk: IDisk) -> Joined | None:
@@ -317,6 +319,7 @@ def load_joined(disk: IDisk) -> Joined | None:
         cluster_id=value["cluster_id"],
         configuration=Configuration.decode(configuration.encode()) if configuration is not None else None,
         configuration_index=value["configuration_index"],
+        is_new=value.get("is_new", False),
     )
 
 

@@ -22,6 +22,7 @@ from raftkv.interfaces import Identity, IDisk, IForwarder, IPeerTransport, IStor
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import AUTHORS_HEAD
 from raftkv.kvstore.commit_chunks import OverlayRecords
+from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.membership import (
     AddressAnnouncer,
     LearnerPromoter,
@@ -35,6 +36,7 @@ from raftkv.offline.cluster_recovery import finish_recovery
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENCRYPTED_FORMAT_VERSION,
+    NEW_FILE,
     Meta,
     RemovedNode,
     load_fence,
@@ -44,6 +46,7 @@ from raftkv.persistence.data_directory import (
     store_removed,
 )
 from raftkv.persistence.disk_reserve import DiskReserve
+from raftkv.persistence.file_access import remove_note
 from raftkv.persistence.storage import Storage
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft import RaftNode, RaftSettings
@@ -79,6 +82,7 @@ from raftkv.server.snapshots.state_store import FileStateStore
 from raftkv.server.state.encryption_level import EncryptionLevel
 from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.leader_tasks import AccountCleanup, Compaction, LeaseExpiry, SessionExpiry
+from raftkv.server.state.new_cluster import NewCluster
 from raftkv.server.state.quarantine import Quarantine
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
@@ -155,6 +159,7 @@ class _Requests(NamedTuple):
     """The parts that hold pending writes, reads and lock requests."""
 
     reachability: Reachability
+    new_cluster: NewCluster
     levels: LevelChanges
     proposals: Proposals
     initial_accounts: InitialAccounts
@@ -462,7 +467,13 @@ def _create_requests(context: NodeContext, data: _Data) -> _Requests:
         join_addresses=config.join,
         election_ticks=config.election_ticks,
     )
-    levels = LevelChanges(store=store, members_without=directory.members_without)
+    new_cluster = NewCluster(
+        has_file=data.disk.exists(NEW_FILE),
+        remove_file=lambda: data.calls.run(partial(remove_note, data.disk, NEW_FILE)),
+        store=store,
+        has_older_member=partial(directory.has_member_below, TENANCY_LEVEL),
+    )
+    levels = LevelChanges(store=store, members_without=directory.members_without, is_new_cluster=new_cluster.is_new)
     context.transport.require_level(levels.required_level)
     proposals = Proposals(
         node=raft,
@@ -514,7 +525,9 @@ def _create_requests(context: NodeContext, data: _Data) -> _Requests:
         seconds=clock.seconds,
         lag_seconds=lambda: limits.request_timeout_seconds,
     )
-    return _Requests(reachability, levels, proposals, initial_accounts, reads, lock_waiters, catch_up_check)
+    return _Requests(
+        reachability, new_cluster, levels, proposals, initial_accounts, reads, lock_waiters, catch_up_check
+    )
 
 
 def _create_members(context: NodeContext, data: _Data, requests: _Requests) -> _Members:
@@ -530,6 +543,7 @@ def _create_members(context: NodeContext, data: _Data, requests: _Requests) -> _
         describe=lambda: context.replica().local_cluster(),
         required_level=requests.levels.required_level,
         is_level_known=requests.proposals.is_settled,
+        is_new_cluster=requests.new_cluster.is_new,
         seconds=context.clock.seconds,
         wake=driver.wake,
         in_next_turn=driver.in_next_turn,
@@ -715,7 +729,7 @@ def _complete_parts(
             *(requests.proposals, requests.reads, requests.lock_waiters, requests.catch_up_check),
             *(requests.reachability, *members, checks.space, checks.quarantine, checks.resync),
             *_create_leader_tasks(context, requests),
-            *(state.snapshotter, reclaimer),
+            *(requests.new_cluster, state.snapshotter, reclaimer),
             *([checks.upkeep] if checks.upkeep else []),
         ),
         entries=LogEntriesSource(

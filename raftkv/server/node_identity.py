@@ -16,6 +16,7 @@ from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.persistence.data_directory import (
     JOINED_FILE,
+    NEW_FILE,
     Meta,
     check_meta,
     load_joined,
@@ -102,12 +103,14 @@ def load_or_create_identity(
     """
 
     def make_identity() -> tuple[str, str]:
-        if joined is not None:
-            return joined.cluster_id, joined.incarnation
-        if config.join:
+        if joined is None and config.join:
             raise ConfigurationError(
                 f"raft.join: {config.node_id} has not joined its cluster yet; its data directory is empty"
             )
+        if joined is None or joined.is_founder or joined.is_new:
+            write_note(disk, NEW_FILE, {})
+        if joined is not None:
+            return joined.cluster_id, joined.incarnation
         cluster_id = make_id() if config.is_alone else cluster_id_of_peers(config.initial_peers())
         return cluster_id, make_id()
 

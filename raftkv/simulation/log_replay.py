@@ -38,6 +38,7 @@ from raftkv.kvstore.commands import (
     delete,
     innermost,
     put,
+    without_label,
 )
 from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.namespaces import DEFAULT, stored_command
@@ -177,8 +178,12 @@ def _check_levels(commands: Sequence[Command], level: int, index: int) -> None:
 
 
 def name_of(command: Command) -> Name:
-    """Return what identifies a command of the log. From feature level 2 on, the leader gives each range an end."""
-    return (command[1], command[2]) if command[0] == SESSION else stored_command(DEFAULT, NODE_USER, command)
+    """Return what identifies a command of the log. From feature level 2 on, the leader gives each range an end. Any
+    node may remove a label.
+    """
+    if command[0] == SESSION:
+        return command[1], command[2]
+    return stored_command(DEFAULT, NODE_USER, without_label(command))
 
 
 #: Commands that nodes propose themselves. Simulated clients send them only in sessions.

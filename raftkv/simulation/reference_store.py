@@ -50,6 +50,7 @@ class ReferenceTicket:
     deadline_ms: int
     key: bytes
     value: bytes
+    label: bytes
 
 
 class ReferenceStore:
@@ -329,6 +330,8 @@ class ReferenceStore:
                     return (commands.LEASE_NOT_FOUND, lease)
                 deleted = self._end(lease)
                 return (commands.OK, self.revision, deleted)
+            case (commands.LOCK, 0, name, lease, ttl_ms, wait_ms, key, value, label, _):
+                return self._lock(name, lease, ttl_ms, wait_ms, key or b"", value, label)
             case (commands.LOCK, 0, name, lease, ttl_ms, wait_ms, *shown):
                 return self._lock(name, lease, ttl_ms, wait_ms, *(shown or (b"", b"")))
             case (commands.UNLOCK, 0, name, token, number):
@@ -419,7 +422,9 @@ class ReferenceStore:
 
     # -- locks ---------------------------------------------------------------------------------------------------
 
-    def _lock(self, name: bytes, lease: int, ttl_ms: int, wait_ms: int, key: bytes, value: bytes) -> Result:
+    def _lock(
+        self, name: bytes, lease: int, ttl_ms: int, wait_ms: int, key: bytes, value: bytes, label: bytes = b""
+    ) -> Result:
         if lease and not self.is_alive(lease):
             return (commands.LEASE_NOT_FOUND, lease)
         self._evict(name)
@@ -432,7 +437,13 @@ class ReferenceStore:
         deadline_ms = self.cluster_time_ms + wait_ms
         queue.append(
             ReferenceTicket(
-                number=self._next_number(), lease=lease, ttl_ms=ttl_ms, deadline_ms=deadline_ms, key=key, value=value
+                number=self._next_number(),
+                lease=lease,
+                ttl_ms=ttl_ms,
+                deadline_ms=deadline_ms,
+                key=key,
+                value=value,
+                label=label,
             )
         )
         if len(queue) > 1:
@@ -496,6 +507,10 @@ class ReferenceStore:
             names.append("alarms")
         if names and level == 0:
             return (commands.FEATURES_IN_USE, tuple(names))
+        if level < 4:
+            for queue in self.queues.values():
+                for ticket in queue:
+                    ticket.label = b""
         self.feature_level = level
         return (commands.OK, level)
 

@@ -20,7 +20,7 @@ class Moment:
     """The state of the reference store after one entry.
 
     :ivar leases: by lease, its duration and its end.
-    :ivar queues: by lock, its tickets: number, token and lease.
+    :ivar queues: by lock, its tickets: number, token, lease and label.
     :ivar past: by revision, all records.
     :ivar order: by revision, the changed keys in order.
     """
@@ -29,7 +29,7 @@ class Moment:
     compact_revision: int
     cluster_time_ms: int
     leases: Mapping[int, tuple[int, int]]
-    queues: Mapping[bytes, tuple[tuple[int, int, int], ...]]
+    queues: Mapping[bytes, tuple[tuple[int, int, int, bytes], ...]]
     past: Mapping[int, Rows]
     order: Mapping[int, list[bytes]]
 
@@ -42,7 +42,7 @@ class Moment:
             cluster_time_ms=reference.cluster_time_ms,
             leases={number: lease[:2] for number, lease in reference.leases.items()},
             queues={
-                name: tuple((ticket.number, ticket.token, ticket.lease) for ticket in queue)
+                name: tuple((ticket.number, ticket.token, ticket.lease, ticket.label) for ticket in queue)
                 for name, queue in reference.queues.items()
                 if queue
             },
@@ -193,20 +193,20 @@ class LeaseOf:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockOf:
-    """The holder of a lock: token, lease and ticket, with the number of waiting clients."""
+    """The holder of a lock: token, lease and ticket, the number of waiting clients, and its label."""
 
     name: bytes
 
     def ask(self, store: Store) -> Any:
         view = store.lock(self.name)
-        return None if view is None else (view.token, view.lease, view.ticket, view.waiting)
+        return None if view is None else (view.token, view.lease, view.ticket, view.waiting, view.label)
 
     def expected(self, moment: Moment) -> Any:
         queue = moment.queues.get(self.name)
         if queue is None:
             return None
-        number, token, lease = queue[0]
-        return (token, lease, number, len(queue) - 1)
+        number, token, lease, label = queue[0]
+        return (token, lease, number, len(queue) - 1, label)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -221,7 +221,7 @@ class TicketOf:
 
     def expected(self, moment: Moment) -> Any:
         for name, queue in moment.queues.items():
-            for number, token, lease in queue:
+            for number, token, lease, _ in queue:
                 if number == self.ticket:
                     return (name, token, lease)
         return None
@@ -269,7 +269,9 @@ def _facts(store: Store, reference: ReferenceStore) -> Iterator[tuple[str, Any, 
     for lease, *_ in leases:
         yield f"keys of lease {lease}", store.lease_keys(lease, limit=_ALL), reference.lease_keys(lease)
     held = [(name, queue) for name, queue in sorted(reference.queues.items()) if queue]
-    locks = [(name, queue[0].token, queue[0].lease, queue[0].number, len(queue) - 1) for name, queue in held]
+    locks = [
+        (name, queue[0].token, queue[0].lease, queue[0].number, len(queue) - 1, queue[0].label) for name, queue in held
+    ]
     yield "locks", store.locks(limit=_ALL), locks
     for _, queue in held:
         for ticket in queue:

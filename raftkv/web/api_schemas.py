@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, MIN_PASSWORD_CHARACTERS
 from raftkv.config import Limits
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
-from raftkv.kvstore.commands import OPERATORS, TARGETS
+from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
 from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED
@@ -129,6 +129,7 @@ def _requests(limits: Limits) -> dict[str, Schema]:
     one_value: Schema = {"oneOf": [{"required": ["value"]}, {"required": ["value_base64"]}]}
     one_lease: Schema = {"not": {"required": ["lease", "ttl"]}}
     lock = {"ttl": ttl, "lease": _integer(1), "wait": {**_SECONDS, "maximum": limits.max_lock_wait_seconds}}
+    lock["label"] = {**_TEXT, "maxLength": MAX_LABEL_BYTES}
     member = {"id": MEMBER_ID, "raft_addr": _TEXT}
     details = {"rpc_addr": _TEXT, "http_addr": _TEXT, "role": {"enum": ["voter", "learner"]}}
     return {
@@ -211,7 +212,7 @@ def _key_responses() -> dict[str, Schema]:
     page = {"continue": _either(_TEXT)}
     lease_times = {"lease": lease, "ttl": _SECONDS}
     lock = {"name": _TEXT, "token": _either(count), "lease": _either(lease), "remaining": _either(_SECONDS)}
-    leader = _response({"token": count, "lease": lease, "remaining": _SECONDS}, value)
+    leader = _response({"token": count, "lease": lease, "remaining": _SECONDS}, {**value, "label": _TEXT})
     return {
         "Record": _response({"key": _TEXT, **revisions}, {**value, "lease": lease}),
         "Written": _response(written, {"lease": lease}),
@@ -230,7 +231,7 @@ def _key_responses() -> dict[str, Schema]:
         "Lease": _response(lease_times, {"remaining": _SECONDS, "keys": _list(_TEXT), "count": count}),
         "Leases": _response({"leases": _list(reference("Lease")), "count": count, **page}),
         "RevokedLease": _response({"lease": lease, "deleted": count, "revision": revision}),
-        "Lock": _response({**lock, "waiting": count}),
+        "Lock": _response({**lock, "waiting": count}, {"label": _TEXT}),
         "Locks": _response({"locks": _list(reference("Lock")), **page}),
         "Acquired": _response({"name": _TEXT, "token": _integer(1), "lease": lease}),
         "Released": _response({"name": _TEXT, "released": _FLAG, "revision": revision}),

@@ -10,9 +10,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.config import LIMIT_KEYS, Limits
-from raftkv.errors import BadRequest
+from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
+from raftkv.kvstore.command_checks import check_label
 from raftkv.kvstore.commands import ELECTION_PREFIX
 from raftkv.kvstore.read_results import LockView
 from raftkv.reading.continue_tokens import ContinueTokens
@@ -24,6 +25,7 @@ from raftkv.web.json_documents import (
     milliseconds_field,
     number_field,
     record_document,
+    text_field,
     ttl_ms_field,
     value_field,
 )
@@ -39,7 +41,7 @@ ELECTIONS_PATH: Final = b"/v1/elections/"
 
 _LOCKS_PATH: Final = b"/v1/locks/"
 _DEFAULT_TTL_SECONDS: Final = 10.0
-_LOCK_FIELDS: Final = frozenset({"ttl", "lease", "wait"})
+_LOCK_FIELDS: Final = frozenset({"ttl", "lease", "wait", "label"})
 _VALUE_FIELDS: Final = frozenset({"value", "value_base64"})
 
 
@@ -102,7 +104,7 @@ class LockRoutes:
         document = json_object(exchange.body, _LOCK_FIELDS) if exchange.body else {}
         lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
         command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms)
-        self._store.acquire(exchange, command, partial(_acquired, text))
+        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
 
     def release(self, exchange: Exchange, parameters: Parameters) -> None:
         name, text = self._name(exchange)
@@ -144,6 +146,7 @@ def _lock_document(text: str, lock: LockView | None, state: Store) -> dict[str, 
         "remaining": json_seconds(holder[1]) if holder else None,
         "held": json_seconds(state.age_ms(holder[0].token)) if holder else None,
         "waiting": 0 if lock is None else lock.waiting,
+        **(_label_field(holder[0]) if holder else {}),
     }
 
 
@@ -203,7 +206,7 @@ class ElectionRoutes:
             value = value_field(document, self._store.limits.max_value_bytes)
         lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
         command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms, key=name, value=value)
-        self._store.acquire(exchange, command, partial(_acquired, text))
+        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
 
     def proclaim(self, exchange: Exchange, parameters: Parameters) -> None:
         name, text = self._name(exchange)
@@ -234,7 +237,7 @@ class ElectionRoutes:
                 found = record_document("", record) if record is not None and has_value else {"value": None}
                 leader = {field: found[field] for field in ("value", "value_base64") if field in found}
                 leader |= {"token": holder[0].token, "lease": holder[0].lease, "remaining": json_seconds(holder[1])}
-                leader["held"] = json_seconds(state.age_ms(holder[0].token))
+                leader |= {"held": json_seconds(state.age_ms(holder[0].token)), **_label_field(holder[0])}
             candidates = 0 if lock is None else lock.waiting
             return json_response({"name": text, "leader": leader, "candidates": candidates})
 
@@ -268,6 +271,33 @@ def _lease_and_wait(document: dict[str, Any], limits: Limits) -> tuple[int, int,
         return number_field(document, "lease", lowest=1), 0, wait_ms
     default = min(max(_DEFAULT_TTL_SECONDS, limits.min_lease_ttl_seconds), limits.max_lease_ttl_seconds)
     return 0, ttl_ms_field(document, limits, default), wait_ms
+
+
+def _label_of(exchange: Exchange, document: dict[str, Any]) -> tuple[bytes, bool]:
+    """Return the label of a request, or ``b""``, and whether it is a client's default.
+
+    Clients send it in a header, since older nodes ignore unknown headers, but refuse unknown fields.
+
+    :raises BadRequest: it is invalid, and no default; likewise :exc:`TooLarge`.
+    """
+    header = b"" if "label" in document else exchange.headers.get(b"x-label", b"")
+    is_default = header.endswith(b";default")
+    try:
+        if "label" in document:
+            label = text_field(document, "label").encode()
+        else:
+            label = percent_decoded("X-Label", header.removesuffix(b";default"))
+        if label:
+            check_label(label)
+    except (BadRequest, TooLarge):
+        if not is_default:
+            raise
+        label = b""
+    return label, is_default
+
+
+def _label_field(lock: LockView) -> dict[str, str]:
+    return {"label": lock.label.decode()} if lock.label else {}
 
 
 def _holder_of(lock: LockView | None, state: Store) -> tuple[LockView, int] | None:

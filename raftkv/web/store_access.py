@@ -94,14 +94,19 @@ class StoreAccess:
 
         exchange.access.write((whole,), written)
 
-    def acquire(self, exchange: Exchange, command: Command, render: Render) -> None:
+    def acquire(
+        self, exchange: Exchange, command: Command, render: Render, label: bytes = b"", is_default: bool = False
+    ) -> None:
         """Acquire a lock, and wait for it if necessary. If the client disconnects, it loses its place in the queue.
 
+        :param label: a valid one, or ``b""``; see :func:`raftkv.kvstore.commands.with_label`.
         :raises BadRequest: as for :meth:`write`.
         """
         refuse_conditions(exchange.headers)
         self.check(command)
         whole = self._wrapped(exchange, command)
+        if label:
+            whole = commands.with_label(whole, label, is_default=is_default)
 
         def settled(outcome: Result | RaftKVError) -> None:
             try:

@@ -129,6 +129,13 @@ class ForkTests(ForkTestCase):
         self.in_child(leave).result()
         self.assertTrue(self.run_call(lock.release))
 
+    def test_label(self) -> None:
+        """The default label of a lock that was made before the fork names the child."""
+        lock = self.client.lock("l")
+        child = self.in_child(lambda: self.run_call(lock.acquire).token)
+        child.result()
+        self.assertEqual(self.run_call(lambda: self.client.lock_info("l")).label.split(":")[-1], str(child.pid))
+
     def test_anew(self) -> None:
         """A lock object that was made before the fork can be taken by each child, one at a time."""
         lock = self.client.lock("l")

@@ -28,7 +28,7 @@ LONGEST = (
     c.grant(1000, 7),
     c.keepalive(7),
     c.revoke(7),
-    c.lock(b"k1", ttl_ms=1000, key=b"k2", value=b"v"),
+    c.with_label(c.lock(b"k1", ttl_ms=1000, key=b"k2", value=b"v"), b"label"),
     c.unlock(b"k"),
     (c.SESSION, b"client", 0, bytes(8), c.put(b"k", b"v")),
     c.fenced(b"k1", 1, c.put(b"k2", b"v")),

@@ -20,7 +20,9 @@ from raftkv.kvstore.commands import (
     lock,
     put,
     revoke,
+    set_feature_level,
     unlock,
+    with_label,
 )
 from tests.kvstore.helpers import apply, restore, snapshot
 
@@ -38,8 +40,24 @@ class LockTests(SynchronousTestCase):
         """A free lock is acquired at once; its token is a new revision, and its lease starts now."""
         self.assertEqual(self.first, (OK, 1, 1, 1))
         self.assertEqual((self.store.revision, self.store.changes(1, 1)), (1, [(1, [])]))
-        self.assertEqual(self.store.lock(b"l"), (b"l", 1, 1, 1, 0))
+        self.assertEqual(self.store.lock(b"l"), (b"l", 1, 1, 1, 0, b""))
         self.assertEqual(self.store.lease(1), (1, 1000, 1100, 0))
+
+    def test_labels(self) -> None:
+        """Labels are part of snapshots and of the digest. Without them, both are those of a store that had none."""
+        plain = restore(snapshot(self.store))
+        requests = [lock(b"m", ttl_ms=1000, wait_ms=1000), lock(b"m", ttl_ms=1000, wait_ms=1000, key=b"k", value=b"v")]
+        apply(plain, set_feature_level(4), *requests, at_ms=100)
+        apply(self.store, set_feature_level(4), *map(with_label, requests, (b"one", b"two")), at_ms=100)
+        self.assertNotEqual(self.store.digest(), plain.digest())
+        restored = restore(snapshot(self.store))
+        self.assertEqual((restored.lock(b"m").label, restored.key_count), (b"one", 0))
+        for store in (plain, self.store, restored):
+            apply(store, unlock(b"m"), at_ms=100)
+        self.assertEqual((restored.lock(b"m").label, self.store.lock(b"m").label), (b"two", b"two"))
+        for store in (plain, self.store):
+            apply(store, set_feature_level(0), at_ms=100)
+        self.assertEqual(snapshot(self.store), snapshot(plain))
 
     def test_held(self) -> None:
         """A request without a wait returns the holder's token, and adds no ticket."""
@@ -53,11 +71,11 @@ class LockTests(SynchronousTestCase):
         self.assertEqual(waits, [(OK, 0, 0, 2), (OK, 0, 0, 3), (OK, 0, 0, 4)])
         self.assertEqual(self.store.take_changed_tickets(), [1])
         apply(self.store, put(b"x", b""), unlock(b"l", token=1), at_ms=500)
-        self.assertEqual((self.store.lock(b"l"), self.store.lease(2)), ((b"l", 3, 2, 2, 2), (2, 1000, 1500, 0)))
+        self.assertEqual((self.store.lock(b"l"), self.store.lease(2)), ((b"l", 3, 2, 2, 2, b""), (2, 1000, 1500, 0)))
         self.assertEqual(self.store.take_changed_tickets(), [1, 2])
         self.assertEqual(self.store.ticket(3), (3, b"l", 0, 0, 9100))
         apply(self.store, unlock(b"l", ticket=3), unlock(b"l", ticket=2))
-        self.assertEqual((self.token(), self.store.lock(b"l")), (4, (b"l", 4, 4, 4, 0)))
+        self.assertEqual((self.token(), self.store.lock(b"l")), (4, (b"l", 4, 4, 4, 0, b"")))
 
     def test_the_end_of_the_lease_frees(self) -> None:
         """The end of a lease releases its lock, and the next client acquires it in the same entry."""
@@ -76,7 +94,7 @@ class LockTests(SynchronousTestCase):
         apply(self.store, lock(b"l", ttl_ms=1000, wait_ms=50), lock(b"l", ttl_ms=1000, wait_ms=9000))
         self.assertEqual(self.store.next_deadline_ms, 150)
         apply(self.store, unlock(b"l", token=1), at_ms=150)
-        self.assertEqual((self.store.ticket(2), self.store.lock(b"l")), (None, (b"l", 2, 3, 3, 0)))
+        self.assertEqual((self.store.ticket(2), self.store.lock(b"l")), (None, (b"l", 2, 3, 3, 0, b"")))
         apply(self.store, lock(b"l", ttl_ms=1000, wait_ms=50))
         self.assertEqual(apply(self.store, expire(9), at_ms=200), [(OK, 1, False)])
         self.assertEqual((self.store.ticket(4), self.token()), (None, 2))
@@ -85,7 +103,7 @@ class LockTests(SynchronousTestCase):
         """B62: a client whose lease has expired never acquires the lock."""
         apply(self.store, grant(500), lock(b"l", lease=2, wait_ms=9000), lock(b"l", ttl_ms=1000, wait_ms=9000))
         apply(self.store, unlock(b"l", token=1), at_ms=600)
-        self.assertEqual((self.store.ticket(3), self.store.lock(b"l")), (None, (b"l", 2, 4, 4, 0)))
+        self.assertEqual((self.store.ticket(3), self.store.lock(b"l")), (None, (b"l", 2, 4, 4, 0, b"")))
 
     def test_fencing(self) -> None:
         """B62: a write with the token of a former holder changes nothing."""
@@ -135,7 +153,7 @@ class LockTests(SynchronousTestCase):
         self.assertEqual((self.store.lease(2), self.token()), ((2, 500, 600, 0), 3))
         apply(self.store, expire(9), at_ms=600)
         self.assertEqual(
-            (self.store.lease(2), self.store.lock(b"m"), self.store.lock(b"l")), (None, None, (b"l", 6, 4, 4, 0))
+            (self.store.lease(2), self.store.lock(b"m"), self.store.lock(b"l")), (None, None, (b"l", 6, 4, 4, 0, b""))
         )
 
     def test_lease_of_a_key_goes_with_its_last_lock(self) -> None:

@@ -157,7 +157,7 @@ class LockTests(LeaseCheckTestCase):
         self.applied(keepalive(1), OK, 1000, at_ms=900)
         self.applied(put(b"m", b""), OK, 2, at_ms=1500, revision=2)
         self.check()
-        for query, answer in ((LockOf(name=b"x"), (2, 2, 2, 0)), (TicketOf(ticket=2), (b"x", 2, 2))):
+        for query, answer in ((LockOf(name=b"x"), (2, 2, 2, 0, b"")), (TicketOf(ticket=2), (b"x", 2, 2))):
             self.showed(query, answer, at_ms=1600)
             self.assert_breach("lock exclusion", self.check)
             self.history._operations.pop()

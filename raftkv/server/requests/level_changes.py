@@ -7,7 +7,8 @@ from collections.abc import Callable
 from raftkv.errors import LevelNotSupported
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE
-from raftkv.kvstore.commands import SET_FEATURE_LEVEL, set_feature_level
+from raftkv.kvstore.commands import SET_FEATURE_LEVEL, set_feature_level, without_label
+from raftkv.kvstore.feature_levels import TENANCY_LEVEL, level_of
 from raftkv.server.requests.write_batches import PendingWrite
 
 
@@ -16,9 +17,17 @@ class LevelChanges:
 
     :param store: returns the current state.
     :param members_without: returns the members of the latest configuration that do not support a level.
+    :param is_new_cluster: returns whether the default label of a lock may raise the level.
     """
 
-    def __init__(self, *, store: Callable[[], Store], members_without: Callable[[int], tuple[str, ...]]) -> None:
+    def __init__(
+        self,
+        *,
+        store: Callable[[], Store],
+        members_without: Callable[[int], tuple[str, ...]],
+        is_new_cluster: Callable[[], bool] = bool,
+    ) -> None:
+        self._is_new_cluster = is_new_cluster
         self._store = store
         self._members_without = members_without
         self._changed_index = 0  # the last entry that may change the level, and the level after it
@@ -43,6 +52,19 @@ class LevelChanges:
     def required_level(self) -> int:
         """Return the level that all other nodes must support."""
         return max(self._store().feature_level, self.level())
+
+    def fit_labels(self, write: PendingWrite) -> None:
+        """Remove the labels of locks for which the level cannot be raised, or must not be. The level must be known."""
+        if self.level() < TENANCY_LEVEL <= write.feature_level:
+            if self._members_without(TENANCY_LEVEL):
+                _drop_labels(write)
+            elif not self._is_new_cluster():
+                _drop_labels(write, only_default=True)
+
+    def fit_labels_to_leader(self, leader: str | None, write: PendingWrite) -> None:
+        """Remove the labels of locks if the leader would not understand them."""
+        if write.feature_level >= TENANCY_LEVEL and leader in self._members_without(TENANCY_LEVEL):
+            _drop_labels(write)
 
     def refusal(self, write: PendingWrite) -> LevelNotSupported | None:
         """Return the error if a write needs a higher level that some members do not support."""
@@ -71,6 +93,11 @@ class LevelChanges:
                 writes.append(_level_change(level))
             writes.append(write)
         return writes, level if has_changed else None
+
+
+def _drop_labels(write: PendingWrite, *, only_default: bool = False) -> None:
+    write.commands = write.proposed = [without_label(each, only_default=only_default) for each in write.commands]
+    write.feature_level = max(map(level_of, write.commands))
 
 
 def _level_change(level: int) -> PendingWrite:

@@ -304,13 +304,17 @@ class Proposals:
 
     def _propose(self, writes: list[PendingWrite]) -> None:
         self._continue_cluster_time()
+        has_levels = any(map(_feature_level, writes))
+        if has_levels and self.is_settled():  # otherwise these writes wait
+            for write in writes:
+                self._levels.fit_labels(write)
         writes, refused, waiting = self._authorization.decide(writes)
         if waiting:
             self._waiting += waiting  # also while the node stops, since the wait is short
         lacks_room = self._node.cluster_lacks_room
         if lacks_room or self._shared_limits.is_any_reached:
             writes = [s for s in writes if self._admit(s, lacks_room=lacks_room)]
-        if any(map(_feature_level, writes)):
+        if has_levels:
             writes = self._supported(writes, self._levels.refusal)
         for batch in self._batches(writes, self._limits.max_batch_commands):
             self._propose_batch(batch, lacks_room=lacks_room)
@@ -513,6 +517,8 @@ class Proposals:
         self._finish([s for s in writes if s.forwarded], not_leader)
         own = [s for s in writes if not s.forwarded]
         if any(map(_feature_level, own)):
+            for write in own:
+                self._levels.fit_labels_to_leader(self._node.leader, write)
             own = self._supported(own, partial(self._levels.refusal_of_leader, self._node.leader))
         address = self._leader_rpc_addr()
         if not own:

@@ -1,7 +1,7 @@
 """Clients that wait for locks, give up, repeat their requests on other nodes, and renew the locks that they hold.
 
 A lock may end only by its holder's release, by the end of its lease, or by an operator who revokes the lease. The
-holders check this from outside, by their own clocks.
+holders check this from outside, by their own clocks. In half of the runs, they name themselves with labels.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ class Locks(Feature, ClusterObserver):
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv locks {simulation.seed}")
         self._numbers = count(1)
+        self._has_labels = random.Random(f"raftkv labels {simulation.seed}").random() < 0.5
         self._is_over = False
         self._running = 0
         self._index = 0
@@ -110,6 +111,8 @@ class Locks(Feature, ClusterObserver):
                     _NAME, lease=lease, ttl_ms=0 if lease else _TTL_MS, wait_ms=2500 + next(self._numbers)
                 )
                 command = self._in_session(client, command) if style == "session" else command
+                if self._has_labels:
+                    command = commands.with_label(command, client.encode(), is_default=client != "holder0")
             result = await self._ask(client, command, patience_seconds=rng.choice((0.2, 0.6, 3.0)))
             if result is not None or self._is_over:
                 break
@@ -124,6 +127,11 @@ class Locks(Feature, ClusterObserver):
         """
         clock, rng = self.cluster.clock, self._rng
         self.counts["locks_held"] += 1
+        for ticket in self.cluster.replay.reference.queues.get(_NAME, ()):
+            if ticket.token == token and ticket.label:
+                self.counts["locks_held_with_a_label"] += 1
+                if ticket.label != client.encode():
+                    raise Violation("wrong answer", f"{client} holds token {token}, whose label is {ticket.label!r}")
 
         def lost(result: Result) -> None:
             until = renewed + _TTL_MS / 1000 / (1 + self.cluster.settings.drift) - 0.001

@@ -41,9 +41,10 @@ function LockList({ range, rights }) {
     say("Released.");
     pages.reload();
   };
-  const holder = ({ name, lease }) => {
+  const holder = ({ name, lease, label }) => {
     const value = leaders?.[name]?.lease === lease && leaders[name].value; // another client may have replaced the key
-    return html`${value && html`<${Text} value=${value.slice(0, 100)} />, `}<a href=${linkTo("leases")}>lease ${lease}</a>`;
+    const texts = [label, value && value.slice(0, 100)].filter(Boolean);
+    return html`<div class="holder">${texts.map((text) => html`<${Text} value=${text} />, `)}<a href=${linkTo("leases")}>lease ${lease}</a></div>`;
   };
   const columns = [
     ["Name", (lock) => html`<${Text} value=${lock.name.slice(isElection(lock) ? ELECTIONS.length : 0)} />`],
