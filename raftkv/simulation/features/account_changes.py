@@ -18,6 +18,7 @@ from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import CONTROL_USER, Caller
 from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, OK, UNAUTHENTICATED
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checked_cluster import CheckedCluster
@@ -212,7 +213,10 @@ class AccountWorkload(ClusterObserver):
         if store is None:
             return
         for namespace in store.accounts.namespaces():
-            items = list(store.scan(*namespace.range(b"", b""), len(store)))
+            try:
+                items = list(store.scan(*namespace.range(b"", b""), len(store)))
+            except BaseUnreadable:
+                return  # a fault of the engine, after which the node replaces its state
             usage = (len(items), sum(len(namespace.strip(key)) + len(record[0]) for key, record in items))
             if store.usage(namespace) != usage or 0 < namespace.max_keys < len(items):
                 raise Violation("quota", f"{namespace} of {name} has {usage}, and reports {store.usage(namespace)}")

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from raftkv.config import NodeConfig
 from raftkv.errors import LimitReached, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store, account_commands, commands
@@ -47,8 +48,14 @@ class TenantWorkload(ClusterObserver):
         cluster.observers.append(self)
 
     def prepare(self) -> None:
-        """Lower the limits, before a node starts."""
-        self._cluster.settings = replace(self._cluster.settings, max_leases=_LIMIT, max_lock_waiters=_LIMIT)
+        """Set the limits, before a node starts."""
+        adapt = self._cluster.adapt  # not the settings, from which some configurations are made already
+
+        def with_limits(config: NodeConfig) -> NodeConfig:
+            config = adapt(config)
+            return replace(config, limits=replace(config.limits, max_leases=_LIMIT, max_lock_waiters=_LIMIT))
+
+        self._cluster.adapt = with_limits
 
     def step(self) -> None:
         """Send some requests to any node, and continue until :meth:`stop`."""
