@@ -27,7 +27,7 @@ from raftkv.testing.cluster import ClusterObserver
 
 _LIMIT: Final = 20  # of leases and of locks, with a reserve of 2
 _TTL_MS: Final = 1500
-_USER: Final = "tenant"
+_USER: Final = "sharer"
 _CLIENTS: Final = (b"c1", b"c2", b"c3")
 _QUOTAS: Final = {"max_sessions": 2, "max_leases": 2, "max_locks": 3, "max_lock_bytes": 8}
 _NAMESPACES: Final = {"greedy": {}, "modest": {}, "capped": _QUOTAS}
