@@ -94,3 +94,12 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
           description: The responses name the cause. Status 429 means that a limit is reached.
+
+      - alert: RaftkvNoBackup
+        # A node forgets the time when it restarts, so this looks at the whole day.
+        expr: time() - max by (job) (max_over_time(raftkv_last_backup_timestamp_seconds[1d])) > 24 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is more than a day old, or there is none"
+          description: Check the job that runs "raftkv snapshot save".

@@ -693,6 +693,7 @@ def _complete_parts(
     )
     backups = Backups(
         reclaimer=reclaimer,
+        wall_seconds=context.environment.wall_seconds,
         node=context.raft,
         store=context.store,
         barrier=lambda consistency, done: context.replica().barrier(consistency, done),

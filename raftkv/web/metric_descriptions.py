@@ -149,7 +149,12 @@ _TABLE: Final = (
         "if its rate is 0: check the network to the other nodes",
     ),
     # -- the store
-    Metric("raftkv_keys", "gauge", "Keys in the store.", "watch the growth: all keys are kept in memory"),
+    Metric(
+        "raftkv_keys",
+        "gauge",
+        "Keys in the store.",
+        "watch the growth: without a storage engine, all keys are in memory",
+    ),
     Metric("raftkv_revision", "gauge", "Revision of the store.", "nothing; each write increases it"),
     Metric(
         "raftkv_compact_revision",
@@ -219,6 +224,12 @@ _TABLE: Final = (
     # -- snapshots, digests of the state, and the archive
     Metric("raftkv_snapshots_taken_total", "counter", "Snapshots taken.", "nothing"),
     Metric("raftkv_snapshots_failed_total", "counter", "Snapshots that failed.", "if it grows: free disk space"),
+    Metric(
+        "raftkv_last_backup_timestamp_seconds",
+        "gauge",
+        "Unix time at which a client last downloaded a backup from this node to its end; 0 after a start.",
+        "if it is old on all nodes: check the job that saves backups",
+    ),
     Metric("raftkv_states_noted_total", "counter", "Digests of the state recorded for comparison.", "nothing"),
     Metric(
         "raftkv_states_diverged_total",

@@ -56,6 +56,8 @@ class AlertTests(PrometheusTestCase):
             self.disks.append(SmallDisk(node, "32m"))
             node.start(first_path=str(self.folder))
         self.wait_ready(*self.nodes, limit_seconds=120)
+        if self._testMethodName != "test_no_backup":
+            self.nodes[0].request("GET", "/v1/snapshots/latest")
         self.scrape(self.nodes, minute_ms=1000 * MINUTE_SECONDS)
         self.first = self.leader(self.nodes)
         self.second, self.third = (node for node in self.nodes if node is not self.first)
@@ -106,6 +108,12 @@ class AlertTests(PrometheusTestCase):
             self.restart(node)
         self.write = lambda: self.first.request("GET", "/get")
         self.work(12)
+        self.expect()
+
+    def test_no_backup(self) -> None:
+        """A cluster is reported until a backup has been downloaded from any node."""
+        self.expect("NoBackup")
+        self.third.request("GET", "/v1/snapshots/latest")
         self.expect()
 
     def test_lost_nodes(self) -> None:

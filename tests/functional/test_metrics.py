@@ -54,6 +54,21 @@ class PrometheusTests(PrometheusTestCase):
         for name in re.findall(r"\b(?:raftkv|process)_\w+", (FILES / "alerts.yml").read_text()):
             self.assertIn(name.removesuffix("_bucket"), METRICS)
 
+    def test_age_of_backup(self) -> None:
+        """The alert begins a day after the last backup of any node, although that node has restarted since."""
+        metric = 'raftkv_last_backup_timestamp_seconds{job="raftkv",instance="%s"}'
+        series = [{"series": metric % "a", "values": "7200x40 0x400"}, {"series": metric % "b", "values": "0x440"}]
+        firing = [{"labels": '{job="raftkv"}', "value": 1}]
+        query = 'count by (job) (ALERTS{alertname="RaftkvNoBackup"})'
+        checks = [
+            {"expr": query, "eval_time": at, "exp_samples": samples} for at, samples in (("25h", []), ("27h", firing))
+        ]
+        test = {"interval": "5m", "input_series": series, "promql_expr_test": checks}
+        document = {"rule_files": [str(FILES / "alerts.yml")], "evaluation_interval": "30m", "tests": [test]}
+        (self.folder / "test.yml").write_text(json.dumps(document))
+        done = subprocess.run(["promtool", "test", "rules", self.folder / "test.yml"], capture_output=True, check=False)
+        self.assertEqual(done.returncode, 0, done)
+
     def test_scraped(self) -> None:
         """Each query of the Grafana dashboard has data from a closed node with TLS, whose loss fires alerts."""
         node = self.closed_node(limits={"maxLeases": 1})
@@ -74,4 +89,4 @@ class PrometheusTests(PrometheusTestCase):
                 first, *_ = self.wait_until(partial(self.query, query), query)
                 self.assertLessEqual(set(re.findall(r"{{(\w+)}}", target["legendFormat"])), set(first))
         node.kill()
-        self.wait_until(lambda: self.firing() == {"NodeDown", "NoLeader"}, "the alerts")
+        self.wait_until(lambda: self.firing() == {"NodeDown", "NoLeader", "NoBackup"}, "the alerts")

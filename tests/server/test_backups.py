@@ -188,6 +188,16 @@ class OpenTests(BackupsTestCase):
         backup.close()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
+    def test_time_of_last_backup(self) -> None:
+        """A backup counts for the metric when its last byte has been read, not when it is taken or begun."""
+        backup = self.result(self.backups.open("linearizable"))
+        size = backup.facts["bytes"]
+        self.result(backup.read(0, size - 1))
+        self.assertEqual(self.replica.counters()["last_backup_timestamp"], 0)
+        self.result(backup.read(size - 1, 1))
+        self.assertEqual(self.replica.counters()["last_backup_timestamp"], 1_000_000)
+        backup.close()
+
 
 class NoBackupsTests(BackupsTestCase):
     """A node that has not begun."""

@@ -60,6 +60,7 @@ class OpenBackup:
     """A snapshot that is being read by a client.
 
     :param may_give: returns whether it can still be trusted.
+    :param finished: called when its last byte has been read.
     :param closed: called once when it is closed.
     """
 
@@ -70,8 +71,10 @@ class OpenBackup:
         calls: BlockingCalls,
         *,
         may_give: Callable[[], bool],
+        finished: Callable[[], None],
         closed: Callable[[], None],
     ) -> None:
+        self._finished = finished
         self._closed = closed
         self.facts = describe(reader.info)
         self._reader: SnapshotReader | None = reader
@@ -83,7 +86,13 @@ class OpenBackup:
         reader = self._reader
         if reader is None or not self._may_give():
             return fail(Fenced())
-        return self._calls.run(partial(reader.read_raw, offset, length)).addErrback(_refusal)
+
+        def noted(data: bytes) -> bytes:
+            if offset < reader.info.size_bytes <= offset + len(data):
+                self._finished()
+            return data
+
+        return self._calls.run(partial(reader.read_raw, offset, length)).addCallbacks(noted, _refusal)
 
     def close(self) -> None:
         reader, self._reader = self._reader, None
@@ -103,6 +112,7 @@ class Backups:
     :param may_give: returns whether the state, and so its snapshots, are known to be correct.
     :param times_quarantined: returns how often the node was in quarantine; reads of earlier backups fail after one.
     :param archiver: archives the log; ``None`` without an archive.
+    :param wall_seconds: returns the Unix time.
     """
 
     def __init__(
@@ -118,7 +128,10 @@ class Backups:
         times_quarantined: Callable[[], int] = lambda: 0,
         archiver: Archiver | None = None,
         reclaimer: SpaceReclaimer,
+        wall_seconds: Callable[[], float],
     ) -> None:
+        self._wall_seconds = wall_seconds
+        self._last_backup_seconds = 0.0
         self._reclaimer = reclaimer
         self._archiver = archiver
         self._node = node
@@ -130,6 +143,10 @@ class Backups:
         self._may_give = may_give
         self._times_quarantined = times_quarantined
         self._open_count = 0
+
+    def counters(self) -> dict[str, float]:
+        """Return values for the metrics."""
+        return {"last_backup_timestamp": self._last_backup_seconds}
 
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
         return ensureDeferred(self._take_and_rotate(consistency)).addCallback(describe).addErrback(_refusal)
@@ -176,6 +193,9 @@ class Backups:
             if backup is None:
                 self._backup_closed()
         return backup
+
+    def _backup_finished(self) -> None:
+        self._last_backup_seconds = self._wall_seconds()
 
     def _backup_closed(self) -> None:
         self._open_count -= 1
@@ -239,6 +259,7 @@ class Backups:
             self._directory,
             self._calls,
             may_give=lambda: self._may_give() and self._times_quarantined() == doubted,
+            finished=self._backup_finished,
             closed=self._backup_closed,
         )
 
