@@ -395,7 +395,7 @@ class EntryExecution:
             self._leases_and_locks.budget,
             self.compact_revision,
             self.cluster_time_ms,
-            None if self._quota is None else self._quota.after,
+            None if self._quota is None else self._quota.transaction_check(),
         ).carry_out(command)
 
     def _fenced(self, command: Command) -> Result:

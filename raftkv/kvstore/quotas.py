@@ -6,8 +6,11 @@ advance which branch a transaction takes, or whether a pending write creates its
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from raftkv.kvstore.command_table import ROWS
-from raftkv.kvstore.commands import LOCK, QUOTA_EXCEEDED, TXN, Command, Result
+from raftkv.kvstore.commands import LOCK, QUOTA_EXCEEDED, Command, Result
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.leases import GRANTED, OF_KEY
 from raftkv.kvstore.locks import Locks
@@ -27,7 +30,6 @@ class Quota:
         self._shares = shares
         self._holdings = holdings
         self._counts_leases_or_locks = shares.max_leases or shares.max_locks or shares.max_lock_bytes
-        self._leases_before = 0  # the current transaction
 
     def before_new_session(self) -> Result | None:
         """Return the refusal of the first command of a client."""
@@ -37,7 +39,7 @@ class Quota:
         """Return the refusal of a command that is not a transaction, before it is executed."""
         row = ROWS[command[0]]
         key, expect = row.field(command, "key"), row.field(command, "expect")
-        if not row.needs_space and command[0] != TXN:
+        if not row.needs_space:
             return None
         if expect is not None and self._records.mod_revision_against(key, expect) is not None:
             return None
@@ -52,12 +54,10 @@ class Quota:
 
     def _before_lease_or_lock(self, command: Command) -> Result | None:
         holdings = self._holdings
-        if command[0] == TXN:
-            self._leases_before = holdings.of(self._namespace).leases
-        elif holdings.adds_ticket(command):
+        if holdings.adds_ticket(command):
             held, name = holdings.of(self._namespace), self._namespace.strip(command[2])
             return self._over("max_locks", held.locks + 1) or self._over("max_lock_bytes", held.lock_bytes + len(name))
-        elif holdings.added_lease(command) in (GRANTED, OF_KEY):
+        if holdings.added_lease(command) in (GRANTED, OF_KEY):
             return self._over("max_leases", holdings.of(self._namespace).leases + 1)
         return None
 
@@ -69,10 +69,13 @@ class Quota:
         growth = (1, len(self._namespace.strip(key)) + len(new)) if old is None else (0, len(new) - len(old))
         return self._refusal(growth, growth) if growth > (0, 0) else None
 
-    def after(self) -> Result | None:
-        """Return the refusal of a transaction whose changes are made, but not committed."""
-        leases = self._holdings.of(self._namespace).leases if self._shares.max_leases else 0
-        if leases > self._leases_before and (refusal := self._over("max_leases", leases)):
+    def transaction_check(self) -> Callable[[], Result | None]:
+        """Return a function for the refusal of the next transaction, once its changes are made but not committed."""
+        return partial(self._after, self._holdings.of(self._namespace).leases)
+
+    def _after(self, leases_before: int) -> Result | None:
+        leases = self._holdings.of(self._namespace).leases
+        if leases > leases_before and (refusal := self._over("max_leases", leases)):
             return refusal
         keys, size_bytes = self._records.open_growth()
         return self._refusal((keys, size_bytes - keys * len(self._namespace.prefix)), (0, 0))

@@ -52,6 +52,7 @@ class ShareTests(SynchronousTestCase):
         """Above a quota, writes that add nothing still succeed."""
         self.refusals(c.grant(TTL_MS), c.grant(TTL_MS))
         self.apply(set_namespace("team", max_leases=1))
+        self.assertEqual(self.refusals(c.delete_range(b"a", b"z")), [None])
         self.assertEqual(self.refusals(c.transaction([], [c.put(b"k", b"")]), c.keepalive(1)), [None, None])
 
     def test_locks(self):

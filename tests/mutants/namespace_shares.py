@@ -53,7 +53,7 @@ MUTANTS = (
     _mutant(
         "transaction-exceeds-lease-quota",
         "The counters of a transaction count against max_leases.",
-        Edit("raftkv/kvstore/quotas.py", "if leases > self._leases_before and", "if False and"),
+        Edit("raftkv/kvstore/quotas.py", "if leases > leases_before and", "if False and"),
         QUOTAS,
     ),
     _mutant(
