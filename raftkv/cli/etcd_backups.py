@@ -78,17 +78,18 @@ def imported(
 
 def import_warnings(state: ImportedState, config: NodeConfig) -> Iterator[str]:
     """Yield what the operator has to do about the accounts."""
-    if state.store.accounts.is_open:
+    if state.store.accounts.is_open and not config.tls_requires_client_cert:
         yield (
-            "the new cluster is open to all clients, since etcd's authentication was not enabled. If etcd demanded "
-            "client certificates, configure the nodes to demand them too"
+            "the new cluster is open to all clients, since etcd's authentication was not enabled. If etcd ran with "
+            "--client-cert-auth, set tls.requireClientCert"
         )
     if names := state.without_login:
         more = f" and {len(names) - _NAMED:,} more (--json lists all)" if len(names) > _NAMED else ""
         socket = config.control_socket_path or "CONTROL_SOCKET"
         yield (
             f"etcd's passwords cannot be imported, so these users cannot log in: {', '.join(names[:_NAMED])}{more}. "
-            f"When the nodes run, use 'raftkv user set NAME -a unix:{socket}' with --password or --certificate"
+            f"When the nodes run, use 'raftkv user set NAME -a unix:{socket}' with --password, or "
+            "--certificate cn:NAME"
         )
 
 

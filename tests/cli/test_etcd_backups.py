@@ -91,10 +91,13 @@ class EtcdBackupTests(SynchronousTestCase):
         self.assertEqual((self.store().key_count, self.store().lease_count), (1, 0))
 
     def test_open(self):
-        """The restore of an etcd without authentication says that the cluster is open."""
+        """Without authentication in etcd, the restore warns that the cluster is open, unless it needs certificates."""
         self.database.add_user(b"prepared")
         self.assertIn("open to all clients", self.restore().stderr)
         self.assertTrue(self.store().accounts.is_open)
+        self.assertNotIn(
+            "open to", self.restore(name="n2", settings="tls: {dir: certs, requireClientCert: true}").stderr
+        )
 
     def test_accounts(self):
         """A closed etcd gives a closed cluster with the same rights, and the users without a password are named."""
