@@ -5,9 +5,11 @@ from __future__ import annotations
 import http.client
 import itertools
 import json
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from typing import Any
 
 from tests.functional.processes import Node
@@ -22,6 +24,7 @@ _WAITERS = 20
 _RATE = 20  # from the end of the first round on, which it would prolong
 _TOKENS_IN_ROUND = 5  # their limit is that of one user, and too large to be reached here
 _PAUSE_SECONDS = 4
+_FIRST_CONNECTIONS = 12  # one alone takes minutes to reach the limits on a busy machine
 
 #: What it asks for, and what the refusal must name.
 _LIMITS = {
@@ -46,29 +49,32 @@ class GreedyTenant:
 
     def __init__(self, run: Rehearsal) -> None:
         self._run = run
-        self._token = self._administer("POST", "/v1/auth/tokens", {"user": GREEDY})["token"]
+        self._token = run.cluster.administer("POST", "/v1/auth/tokens", {"user": GREEDY})["token"]
         self._numbers = itertools.count()
         self._leases: list[int] = []  # of its locks, and of its waits for one of them
         self._waiters: list[http.client.HTTPConnection] = []
-        self._watches: dict[str, deque[ExitStack]] = defaultdict(deque)
+        self._watches: dict[str, deque[ExitStack]] = {node.name: deque() for node in run.cluster.nodes}
         self._turns = itertools.cycle(run.cluster.nodes)
 
     def take_all(self) -> None:
         """Return when all limits of the cluster are reached."""
-        self._run.journal.wait_until(self._round, "the greedy tenant to reach the limits", 3 * CALL_SECONDS)
-        self._administer("PUT", f"/v1/namespaces/{GREEDY}", {"requests_per_second": _RATE})
+        run, cluster, node = self._run, self._run.cluster, next(self._turns)
+        call, lock = partial(cluster.call, node, "POST", **self._headers), f"{_PATH}/locks/wanted"
+        self._leases = [call(f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})["lease"] for _ in range(2)]
+        call(lock, {"lease": self._leases[0]})
+        waiting = {"ttl": _KEPT_SECONDS, "wait": _KEPT_SECONDS}
+        self._waiters = [send(node, "POST", lock, waiting, **self._headers) for _ in range(_WAITERS)]
+        run.journal.count(_GOT["waiters"], _WAITERS)
+        with ThreadPoolExecutor(_FIRST_CONNECTIONS) as pool:
+            run.journal.wait_until(
+                lambda: any([*pool.map(lambda _: self._round(), range(_FIRST_CONNECTIONS))]), "the limits to be reached"
+            )
+        cluster.administer("PUT", f"/v1/namespaces/{GREEDY}", {"requests_per_second": _RATE})
 
     def keep_asking(self) -> None:
         """Take what becomes free, and use up the rate."""
         while self._run.pause(_PAUSE_SECONDS):
             self._round(has_rate=True)
-
-    def _administer(self, method: str, path: str, body: Any) -> Any:
-        def attempt() -> Any:
-            with suppress(Fault, *NO_RESPONSE):  # the operator may have begun to restart nodes
-                return self._run.cluster.administer(method, path, body)
-
-        return self._run.journal.wait_until(attempt, path)
 
     def _round(self, *, has_rate: bool = False) -> bool:
         node = next(self._turns)
@@ -87,10 +93,6 @@ class GreedyTenant:
             def lease(number: int) -> Any:
                 return ask("POST", f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})
 
-            if not self._waiters:
-                self._leases = [lease(number)["lease"] for number in range(2)]
-                lock("wanted")
-                self._queue(node)
             self._exhaust("locks", lock)
             self._exhaust("waiters", lambda number: lock("wanted", wait=0.1))
             self._exhaust("leases", lease)
@@ -128,12 +130,6 @@ class GreedyTenant:
             return
         if not at_most:
             journal.fault("a limit does not hold", f"{limit} allows the greedy tenant any number of {what}")
-
-    def _queue(self, node: Node) -> None:
-        request = ("POST", f"{_PATH}/locks/wanted")
-        for _ in range(_WAITERS):
-            self._waiters.append(send(node, *request, {"ttl": _KEPT_SECONDS, "wait": _KEPT_SECONDS}, **self._headers))
-        self._run.journal.count(_GOT["waiters"], _WAITERS)
 
     def _watch(self, node: Node) -> Any:
         # Without progress, the node would take it for a browser, and wait for a free place instead of refusing.

@@ -26,7 +26,7 @@ from tests.rehearsal.cluster_setup import CALL_SECONDS, ELECTION_SECONDS, LOCK_S
 from tests.rehearsal.connections import LOST_LOGIN
 from tests.rehearsal.greedy_tenant import REFUSED, GreedyTenant
 from tests.rehearsal.journal import Fault, counted
-from tests.rehearsal.scenario import Rehearsal, background
+from tests.rehearsal.scenario import Rehearsal
 
 _TOKEN_FILE = "modest.token"
 _PAUSE_SECONDS = 2
@@ -40,13 +40,9 @@ _LIFETIMES = {
 _ROUNDS = {name: counted(f"modest tenant: rounds of {name}") for name in ("aetcd", "KVClient", "raftkv lock")}
 
 
-@background
 def start_tenants(run: Rehearsal) -> None:
-    """Start both tenants, if the cluster has accounts."""
-    cluster = run.cluster
-    if not cluster.setup.accounts:
-        return
-    greedy = GreedyTenant(run)
+    """Start both tenants. The operator waits for that, so that the modest one has all the time of the seed."""
+    cluster, greedy = run.cluster, GreedyTenant(run)
     greedy.take_all()
     run.journal.say("  the greedy tenant has reached the limits")
     run.spawn(lambda run: greedy.keep_asking())
@@ -65,8 +61,6 @@ def start_tenants(run: Rehearsal) -> None:
 
 def check_tenants(run: Rehearsal, seconds: float) -> None:
     """Print the lifetimes. In a seed that is long enough, they are ten each, and every limit was reached."""
-    if not run.cluster.setup.accounts:
-        return
     counts = run.journal.counts
     lifetimes = {name: counts[row] for name, row in _LIFETIMES.items() if run.cluster.ca or name != _CERTIFICATE}
     run.journal.say(f"  lifetimes: {', '.join(f'{name} {count}' for name, count in lifetimes.items())}")

@@ -20,7 +20,7 @@ from tests.rehearsal.cluster_setup import CALL_SECONDS, MIB, Setup
 from tests.rehearsal.journal import Fault, Journal, TimedOut, counted
 from tests.rehearsal.ledger import Batch
 from tests.rehearsal.machine import Stalls, processor_seconds
-from tests.rehearsal.modest_tenant import check_tenants
+from tests.rehearsal.modest_tenant import check_tenants, start_tenants
 from tests.rehearsal.scenario import ACTIONS, BACKGROUND, Rehearsal, Step
 
 RESULT_FILE = "result.json"
@@ -89,15 +89,19 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
         for function in BACKGROUND:
             run.spawn(function)
         actions.load(run, run.base)
+        if cluster.setup.accounts:
+            start_tenants(run)
+        end = time.monotonic() + seconds
         checks.note_levels(run)
         least = len(chosen or first_actions(seed))
         for done, name in enumerate(chosen or drawn_actions(seed)):
             is_costly = not chosen and processor_seconds() > _CORE_SHARE * (time.monotonic() - began)
-            if not run.pause(_PAUSE_SECONDS[is_costly]) or (time.monotonic() > began + seconds and done >= least):
+            if not run.pause(_PAUSE_SECONDS[is_costly]) or (time.monotonic() > end and done >= least):
                 break
             journal.count(f"action: {name}", _perform(run, name, ACTIONS[name][0]))
         if not run.ending.is_set():
-            check_tenants(run, 0 if chosen else seconds)
+            if cluster.setup.accounts:
+                check_tenants(run, 0 if chosen else seconds)
             _perform(run, "the last check of the data", lambda run: checks.check_data(run, *cluster.nodes))
         if not run.ending.is_set() and not chosen:
             _perform(run, "the last check of the levels", actions.free_space)
