@@ -28,6 +28,13 @@ ROTA_TESTS = ("tests.server.test_snapshot_schedule",)
 
 MUTANTS = (
     Mutant(
+        name="partial-backup-counts",
+        rule="The time of the last backup is that of a download to its end.",
+        reference="our design",
+        edits=(Edit(BACKUPS, "if offset < reader.info.size_bytes <= offset + len(data):", "if True:"),),
+        hints=BACKUP_TESTS,
+    ),
+    Mutant(
         name="closed-etcd-opened",
         rule="The snapshot of an etcd with authentication gives a closed cluster.",
         reference="our design",
