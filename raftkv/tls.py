@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
+import stat
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -110,7 +111,8 @@ class ClientTls:
         self._loaded = (self._versions(), self._load() if self.files else tls)  # a pair, since threads share it
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return partial(ClientTls, adds_to_system=self._adds_to_system, **self.files), (self._given,)
+        files: dict[str, Any] = self.files
+        return partial(ClientTls, adds_to_system=self._adds_to_system, **files), (self._given,)
 
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection, with the files as they are.
@@ -157,7 +159,8 @@ class ClientTls:
         for path in self.files.values():
             try:
                 status = os.stat(path)
-                versions.append((status.st_ino, status.st_size, status.st_ctime_ns, status.st_mtime_ns))
+                if stat.S_ISREG(status.st_mode):  # a pipe can be read only once
+                    versions.append((status.st_ino, status.st_size, status.st_ctime_ns, status.st_mtime_ns))
             except OSError as error:
                 versions.append(error.errno)
         return versions

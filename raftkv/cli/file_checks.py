@@ -22,10 +22,10 @@ def all_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
         "tls.dir": (config.has_tls, _certificates),
         "encryption.keyFile": (config.encryption_key_file, _keys),
         "auth.initial": (config.auth_initial, _accounts),
-        "discovery.tokenFile": (
-            config.discovery_token_file,
-            lambda config: Path(config.discovery_token_file).read_bytes(),
-        ),
+        "discovery.tokenFile": _readable(config.discovery_token_file),
+        "discovery.caFile": _readable(config.discovery_ca_file),
+        "discovery.certFile": _readable(config.discovery_cert_file),
+        "discovery.keyFile": _readable(config.discovery_key_file),
         "audit.file": (config.audit_file, lambda config: os.listdir(Path(config.audit_file).parent)),
     }
     for key, (is_used, check) in checks.items():
@@ -36,6 +36,10 @@ def all_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
             yield key, str(error).removeprefix(f"{key}: ")
         except OSError as error:
             yield key, f"{error.filename}: {error.strerror}"
+
+
+def _readable(path: str) -> tuple[str, Callable[[NodeConfig], object]]:
+    return path, lambda _: Path(path).read_bytes()
 
 
 # Each imports what the node uses, which would slow down the start of all commands.

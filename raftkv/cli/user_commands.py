@@ -141,7 +141,10 @@ def _group(kind: str, summary: str, *, has_remove: bool = True) -> click.Group:
 user = _group("user", "Show and change users. A password is asked for, or read from standard input.")
 _roles = _list_option("--role", "roles", "ROLE", "All roles of the user.")
 _certificates = _list_option(
-    "--certificate", "certificates", "NAME", "Names in certificates that identify the user, such as dns:ci.example."
+    "--certificate",
+    "certificates",
+    "NAME",
+    "Names in certificates that identify the user, such as dns:ci.example or cn:ci.",
 )
 
 

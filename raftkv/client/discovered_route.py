@@ -135,6 +135,9 @@ class DiscoveredRoute(Route):
     :param addresses: used until the first lookup; may be empty.
     """
 
+    # The next lookup may find other addresses, or the names that their certificates have.
+    refusal_seconds = 3 * _LOOKUP_SECONDS
+
     def __init__(
         self, addresses: Sequence[str], source: ClientSource, port: Literal["http", "rpc"], *, follow_leader: bool
     ) -> None:

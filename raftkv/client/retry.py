@@ -56,6 +56,8 @@ class Route:
     :ivar source_problem: why it has found none, or no newer ones.
     """
 
+    refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
+
     def __init__(self, addresses: Sequence[str], *, follow_leader: bool = True, may_be_empty: bool = False) -> None:
         if not addresses and not may_be_empty:
             raise ValueError("at least one address is needed")
@@ -122,6 +124,20 @@ class Route:
         # Many calls can fail at the same address at once; only the first of them advances the rotation.
         if address == self.addresses[self._current]:
             self._current = (self._current + 1) % len(self.addresses)
+
+
+class Refusals:
+    """The addresses at which a certificate was refused."""
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._since: dict[str, float] = {}
+
+    def is_final(self, address: str, now: float) -> bool:
+        """Note a refusal, and return whether further attempts are useless."""
+        self._since.setdefault(address, now)
+        is_everywhere = all(each in self._since for each in self._route.addresses)
+        return is_everywhere and now >= min(self._since.values()) + self._route.refusal_seconds
 
 
 def time_limit(name: str, seconds: float | None) -> float:
@@ -260,7 +276,7 @@ class RetryState:
             None  # the last failure without a response since then, with its address
         )
         self._was_unauthenticated = False
-        self._refusing: set[str] = set()  # the addresses at which a certificate was refused
+        self._refusals = Refusals(route)
         self._has_succeeded = False
         self._address = ""
         self._attempt_started = started
@@ -318,10 +334,9 @@ class RetryState:
         if not worth_retrying(error):
             return GiveUp(self._final(error))
         self._back_off(now, error)
-        if isinstance(error, CertificateRefused) and not self._has_succeeded:
-            self._refusing.add(self._address)
-            if self._refusing.issuperset(self._route.addresses):
-                return GiveUp(self._final(CertificateRefused(f"{self._address}: {error}")))
+        is_refusal = isinstance(error, CertificateRefused) and not self._has_succeeded
+        if is_refusal and self._refusals.is_final(self._address, now):
+            return GiveUp(self._final(CertificateRefused(f"{self._address}: {error}")))
         if self._maybe_received and not self._repeatable:
             return GiveUp(self._final(error))
         resume = max(

@@ -43,6 +43,9 @@ def _has_name(address: tuple[str, int], name: str, ca_file: str) -> bool | None:
     """Return whether a server has a valid certificate for a name; ``None`` if it cannot be asked."""
     try:
         context = ClientTls(ca=ca_file).context()
+    except ValueError:
+        return None  # the file is being replaced
+    try:
         with (
             socket.create_connection(address, _PROBE_SECONDS) as plain,
             context.wrap_socket(plain, server_hostname=name),

@@ -11,15 +11,17 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv.client
 from raftkv import errors
-from raftkv.client import UnexpectedAnswer, operations
+from raftkv.client import CertificateRefused, UnexpectedAnswer, operations
 from raftkv.client.addresses import leader_address, parse_addresses
 from raftkv.client.answers import Answer, error_of
+from raftkv.client.discovered_route import DiscoveredRoute
 from raftkv.client.http_call import Core
 from raftkv.client.operations import Operation
 from raftkv.client.retry import (
     AVOIDED_SECONDS,
     Attempt,
     GiveUp,
+    Refusals,
     RetryAfter,
     RetryPolicy,
     RetryState,
@@ -163,6 +165,35 @@ class CallTests(SynchronousTestCase):
         call.attempt(0.0)
         self.assertEqual(call.failed(0.0, errors.NoLeader(), maybe_received=False, answered=True), RetryAfter(0.0))
         self.assertEqual(call.attempt(0.0), Attempt(address=B, timeout_seconds=4.0))
+
+    def test_refused_certificate(self) -> None:
+        """A call ends when all addresses have refused, with the outcome of all attempts. A resumed watch continues."""
+        for is_doubtful, has_worked, expected in (
+            (False, False, CertificateRefused),
+            (True, False, errors.OutcomeUnknown),
+            (False, True, type(None)),
+        ):
+            call = self.call(A, B)
+            if has_worked:
+                call.renew(0.0)
+            call.attempt(0.0)
+            first = call.failed(0.0, CertificateRefused(), maybe_received=is_doubtful, answered=True)
+            call.attempt(0.0)
+            last = call.failed(0.0, CertificateRefused(), maybe_received=False, answered=True)
+            self.assertEqual((first, type(getattr(last, "error", None))), (RetryAfter(0.0), expected))
+
+    def test_refusal_after_discovery(self) -> None:
+        """Addresses from a source are given up only when there was time for another lookup."""
+        route = Route([A])
+        route.refusal_seconds = DiscoveredRoute.refusal_seconds
+        refusals = Refusals(route)
+        self.assertEqual([refusals.is_final(A, now) for now in (5.0, 6.5, 8.0)], [False, False, True])
+
+    def test_token_ends_during_wait(self) -> None:
+        """A new token is tried once, and again whenever it was accepted at first."""
+        call = self.call()
+        verdicts = [call.unauthenticated(errors.Unauthenticated(), was_accepted=each) for each in (False, True, False)]
+        self.assertEqual([type(each) for each in verdicts], [RetryAfter, RetryAfter, GiveUp])
 
     def test_late_timer(self) -> None:
         """B63: after the deadline nothing is sent, however late the timer that would send it fires."""

@@ -40,7 +40,7 @@ MUTANTS = (
         name="one-refusal-ends-a-call",
         rule="A call ends only if a certificate was refused at every address.",
         reference="our design",
-        edits=(Edit("raftkv/client/retry.py", "if self._refusing.issuperset(self._route.addresses):", "if True:"),),
+        edits=(Edit("raftkv/client/retry.py", "all(each in self._since for", "any(each in self._since for"),),
         hints=("tests.client.test_addresses",),
     ),
 )

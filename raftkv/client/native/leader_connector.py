@@ -17,7 +17,7 @@ from raftkv.client.addresses import parse_rpc_address_or_none
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, NotReached
-from raftkv.client.retry import RetryPolicy, Route, worth_retrying
+from raftkv.client.retry import Refusals, RetryPolicy, Route, worth_retrying
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
@@ -89,7 +89,8 @@ class LeaderConnector:
         self._timer: IDelayedCall | None = None  # for the next attempt
         self._leader_check_timer: IDelayedCall | None = None
         self._failures = 0  # consecutive ones
-        self._refusals: dict[str, str] = {}  # of certificates, by address
+        self._refusals = Refusals(route)
+        self._refusal = ""  # the latest one, which says more than the failure of another address
         self._hops = 0
         self._stopped = False
 
@@ -178,20 +179,21 @@ class LeaderConnector:
         if self.connection is not None:
             return  # the current connection stays in use
         if REFUSED in reason:
-            self._refusals[address] = f"{address}: {reason[reason.index(REFUSED) :]}"
-        else:
-            self._refusals.pop(address, None)
-        if address in self._refusals and self._refusals.keys() >= set(self._route.addresses):
-            refusals, self._refusals, self._failures = self._refusals, {}, 0
-            self._unreachable(CertificateRefused(refusals[address]))
-            return
+            refusal = self._refusal = f"{address}: {reason[reason.index(REFUSED) :]}"
+            if self._refusals.is_final(address, self._now()):
+                self._forget_failures()
+                self._unreachable(CertificateRefused(refusal))
+                return
         self._failures += 1
         rounds, left = divmod(self._failures, len(self._route.addresses))
         if left:
             self._connect_next()
             return
         self._timer = self._reactor.callLater(self._policy.backoff_seconds(rounds, self._random), self._connect_next)
-        self._unreachable(NotReached(next(iter(self._refusals.values()), f"{address}: {reason}")))
+        self._unreachable(NotReached(self._refusal or f"{address}: {reason}"))
+
+    def _forget_failures(self) -> None:
+        self._failures, self._refusals, self._refusal = 0, Refusals(self._route), ""
 
     # -- a connection's life ---------------------------------------------------------------------------------------
 
@@ -254,8 +256,7 @@ class LeaderConnector:
         elif connection is not self.connection:
             self._retire()
             self._hops = 0
-            self._failures = 0
-            self._refusals.clear()
+            self._forget_failures()
             self._connecting = None
             self.connection = connection
             self.address = address
