@@ -104,6 +104,12 @@ ALARMS: Final = (
         page="backup.md#point-in-time-recovery",
     ),
     Alarm(
+        name="history_ceiling",
+        meaning="within 15 minutes, the history has reached history.ceilingBytes before its client compacted it",
+        advice="let the client compact more often, or raise history.ceilingBytes",
+        page="etcd.md#differences-from-etcd",
+    ),
+    Alarm(
         name="archive_behind",
         meaning="more than raft.archiveMaxLag of the log waits for the archive, or entries were compacted unarchived",
         advice="check that the directory raft.archiveDir is mounted, writable and fast enough",

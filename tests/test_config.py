@@ -133,6 +133,12 @@ class DefaultTests(SynchronousTestCase):
             config = parse_config(minimal(top=f"limits: {{maxBodyBytes: {body}}}"), "node.yaml")
             self.assertEqual(config.limits.max_value_bytes, value_bytes)
 
+    def test_history_ceiling(self) -> None:
+        """A configured limit of the history applies even while a client compacts, unless the ceiling is set too."""
+        for history, expected in (("", 2**30), ("maxAge: 60", 0), ("maxAge: 60, ceilingBytes: 9", 9)):
+            config = parse_config(minimal(top=f"history: {{{history}}}"), "node.yaml")
+            self.assertEqual(config.history_ceiling_bytes, expected)
+
     def test_limits(self) -> None:
         """Every limit has a setting below limits."""
         config = parse_config(minimal(top="limits: {maxKeyBytes: 17, sessionTTL: 2.5}"), "node.yaml")

@@ -30,6 +30,7 @@ _UNCHECKED: Final = frozenset(
         "alarms",
         "history_bytes",
         "age_ms",
+        "session_position",
         "will_continue",
     )
 )

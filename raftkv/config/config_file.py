@@ -100,6 +100,8 @@ def _check_text(text: bytes | str, name: str) -> CheckedFile:
     found = [setting for setting in SETTINGS if setting.key in values]
     limits = {setting.field: values[setting.key] for setting in found if setting.is_limit}
     settings: dict[str, Any] = {setting.field: values[setting.key] for setting in found if not setting.is_limit}
+    if any(key.startswith("history.") for key in values):
+        settings.setdefault("history_ceiling_bytes", 0)
     if "max_body_bytes" in limits:
         limits.setdefault("max_value_bytes", min(Limits().max_value_bytes, limits["max_body_bytes"]))
     required = {setting.field: "" for setting in SETTINGS if setting.required}  # for the checks, if they are missing

@@ -90,7 +90,7 @@ class Limits:
 
     max_key_bytes: int = 4096
     max_value_bytes: int = 3 * MIB // 2
-    max_body_bytes: int = 8 * MIB
+    max_body_bytes: int = 10 * MIB
     max_buffered_body_bytes: int = 64 * MIB
     max_unread_bytes: int = 256 * MIB
     max_header_bytes: int = 32 * KIB
@@ -107,7 +107,7 @@ class Limits:
     max_sessions: int = 200_000
     session_ttl_seconds: float = 3600.0
     max_transaction_operations: int = 128
-    max_transaction_bytes: int = 3 * MIB // 2
+    max_transaction_bytes: int = 1600 * KIB
     max_transaction_scan_keys: int = 0
     min_lease_ttl_seconds: float = 1.0
     max_lease_ttl_seconds: float = 86_400 * 365.0
@@ -154,6 +154,7 @@ class NodeConfig:
     history_max_revisions: int = 100_000
     history_max_bytes: int = 64 * MIB
     history_max_age_seconds: float = 0.0
+    history_ceiling_bytes: int = GIB
     peers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     founding_needs_all_peers: bool = False
     join: tuple[str, ...] = ()

@@ -440,6 +440,15 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="seconds",
         doc="Age, in cluster time, up to which past revisions can be read and watched. 0: unlimited.",
     ),
+    Setting(
+        key="history.ceilingBytes",
+        field="history_ceiling_bytes",
+        kind=Size(0, 2**40),
+        unit="bytes",
+        derived="`1GiB`, or 0 if another of these is set",
+        doc="Replaces the other limits while a client such as Kubernetes compacts regularly through etcd's API; a "
+        "revision counts as at least 640 bytes. 0: the other limits always apply.",
+    ),
     # -- auth and audit: logins, and the records of this node
     Setting(
         key="auth.sessionTTL",

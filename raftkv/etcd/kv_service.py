@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import Final
 
-from raftkv.errors import BadRequest, Compacted, Conflict, LeaseNotFound
+from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision, LeaseNotFound, Overloaded
 from raftkv.etcd import kv_translation
-from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, successful
+from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, server_error
 from raftkv.etcd.level_zero import write_at_level_zero
 from raftkv.etcd.response_memory import Reservation
 from raftkv.etcd.sorted_ranges import RevisionReader
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore import commands
+from raftkv.kvstore import client_compaction, commands
 from raftkv.kvstore.commands import Operation
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 
@@ -88,11 +89,21 @@ async def _write_transaction(call: EtcdCall, command: Command) -> Result:
 
 
 async def compact(call: EtcdCall, request: Request) -> Response:
-    """Compact the history. Unlike raftkv's API, etcd refuses a repeat with the same revision."""
-    state = await call.barrier()
-    if request.revision <= state.compact_revision:
+    """Compact the history. etcd refuses a repeat; but a client cannot know that the node has compacted by itself."""
+    state, revision = await call.barrier(), request.revision
+    if revision > state.revision:
+        raise FutureRevision(state.revision)
+    if revision <= min(state.compact_revision, client_compaction.last_revision(state)):
         raise Compacted(state.compact_revision)
-    await call.write(commands.compact(request.revision))
+    if revision:
+        remembered = client_compaction.remembered_compaction(state, revision)
+        try:
+            # The sessions of a user would have other names.
+            status = (await callback(partial(call.member.authorizer.write_as_node, remembered)))[0][0]
+        except Overloaded:
+            status = None  # too many sessions must not prevent a compaction
+        if status not in (commands.OK, commands.COMPACTED) and revision > (await call.barrier()).compact_revision:
+            await call.write(commands.compact(revision))
     return {"header": call.header()}
 
 

@@ -36,7 +36,7 @@ class CommandLimits:
     max_key_bytes: int = 4096
     max_value_bytes: int = 3 * 512 * 1024
     max_transaction_operations: int = 128
-    max_transaction_bytes: int = 3 * 512 * 1024
+    max_transaction_bytes: int = 1600 * 1024
     max_transaction_scan_keys: int = 0
     min_lease_ttl_seconds: float = 1.0
     max_lease_ttl_seconds: float = 86_400 * 365.0

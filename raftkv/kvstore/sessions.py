@@ -119,6 +119,11 @@ class Sessions:
         """Return the number of sessions in a namespace."""
         return self._counts[b"%d" % namespace]
 
+    def position(self, client_id: bytes) -> tuple[int, int]:
+        """Return the largest sequence number and the last write time of a client; -1 and 0 without a session."""
+        session = self._by_client.get(client_id)
+        return (-1, 0) if session is None else (session.highest, session.last_write_ms)
+
     def touch(self, client_id: bytes, now_ms: int) -> Session:
         """Return the session of a client, and set its last write time to ``now_ms``. Create it if there is none.
 

@@ -209,6 +209,10 @@ class Store:
         """Return whether a client has a session."""
         return client_id in self._sessions
 
+    def session_position(self, client_id: bytes) -> tuple[int, int]:
+        """Return the largest sequence number of a client, and the cluster time of its last write; -1 and 0 if none."""
+        return self._sessions.position(client_id)
+
     def idle_sessions_before(self, before_ms: int, limit: int) -> int:
         """Return the argument for the next :func:`raftkv.kvstore.commands.expire_sessions`: 0 if no session is idle.
 

@@ -656,6 +656,7 @@ def _create_leader_tasks(context: NodeContext, requests: _Requests) -> tuple[Par
             max_revisions=config.history_max_revisions,
             max_bytes=config.history_max_bytes,
             max_age_seconds=config.history_max_age_seconds,
+            ceiling_bytes=config.history_ceiling_bytes,
             tick_interval_seconds=config.tick_interval_seconds,
         ),
         EncryptionLevel(

@@ -37,7 +37,7 @@ raft:
     n2: "h:1"
     "n 3": "h:3"
 limits:
-  maxBodyBytes: 2048
+  requestTimeout: 1
 """
 
 
@@ -89,7 +89,7 @@ class ConfigCommandTests(SynchronousTestCase):
                 "5: raft.heartbeatInterval",
                 "8: raft.peers.n2",
                 "9: raft.peers",
-                "11: limits.maxBodyBytes",
+                "11: limits.requestTimeout",
             ],
         )
 

@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader
 from raftkv.kvstore import Store
+from raftkv.kvstore.client_compaction import REGULAR_MS, remembered_compaction
 from raftkv.kvstore.commands import (
     COMPACT,
     EXPIRE,
@@ -217,7 +218,9 @@ class TenureExpiryTests(HousekeepingTestCase):
 
 
 class CompactionTests(HousekeepingTestCase):
-    def compaction(self, *, revisions: int = 0, size_bytes: int = 0, age_seconds: float = 0) -> Compaction:
+    def compaction(
+        self, *, revisions: int = 0, size_bytes: int = 0, age_seconds: float = 0, ceiling_bytes: int = 0
+    ) -> Compaction:
         return Compaction(
             node=self.node,  # type: ignore[arg-type]
             store=lambda: self.store,
@@ -226,6 +229,7 @@ class CompactionTests(HousekeepingTestCase):
             max_revisions=revisions,
             max_bytes=size_bytes,
             max_age_seconds=age_seconds,
+            ceiling_bytes=ceiling_bytes,
             tick_interval_seconds=0.5,
         )
 
@@ -259,6 +263,36 @@ class CompactionTests(HousekeepingTestCase):
         self.look(compaction)
         self.carry_out()
         self.assertTrue(1_500_000 < self.store.history_bytes <= 3_000_000, self.store.history_bytes)
+
+    def compact_as_client(self, *times_ms: int) -> None:
+        for time_ms in times_ms:
+            self.now_ms = time_ms
+            self.put_many(1)
+            self.apply(*remembered_compaction(self.store, self.store.revision))
+
+    def test_ceiling(self) -> None:
+        """While a client compacts, only the ceiling applies, with an alarm. 15 minutes later, the others do."""
+        compaction = self.compaction(revisions=5, size_bytes=500_000, ceiling_bytes=6_000_000)
+        self.compact_as_client(0, 300_000)
+        self.store_much(50)
+        self.look(compaction)
+        self.assertEqual((self.submitted, compaction.alarms()), ([], []))
+        self.store_much(50)
+        self.look_and_carry_out(compaction)
+        self.assertTrue(3_000_000 < self.store.history_bytes <= 6_000_000, self.store.history_bytes)
+        self.assertEqual(compaction.alarms(), ["history_ceiling"])
+        self.now_ms += REGULAR_MS + 1
+        self.look_and_carry_out(compaction)
+        self.assertEqual((self.store.history_revisions <= 5, compaction.alarms()), (True, []))
+
+    def test_no_regular_client(self) -> None:
+        """The usual limits apply after calls that are far apart, and always without a ceiling."""
+        for times_ms, ceiling_bytes in (((0, REGULAR_MS + 1), 10**9), ((REGULAR_MS + 2,), 0)):
+            self.compact_as_client(*times_ms)
+            self.put_many(50)
+            self.look(self.compaction(revisions=5, ceiling_bytes=ceiling_bytes))
+            self.carry_out()
+            self.assertEqual(self.store.history_revisions, 5)
 
     def test_much_at_once(self) -> None:
         """A large excess over the limit is handled at once; a small one waits for the next check."""

@@ -278,7 +278,10 @@ class DocumentErrorTests(ApiTestCase):
         largest = b"v" * 1536 * KIB
         self.ask_json("PUT", "/v1/kv/a", body=largest)
         self.ask_json("POST", "/set", body=b'{"key":"a","value":"%b"}' % largest)
-        self.ask_json("POST", "/set", body=b'{"key":"a","value":"%b"}' % (b"\\u0076" * KIB * KIB))
+        self.ask_json("POST", "/set", body=b'{"key":"a","value":"%b"}' % (b"\\u0076" * len(largest)))
+        self.ask_json(
+            "POST", "/v1/txn", body=b'{"success":[{"op":"put","key":"%b","value":"%b"}]}' % (b"k" * 4096, largest)
+        )
         refused = self.ask("POST", "/set", body=b'{"key":"a","value":"%bv"}' % largest)
         self.assert_refused(refused, 413, "too_large", "value", "1572865", "limits.maxValueBytes", "1572864")
         encoded = b"AAAA" * (512 * KIB + 1)

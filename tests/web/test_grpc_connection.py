@@ -8,6 +8,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES
+from raftkv.etcd.response_memory import SizedResponse
 from raftkv.http2.http2_frames import PREFACE
 from raftkv.kvstore import commands
 from raftkv.transport.connection_facts import ConnectionFacts
@@ -164,6 +165,15 @@ class CallTests(GrpcTestCase):
         self.client.exchange()
         self.assertEqual(stream.responses(), [MESSAGES["TxnResponse"].create(**fields)])
         self.assertEqual(self.server.site.unread.total_bytes, 0)
+
+    def test_reserved_until_encoded(self) -> None:
+        """Other reads cannot take the memory for the rest of a response."""
+        self.client.call(RANGE)
+        self.calls[0].reply(SizedResponse({"kvs": [{"value": bytes(1000)}] * 1000}, 1_100_000))
+        unread_bytes = self.server.site.unread.total_bytes
+        self.assertEqual((unread_bytes < 500_000, self.api.memory.reserved_bytes + unread_bytes), (True, 1_100_000))
+        self.client.exchange()
+        self.assertEqual(self.api.memory.reserved_bytes, 0)
 
     def test_too_long_response(self) -> None:
         """A range is refused when it reaches ``limits.maxUnreadBytes``, and the connection continues."""

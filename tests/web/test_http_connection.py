@@ -232,7 +232,10 @@ class BodyTests(ApiTestCase):
                 "1572864",
             )
             self.refuse_early(
-                request("POST", "/set", expect, "Content-Length: 8388609"), "8388609", "limits.maxBodyBytes", "8388608"
+                request("POST", "/set", expect, "Content-Length: 10485761"),
+                "10485761",
+                "limits.maxBodyBytes",
+                "10485760",
             )
             self.refuse_early(request("GET", "/nope", expect, "Content-Length: 999999999999"), "limits.maxBodyBytes")
             self.refuse_early(
@@ -247,7 +250,7 @@ class BodyTests(ApiTestCase):
         self.assertIn(b"200 OK", self.send(b"0\r\n\r\n"))
         self.refuse_early(head + exactly + b"1\r\nv", "limits.maxValueBytes", "1572864")
         self.refuse_early(
-            request("POST", "/set", "Transfer-Encoding: chunked") + exactly * 5 + b"80001\r\n" + b"v" * 0x80001,
+            request("POST", "/set", "Transfer-Encoding: chunked") + exactly * 6 + b"100001\r\n" + b"v" * (MIB + 1),
             "limits.maxBodyBytes",
         )
 

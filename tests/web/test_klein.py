@@ -53,7 +53,7 @@ class ResourceTests(SynchronousTestCase):
 
     def test_large_bodies(self) -> None:
         """The limits hold here too, although Twisted has read the body by then (B70)."""
-        for method, path, size in (("PUT", "/v1/kv/a", 3 * 2**19 + 1), ("POST", "/set", 2**23 + 1)):
+        for method, path, size in (("PUT", "/v1/kv/a", 3 * 2**19 + 1), ("POST", "/set", 10 * 2**20 + 1)):
             status, body = self.ask(method, path, data=b"x" * size)
             self.assertEqual((status, b"limits.max" in body), (413, True))
 

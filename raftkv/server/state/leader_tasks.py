@@ -16,7 +16,7 @@ from twisted.logger import Logger
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore import Store
+from raftkv.kvstore import Store, client_compaction
 from raftkv.kvstore.account_commands import expire_tokens, free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions
 from raftkv.raft.node import RaftNode
@@ -29,6 +29,7 @@ _COMPACTION_SLACK = 16  # compaction waits until at least this fraction of the h
 _UNDO_SECONDS = 300.0  # for how long the values that a revision has replaced are kept, whatever their size
 _NEXT_PAGE_SECONDS = 60.0  # how long the revision of a page is kept for the next page,
 _READING_FACTOR = 4  # unless the history exceeds this multiple of its limits
+_REVISION_BYTES = 640  # of the ceiling, for each revision that it allows; about as in the default limits
 _TIDIED_AT_ONCE = 2_000  # compacted revisions that are freed in a tick: a millisecond or two
 _SESSIONS_DROPPED_AT_ONCE = 5_000  # about 20 ms on each node
 _LOOKS_PER_TTL = 60  # so a session lasts at most 1/60 longer than its TTL
@@ -205,10 +206,14 @@ class Compaction(LeaderTask):
     for a while after it has sent one of its pages, unless that was the last page. It does not know the pages that other
     nodes send; clients that read large ranges ask the leader.
 
+    A client that compacts regularly through etcd's API relies on the revisions since its last call. Meanwhile, only the
+    ceiling applies.
+
     :param max_revisions: number of past revisions that are kept; 0 for no limit, also in the others.
     :param max_bytes: approximate size of the entries that created them, and likewise of the values that they have
         replaced. These were in the state before, so they need no further space, and are kept for some minutes.
     :param max_age_seconds: how long they are kept, in cluster time.
+    :param ceiling_bytes: replaces these three while a client compacts; 0 if they apply regardless.
     :param now_ms: returns the current cluster time of this leader.
     """
 
@@ -224,13 +229,15 @@ class Compaction(LeaderTask):
         max_revisions: int,
         max_bytes: int,
         max_age_seconds: float,
+        ceiling_bytes: int = 0,
         tick_interval_seconds: float,
     ) -> None:
         super().__init__(node=node, store=store, submit=submit)
         self._now_ms = now_ms
-        self._max_revisions = max_revisions
-        self._max_bytes = max_bytes
-        self._max_age_ms = int(max_age_seconds * 1000)
+        self._usual_limits = (max_revisions, max_bytes, int(max_age_seconds * 1000))
+        self._max_revisions, self._max_bytes, self._max_age_ms = self._usual_limits
+        self._ceiling_bytes = ceiling_bytes
+        self._ceiling_reached_ms: int | None = None
         self._ticks_between_looks = max(1, round(_COMPACTION_LOOK_SECONDS / tick_interval_seconds))
         self._next_page_ticks = round(_NEXT_PAGE_SECONDS / tick_interval_seconds)
         self._ticks = 0
@@ -259,6 +266,7 @@ class Compaction(LeaderTask):
         is_time = self._ticks % self._ticks_between_looks == 0
         if is_time:
             self._seen.append(store.revision)
+        is_left_to_client = self._choose_limits(store)
         # Large values can exceed the limit between two checks.
         is_large = self._max_bytes and store.history_bytes > self._max_bytes + self._max_bytes // 4
         if not (is_time or is_large) or not self._may_propose:
@@ -266,12 +274,41 @@ class Compaction(LeaderTask):
         oldest = max(store.compact_revision, 1)
         replaced = self._replaced_target(store) if is_time else 0
         target = max(self._target(store, 1), replaced)
-        if self._continued:
+        if self._continued and not is_left_to_client:
             needed = min(revision for _, revision in self._continued)
             target = min(target, max(needed, self._target(store, _READING_FACTOR)))
         # A few revisions may have most of the bytes.
         if target - oldest > (0 if is_large or replaced else (store.revision - oldest) // _COMPACTION_SLACK):
+            if is_left_to_client:
+                self._note_ceiling()
             self._propose(compact(target), self._compacted)
+
+    def alarms(self) -> list[str]:
+        """Return the alarm if this leader has recently overtaken a client that compacts."""
+        return [] if self._ceiling_reached_ms is None else ["history_ceiling"]
+
+    def _choose_limits(self, store: Store) -> bool:
+        """Set the limits in force, and return whether they are those of the ceiling."""
+        ceiling, reached_ms = self._ceiling_bytes, self._ceiling_reached_ms
+        is_left_to_client = (
+            ceiling > 0 and self._node.role is Role.LEADER and client_compaction.is_regular(store, self._now_ms())
+        )
+        limits = (max(1, ceiling // _REVISION_BYTES), ceiling, 0) if is_left_to_client else self._usual_limits
+        self._max_revisions, self._max_bytes, self._max_age_ms = limits
+        if not is_left_to_client or (
+            reached_ms is not None and self._now_ms() - reached_ms > client_compaction.REGULAR_MS
+        ):
+            self._ceiling_reached_ms = None
+        return is_left_to_client
+
+    def _note_ceiling(self) -> None:
+        if self._ceiling_reached_ms is None:
+            self._log.warn(
+                "the history has reached {setting}, and is compacted before its client asks for it",
+                setting="history.ceilingBytes",
+                alarm="history_ceiling",
+            )
+        self._ceiling_reached_ms = self._now_ms()
 
     def _replaced_target(self, store: Store) -> int:
         """Return the oldest revision to keep because of the replaced values, which it loses itself; 0 to keep all."""

@@ -1,0 +1,41 @@
+"""Remembers that a client of etcd's API compacts the history, as Kubernetes does every five minutes.
+
+Two sessions hold these facts, with the revision as the sequence number. Sessions are replicated and in snapshots at
+every feature level, take no revision, and expire by themselves.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.interfaces import Command
+from raftkv.kvstore import commands
+
+if TYPE_CHECKING:
+    from raftkv.kvstore.store import Store
+
+REGULAR_MS: Final = 15 * 60_000  #: longest interval between the calls of a client that compacts regularly
+
+_ANY_CALL: Final = b"raftkv: compaction for etcd"
+_REPEATED_CALL: Final = b"raftkv: repeated compaction for etcd"
+
+
+def last_revision(store: Store) -> int:
+    """Return the revision up to which a client has compacted; -1 if none is remembered."""
+    return store.session_position(_ANY_CALL)[0]
+
+
+def is_regular(store: Store, now_ms: int) -> bool:
+    """Return whether the last call was recent, and had followed another one."""
+    return _is_recent(store, _REPEATED_CALL, now_ms)
+
+
+def remembered_compaction(store: Store, revision: int) -> list[Command]:
+    """Return the commands for a client's compaction. The first has its result."""
+    names = (_ANY_CALL, _REPEATED_CALL) if _is_recent(store, _ANY_CALL, store.cluster_time_ms) else (_ANY_CALL,)
+    return [commands.in_session(name, revision, commands.compact(revision)) for name in names]
+
+
+def _is_recent(store: Store, name: bytes, now_ms: int) -> bool:
+    sequence, last_write_ms = store.session_position(name)
+    return sequence >= 0 and now_ms - last_write_ms <= REGULAR_MS
