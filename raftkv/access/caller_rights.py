@@ -24,6 +24,7 @@ from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
 from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import error_of_result, missing_right, range_fields
 from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import RANGE_RIGHTS, Permissions
 from raftkv.transport.connection_facts import ConnectionFacts
 
@@ -143,7 +144,10 @@ class CallerRights:
         """Return why the client may not execute a command; ``None`` if it may."""
         if self.permissions() is None:
             return self.refusal("login")
-        result = refusal_of(self._state(), self.caller, command)
+        try:
+            result = refusal_of(self._state(), self.caller, command)
+        except BaseUnreadable as error:  # for a key of a lease
+            return error
         return None if result is None else self.for_client(error_of_refusal(result))
 
     def for_client(self, error: RaftKVError) -> RaftKVError:

@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, AccountChange, Accounts, Token, User, role_of, token_id
+from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.digest import DigestedTable
+from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.namespaces import DEFAULT, SHARE_FIELDS, Namespace
 from raftkv.kvstore.records import Records

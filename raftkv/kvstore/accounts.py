@@ -10,9 +10,9 @@ import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller, Signature
+from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller
 from raftkv.kvstore.digest import DigestedTable
-from raftkv.kvstore.displaced_changes import DisplacedChanges
+from raftkv.kvstore.displaced_changes import AccountChange, DisplacedChanges
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
@@ -76,23 +76,6 @@ class Token(NamedTuple):
 
     def __repr__(self) -> str:
         return f"<Token {self.id}>"
-
-
-class AccountChange(NamedTuple):
-    """A change in the audit trail.
-
-    :ivar number: counts the changes, from 1.
-    :ivar revision: of the store at that time; the change has none of its own.
-    :ivar action: such as ``set_user``.
-    :ivar name: of the user, role or namespace, or the id of the token.
-    """
-
-    number: int
-    revision: int
-    wall_ms: int
-    author: Signature
-    action: str
-    name: str
 
 
 OPEN_ANONYMOUS: Final = User("anonymous", ANONYMOUS_USER, (ALL_ROLE.name,))  #: in a new cluster

@@ -8,13 +8,29 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final, NamedTuple
 
-if TYPE_CHECKING:
-    from raftkv.kvstore.accounts import AccountChange
+from raftkv.kvstore.callers import Signature
 
 MAX_DISPLACED: Final = 10_000  #: changes of tokens, and as many other changes
 TOKEN_ACTIONS: Final = ("add_token", "revoke_token")  #: the only changes that need no administrator
+
+
+class AccountChange(NamedTuple):
+    """A change in the audit trail.
+
+    :ivar number: counts the changes, from 1.
+    :ivar revision: of the store at that time; the change has none of its own.
+    :ivar action: such as ``set_user``.
+    :ivar name: of the user, role or namespace, or the id of the token.
+    """
+
+    number: int
+    revision: int
+    wall_ms: int
+    author: Signature
+    action: str
+    name: str
 
 
 class DisplacedChanges:

@@ -32,9 +32,10 @@ from typing import Any, Final
 import msgpack
 
 from raftkv.checksums import extend
-from raftkv.kvstore.accounts import LAST_CHANGE, AccountChange, Accounts
+from raftkv.kvstore.accounts import LAST_CHANGE, Accounts
 from raftkv.kvstore.callers import Authorship
 from raftkv.kvstore.digest import DigestedTable, Record
+from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.history import Mark
 from raftkv.kvstore.leases import Leases, PackedLease

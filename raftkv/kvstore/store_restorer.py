@@ -10,9 +10,10 @@ from typing import Any
 import msgpack
 
 from raftkv.checksums import extend
-from raftkv.kvstore.accounts import AccountChange, Accounts
+from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
+from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History, RevisionTimes
 from raftkv.kvstore.leases import Leases

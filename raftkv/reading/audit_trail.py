@@ -17,7 +17,7 @@ from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore.namespaces import Namespace, number_of
 
 if TYPE_CHECKING:
-    from raftkv.kvstore.accounts import AccountChange
+    from raftkv.kvstore.displaced_changes import AccountChange
     from raftkv.kvstore.store import Store
 
 _MAX_LOOKS: Final = 5_000  # entries that one page checks: some milliseconds

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import add_token, set_role, set_user
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.commands import (
@@ -22,12 +23,17 @@ from raftkv.kvstore.commands import (
     transaction,
     unlock,
 )
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import Grant, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
 from tests.kvstore.accounts_test_case import CONTROL, AccountsTestCase, on_prefix
 from tests.kvstore.helpers import restore, snapshot
 
 NO_WRITE = "forbidden: the request needs the right write on all keys of lease 77"
+
+
+def pending(command, caller) -> PendingWrite:
+    return PendingWrite([command], print, True, 0, 0, 0, 0, [(caller, 1)], [command])
 
 
 class LeaseTestCase(AccountsTestCase):
@@ -142,10 +148,7 @@ class PresentRightsTests(LeaseTestCase):
         self.assertIsNone(self.store.begin(self.store.applied_index + 1, batch, 10))
         while not self.store.is_lease_changing(77):
             self.assertIsNone(self.store.resume())
-        renewal, revocation = (
-            PendingWrite([command], print, True, 0, 0, 0, 0, [(caller, 1)], [command])
-            for command, caller in ((keepalive(77), self.bob), (revoke(77), self.ci))
-        )
+        renewal, revocation = pending(keepalive(77), self.bob), pending(revoke(77), self.ci)
         self.assertEqual(self.authorization.decide([renewal, revocation]), ([renewal], [], [revocation]))
 
 
@@ -166,6 +169,17 @@ class AttachedByAdministratorTests(LeaseTestCase):
         self.do(keepalive(77), self.ci)
         self.take_prod()
         self.do(keepalive(77), self.bob)
+
+    def test_unreadable_engine(self) -> None:
+        """If the leader cannot read such a key, the renewal waits instead of being refused."""
+
+        def get(key: bytes) -> None:
+            raise BaseUnreadable()
+
+        self.do(put(b"admin/k", b"", lease=77))
+        self.patch(Store, "get", staticmethod(get))
+        renewal = pending(keepalive(77), self.bob)
+        self.assertEqual(self.authorization.decide([renewal]), ([], [], [renewal]))
 
     def test_own_key_beside_it(self) -> None:
         """Such a key does not excuse another one whose right the owner has lost."""

@@ -64,7 +64,7 @@ class LongEntryTests(TrioTestCase):
     def test_lease(self) -> None:
         """A stale read waits while a lease ends."""
         self.begin(with_lease=True)
-        self.run_for(15)
+        self.run_for(6)  # of the nine seconds for 30 steps; the rest is less than the timeout of the read
         found = self.stale_count()
         self.assertEqual(found, [])
         self.assert_completes()

@@ -31,6 +31,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.lease_rights import ends_changing_lease
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, client_result, stored_command
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import WRITE, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_rates import Counted, WriteRates
@@ -105,7 +106,11 @@ class WriteAuthorization:
             if write.feature_level and (token := _renewed_token(store.accounts, write, wall_ms)):
                 _authorize_renewal(write, token)
             else:
-                self._authorize(store, write, wall_ms)
+                try:
+                    self._authorize(store, write, wall_ms)
+                except BaseUnreadable:  # for a key of a lease; a refusal would make its client give up the lease
+                    waiting.append(write)
+                    continue
             if not write.proposed:
                 refused.append(write)
                 continue

@@ -26,7 +26,8 @@ from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
 
 _OWNER, _ADMIN = "tenant", "boss"  # users
-_FIRST, _SECOND = "first", "second"  # roles, each for the keys that begin with its name; no role is for those of _ADMIN
+# Roles, each for the keys that begin with its name; none is for those of _ADMIN. No other client deletes such keys.
+_FIRST, _SECOND = "hold-1", "hold-2"
 _SECRET: Final = bytes(32)  # of the token for the role _FIRST
 _CONTROL: Final = Caller(CONTROL_USER)
 
@@ -68,7 +69,7 @@ class LeaseWorkload(ClusterObserver):
         if not self._is_prepared:
             self._prepare()
         elif not self._leases or rng.random() < 0.1:
-            self._send(commands.grant(2000), self._users[_OWNER], self._granted)
+            self._send([commands.grant(2000)], self._users[_OWNER], self._granted)
         else:
             rng.choices((self._attach, self._use, self._change_roles), (4, 6, 1))[0]()
 
@@ -76,10 +77,7 @@ class LeaseWorkload(ClusterObserver):
         """Send no more requests."""
         self._is_over = True
 
-    def _send(self, command: Command, caller: Caller, done: Callable[[Result], None] = lambda result: None) -> None:
-        self._send_all([command], caller, done)
-
-    def _send_all(self, batch: list[Command], caller: Caller, done: Callable[[Result], None]) -> None:
+    def _send(self, batch: list[Command], caller: Caller, done: Callable[[Result], None] = lambda _: None) -> None:
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
             if not isinstance(outcome, RaftKVError):
                 self._cluster.clock.callLater(0, done, outcome[0])  # outside the node, which would catch a violation
@@ -89,7 +87,7 @@ class LeaseWorkload(ClusterObserver):
 
     def _prepare(self) -> None:
         if self._users:
-            self._send(account_commands.add_token(_SECRET, self._users[_OWNER].user, [_FIRST], note=_OWNER), _CONTROL)
+            self._send([account_commands.add_token(_SECRET, self._users[_OWNER].user, [_FIRST], note=_OWNER)], _CONTROL)
             return
         roles = [
             account_commands.set_role(name, [Grant("default", *commands.prefix_range(name.encode()), RANGE_RIGHTS)])
@@ -97,7 +95,7 @@ class LeaseWorkload(ClusterObserver):
         ]
         admin = account_commands.set_user(_ADMIN, roles=["admin"], disabled=False)
         owner = account_commands.set_user(_OWNER, roles=[_FIRST, _SECOND], disabled=False)
-        self._send_all([*roles, admin, owner], _CONTROL, lambda result: None)
+        self._send([*roles, admin, owner], _CONTROL)
 
     def _granted(self, result: Result) -> None:
         if result[0] == OK:
@@ -105,7 +103,7 @@ class LeaseWorkload(ClusterObserver):
 
     def _change_roles(self) -> None:
         roles = [_FIRST, _SECOND][: self._rng.choice((1, 2))]
-        self._send(account_commands.set_user(_OWNER, roles=roles, disabled=False), self._users[_ADMIN])
+        self._send([account_commands.set_user(_OWNER, roles=roles, disabled=False)], self._users[_ADMIN])
 
     def _attach(self) -> None:
         lease, kind = self._rng.choice(self._leases), self._rng.choice((_FIRST, _SECOND, _ADMIN))
@@ -116,7 +114,7 @@ class LeaseWorkload(ClusterObserver):
                 lease.attached.add(kind)
 
         put = commands.put(b"%b/%d" % (kind.encode(), self._rng.getrandbits(48)), b"", lease=lease.number)
-        self._send(put, self._users[_ADMIN if kind == _ADMIN else _OWNER], answered)
+        self._send([put], self._users[_ADMIN if kind == _ADMIN else _OWNER], answered)
 
     def _use(self) -> None:
         rng, first_state = self._rng, len(self._has_second_role) - 1
@@ -139,7 +137,7 @@ class LeaseWorkload(ClusterObserver):
             if not lacks_role and not is_in_doubt:
                 raise Violation("refused with the right", f"{caller} got {result} for {command} with {lease}")
 
-        self._send(command, caller, answered)
+        self._send([command], caller, answered)
 
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
         """Follow the accounts, and check each renewal and revocation against them."""
