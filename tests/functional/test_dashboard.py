@@ -126,7 +126,7 @@ class LoginTests(DashboardTestCase):
         for key in ("cart/1", "motd", "salaries"):
             self.administer("PUT", f"/ns/shop/v1/kv/{key}", b"first value")
         for name in ("cart/checkout", "salaries"):
-            self.administer("POST", f"/ns/shop/v1/locks/{name}", {"ttl": 600})
+            self.administer("POST", f"/ns/shop/v1/locks/{name}", {"ttl": 600, "label": "<i>web-1</i>"})
         self.click("Audit trail")
         self.see("salaries", "clerk", "bob")
         self.click("Log out")
@@ -143,7 +143,12 @@ class LoginTests(DashboardTestCase):
         self.click("Save")
         self.see("The value was saved.")
         self.assertEqual(self.administer("GET", "/ns/shop/get?key=cart/1")["value"], "second value")
-        for view, text in (("Locks", "cart/checkout"), ("Leases", "no leases"), ("Accounts", "read on motd in shop")):
+        for view, text in (
+            ("Locks", "cart/checkout"),
+            ("Locks", "<i>web-1</i>, lease"),
+            ("Leases", "no leases"),
+            ("Accounts", "read on motd in shop"),
+        ):
             self.click(view)
             self.see(text)
             self.assertNotRegex(self.text(), "salaries|alice|Audit")

@@ -22,7 +22,7 @@ class LockCommandTests(CommandTestCase):
 
     def test_one_at_a_time(self) -> None:
         """A candidate runs after the leader has resigned, with a larger token that fences its writes."""
-        first = self.spawn("elect", "e", "--value", "one")
+        first = self.spawn("elect", "e", "--value", "one", "--label", "web\x1b[2J")
         self.assertEqual(first.stdout.readline(), "elections/e=1\n")
         observer = self.spawn("elect", "e", "--observe")
         self.assertEqual(observer.stdout.readline(), "one\n")
@@ -30,6 +30,8 @@ class LockCommandTests(CommandTestCase):
         self.assertEqual(self.documents("elect e --wait 0", status=3)[0]["error"]["code"], "lock_held")
         second = self.spawn("elect", "e", "sh", "-c", f"{shlex.join(RAFTKV)} set k $RAFTKV_LOCK_TOKEN; exit 7")
         self.wait_until(lambda: self.documents("lock --list")[0]["waiting"], "the second candidate")
+        self.assertRegex(self.call("lock --list"), r"label\n.* web\\x1b\[2J\n")
+        self.assertEqual(self.documents("elect e --leader")[0]["leader"]["label"], "web\x1b[2J")
         self.call("get k", status=1)
         first.terminate()
         self.assertEqual((first.wait(30), second.wait(30)), (0, 7))
