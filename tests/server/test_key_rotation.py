@@ -118,6 +118,7 @@ class RotationTests(LevelTestCase):
         """A node with a storage engine warns once if another member encrypts."""
         self.cluster.adapt = lambda config: replace(config, engine="lmdb")
         self.restart("n3", 3)
+        self.run_for(1)  # a rise before its first tick would count as part of the past
         with capturedLogs() as events:
             self.rotate(["n1"], "k1")
             self.run_for(3)
