@@ -275,7 +275,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="snapshot_threshold_bytes",
         kind=Size(1, 2**50),
         unit="bytes",
-        doc="A snapshot is due when the log since the last one has this size, or would take five seconds to replay.",
+        doc="A snapshot is due when the log since the last one has this size, or would take four seconds to replay.",
     ),
     Setting(
         key="raft.maxSnapshots",
