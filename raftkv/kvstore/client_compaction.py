@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.interfaces import Command
 from raftkv.kvstore import commands
+from raftkv.kvstore.commands import Command
 
 if TYPE_CHECKING:
     from raftkv.kvstore.store import Store

@@ -255,11 +255,7 @@ MUTANTS = (
         name="range-compacted-while-read",
         rule="The revision of a range that is read page by page is kept for the next page.",
         reference="our design",
-        edits=(
-            Edit(
-                HOUSEKEEPING, "        if self._continued:\n            needed", "        if False:\n            needed"
-            ),
-        ),
+        edits=(Edit(HOUSEKEEPING, "if self._continued and not is_left_to_client:", "if False:"),),
         hints=HOUSEKEEPING_TESTS,
     ),
     Mutant(
