@@ -7,6 +7,7 @@ of the client, which counts from its request.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -131,6 +132,11 @@ class LeaseChecker:
             self._asked_for(applied, lease, result)
         if result[0] == LOCK_HELD and result[1]:
             self._saw_token(name, result[1])
+        if result[0] == OK and not result[1] and not lease and result[3] in self._leases:
+            # The ticket creates the lease of its number at an unknown time, and a client has chosen that one before.
+            self._free(result[3], applied.place)
+            self._leases[result[3]].renewals.append((applied.place, sys.maxsize))
+            self._leases[result[3]].until.append(0.0)
         if result[0] != OK or not result[1]:
             return
         if not lease:

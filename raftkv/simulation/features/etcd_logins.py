@@ -112,7 +112,9 @@ class LoginWorkload(ClusterObserver):
     # -- requests, in the process of a node --------------------------------------------------------------------------
 
     def _at_any_node(self, send: Callable[[Replica, Authorizer], None]) -> None:
-        name = self._rng.choice(self._cluster.names)
+        # In the end, tokens must really be used, and most machines may be spares.
+        names = sorted(self._cluster.committed_configuration().members) if self._is_calm else self._cluster.names
+        name = self._rng.choice(names)
         run_in(self._cluster, name, lambda replica: send(replica, self._authorizer_of(name, replica)))
 
     def _authorizer_of(self, name: str, replica: Replica) -> Authorizer:
