@@ -77,7 +77,8 @@ class KeyChanges(WeightedFaultSchedule):
         """Restart a node with wrong keys, and then with its own."""
         cluster, name = self._cluster, self._random.choice(self._cluster.names)
         node = cluster.nodes[name]
-        if node.raft is None or name in cluster.allowed_failures.damaged:
+        # A start finds damaged entries, which a majority may have.
+        if node.raft is None or name in cluster.allowed_failures.damaged | cluster.allowed_failures.damaged_entries:
             return
         keys = node.keys
         cluster.crash(name, power_loss=True)
