@@ -143,7 +143,7 @@ class AgreementTests(AgreementTestCase):
             {"success": [Range(limit=1001)]},
             {"success": [Range(limit=0)]},
             {"success": [Put("a", value), Put("b", value)]},
-            {"success": [Put("a", value + "v")]},
+            {"success": [Put("a", "v" * (3 * 2**19 + 1))]},
             {"success": [Put("k" * 4097, "")]},
             {"success": [Put("a", "1", lease=99)]},
             {"success": [Get("a", revision=99)]},
