@@ -101,6 +101,7 @@ class ClientTls:
         self.files = {
             name: os.path.abspath(os.path.expanduser(path)) for name, path in given.items() if path is not None
         }
+        tls = tls or None
         if self.files and tls is not None:
             raise ValueError("tls: give either a context, or the files ca, cert and key")
         if key is not None and cert is None:

@@ -76,7 +76,7 @@ class AccountManagement:
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
-        if kind == "user" and fields.get("disabled") is False:
+        if kind == "user" and "disabled" in fields and not fields["disabled"]:
             await self._end_etcd_logins(access, name)
         await self._change(access, command, f"set the {kind} {name}")
         confirmed: Deferred[RaftKVError | None] = Deferred()

@@ -86,9 +86,10 @@ class ConnectionSettings(NamedTuple):
 
     def variables(self) -> dict[str, str]:
         """Return the environment variables with the same effect."""
-        paths = {"ca": self.ca, "cert": self.cert, "key": self.key, "token_file": self.token_file}
+        paths = {"ca": self.ca, "cert": self.cert, "key": self.key}
         values = {name: path and os.path.abspath(path) for name, path in paths.items()}
-        values |= {"token": self.token, "namespace": self.namespace}
+        # The file would have priority over a token that the child sets, and the child may not be allowed to read it.
+        values |= {"token": self.token, "token_file": None, "namespace": self.namespace}
         return {f"RAFTKV_{name.upper()}": value or "" for name, value in values.items()}
 
     def _latest_login(self) -> str | None:

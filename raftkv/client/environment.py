@@ -14,7 +14,8 @@ from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
 
 # A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
 _GROUPS = (("addresses", "discover"), ("token", "user", "password"))
-_PLACE = ("addresses", "discover", "namespace")  # with another one, the name of the lock means something else
+# With one of these, the name of the lock may mean something else, or the right to it may be missing.
+_PLACE = ("addresses", "discover", "namespace", "token", "user", "cert")
 _FILES = ("ca", "cert", "key")
 
 

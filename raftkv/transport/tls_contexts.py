@@ -159,7 +159,9 @@ class TlsContexts:
 
     def _facts_of(self, certificate: x509.Certificate, host: str) -> ConnectionFacts:
         names, network = names_of(certificate), self._member_network
-        if network and any(name.startswith("ip:") and _is_within(name.removeprefix("ip:"), network) for name in names):
+        addresses = [name.removeprefix("ip:") for name in names if name.startswith("ip:")]
+        is_users = any(name.startswith("uri:raftkv:user:") for name in names)
+        if network and not is_users and any(_is_within(each, network) for each in addresses):
             return ConnectionFacts(host=host, is_tls=True, is_any_member=True)
         # Never by the common name, which few CAs check.
         matches = [match for match in map(self._member_pattern.fullmatch, names) if match]

@@ -76,7 +76,7 @@ class ConnectionSettingsTests(SynchronousTestCase):
         settings = take_settings({"token_file": str(path)})
         token = settings.keywords([])["token"]
         path.write_text("rkv_2\n")
-        self.assertEqual((token(), settings.variables()["RAFTKV_TOKEN_FILE"]), ("rkv_2", str(path)))
+        self.assertEqual((token(), settings.variables()["RAFTKV_TOKEN_FILE"]), ("rkv_2", ""))
 
     def test_secrets_are_not_shown(self) -> None:
         """B71: a secret is neither in an error nor in the arguments of a load generator."""

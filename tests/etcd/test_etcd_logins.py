@@ -125,6 +125,7 @@ class LoginTests(ServedClusterTestCase):
             lambda: self.expect(200, "POST /v1/auth/logout", bearer(self.secret)),
             lambda: [self.control(user, {"password_hash": each}) for each in ("", cheap_hash())],
             lambda: [self.control(user, {"disabled": each}) for each in (True, False)],
+            lambda: [self.control(user, {"disabled": each}) for each in (True, None)],
         ):
             self.secret = self.log_in()
             self.use(TTL + 1)

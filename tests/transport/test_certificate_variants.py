@@ -137,6 +137,8 @@ class NameTests(VariantTestCase):
         port = Port(self, self.member(inside, LOCALHOST, tls_node_name="ip:10.0.0.0/24"), "rpc")
         for name in (outside, x509.IPAddress(ip_address("::1")), x509.DNSName("10.0.0.2")):
             self.assertFalse(port.accept(self.client("10.0.0.2", name)).facts.has_member_certificate)
+        of_user = self.client("ann", inside, x509.UniformResourceIdentifier("raftkv:user:ann"))
+        self.assertFalse(port.accept(of_user).facts.has_member_certificate)
 
     def test_required(self):
         """``tls.requireClientCert`` refuses clients without a certificate, also those that are connected."""

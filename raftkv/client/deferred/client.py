@@ -218,7 +218,8 @@ class KVClient(CallsHandle):
     :param user: log in with ``password``, which can be a function, at the first call and whenever the login has ended.
     :param token: a token, or a function that returns one and is called again after it was refused.
     :param namespace: of all keys, leases and locks.
-    :param lock: a lock that must still be held for each write of keys that names no other one.
+    :param lock: a lock that must still be held for each write of keys that names no other one; not for
+        ``register``.
     :param label: names this program as the holder of its locks; ``""``: no label; ``None``: host and process id.
     :param treq_client: a treq client to send requests with, such as :class:`treq.testing.StubTreq` in tests.
     :param random: for the back-off.
