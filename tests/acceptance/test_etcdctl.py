@@ -87,7 +87,7 @@ class EtcdctlTests(EtcdctlTestCase):
         target = next(node for node in self.cluster if node is not self.leader(self.cluster))
         self.assertIn("Leadership transferred", self.ask(f"move-leader {members[target.name]['ID']:x}"))
         self.assertIs(self.leader(self.cluster), target)
-        self.assertRegex(self.ask("endpoint status"), rf"{target.url}, \w+, 3\.4\.31, [^,]+, true")
+        self.assertRegex(self.ask("endpoint status"), rf"{target.url}, \w+, 3\.6\.5, [^,]+, true")
         self.assertIn("Snapshot saved", self.etcdctl([target], "snapshot", "save", str(self.folder / "db")))
 
     def test_leader_is_killed(self) -> None:
