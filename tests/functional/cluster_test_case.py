@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twisted.internet.defer import Deferred
-
 from raftkv.client import KVClient
 from tests.functional.load import Load
 from tests.functional.processes import FunctionalTestCase, Node, free_port
@@ -19,10 +17,10 @@ class ClusterTestCase(FunctionalTestCase):
         self.assertGreater(len(load.acknowledged), 0, self.logs())
         client = KVClient(node.url, follow_leader=False, timeout=20.0)
         try:
-            pending: list[tuple[str, str, Deferred[str | None]]] = []
-            for key, value in load.acknowledged.items():
-                pending.append((key, value, client.get(key)))
-            lost = [key for key, value, answer in pending if await answer != value]
+            written, lost = list(load.acknowledged.items()), []
+            for start in range(0, len(written), 50):  # each waiting call has a connection
+                pending = [(key, value, client.get(key)) for key, value in written[start : start + 50]]
+                lost += [key for key, value, answer in pending if await answer != value]
         finally:
             await client.close()
         self.assertEqual(lost, [], f"{len(lost)} acknowledged writes are lost on {node.name}")

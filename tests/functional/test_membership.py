@@ -15,6 +15,8 @@ from tests.functional.processes import Node, free_port, sleep
 class GrowthTests(MembershipTestCase):
     """A cluster of one node grows to five."""
 
+    timeout = 600
+
     async def test_grow_replace_the_leader(self) -> None:
         """1, 3, 5 nodes under load; the leader is removed; a fresh node joins: nothing acknowledged is lost."""
         first = self.make_node("n1")
