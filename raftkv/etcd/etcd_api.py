@@ -99,7 +99,7 @@ class EtcdApi:
     """Admits calls and runs their handlers. Methods are named by their path in gRPC.
 
     :param random: draws lease ids.
-    :ivar version: of etcd, as clients are told.
+    :ivar version: the version of etcd that the node reports.
     :ivar memory: for responses; the transports count theirs in it.
     """
 

@@ -97,7 +97,7 @@ class EtcdMember:
 
     :ivar random: draws lease ids.
     :ivar queued_bytes: size of the requests that wait in all streams.
-    :ivar version: of etcd, as clients are told.
+    :ivar version: the version of etcd that the node reports.
     :ivar remaining_counts: the number of keys after each recent page, by revision, start and end.
     :ivar encoded_event_bytes: size of the incomplete revisions that watches hold.
     :ivar turns: limits the work of long reads in one turn of the reactor.
