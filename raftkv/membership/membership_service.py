@@ -403,8 +403,7 @@ class Membership:
         if to != node.node_id:
             term = node.current_term
             while node.configuration.is_joint and node.role is Role.LEADER:
-                # The entry that ends the joint configuration would follow what the successor has, which then could not
-                # win the election.
+                # The successor may be a voter that the change removes, which would have to step down at once.
                 await self._turn(deadline, RequestTimeout("the members are being changed", "not_applied"))
             node.transfer_leadership(to)
             self._wake()

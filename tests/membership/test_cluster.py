@@ -172,6 +172,29 @@ class ChangeTests(MembershipTestCase):
         self.wait(lambda: node.configuration.is_joint)
         self.assertIn("members", self.change(self.leader(), {"id": "n6", "raft_addr": "n6:8082"}))
 
+    def test_lost_with_its_leader(self) -> None:
+        """B65: a change whose entry the next leader has replaced is repeated, even if another was committed since."""
+        old = self.leader()
+        others = sorted({"n1", "n2", "n3"} - {old})
+        self.cluster.network.partition([old], others)
+        lost = self.begin(old, {"id": "n4", "raft_addr": "n4:8082"})
+        self.wait(lambda: self.cluster.leader() in others)
+        self.change(self.leader(), {"id": "n5", "raft_addr": "n5:8082"})
+        self.cluster.network.heal()
+        self.wait(lambda: lost)
+        self.assertIn("members", lost[0])
+        self.assertEqual(self.roles(), "n1 n2 n3 +n4^ +n5^")
+
+    def test_transfer_waits_for_a_change(self) -> None:
+        """A transfer waits for the end of a joint configuration, so that a voter that is leaving does not lead."""
+        follower, leader = self.follower(), self.leader()
+        node = self.replica(leader).driver.node
+        term = node.current_term
+        self.begin(leader, {"demote": [follower]})
+        self.wait(lambda: node.configuration.is_joint)
+        self.assertIsInstance(self.change(leader, {"to": follower}, "transfer_leadership"), Conflict)
+        self.assertEqual((self.leader(), node.current_term), (leader, term))
+
     def test_loss_of_the_quorum(self) -> None:
         """A change that leaves too few voters that answer is refused, and made with force."""
         self.cluster.crash(self.follower(), power_loss=False)
