@@ -341,11 +341,17 @@ class MaintenanceTests(EtcdTestCase):
         self.assert_fails(11, "has been compacted", "HashKV", revision=1)
 
     def test_remove_member(self) -> None:
-        """A member is removed by its number; only a learner can be promoted."""
+        """Members are promoted and removed by their numbers."""
         gone = next(
             each for each in self.call("MemberList").members if each.name not in (self.node, self.cluster.leader())
         )
         self.assert_fails(9, "can only promote a learner member", "MemberPromote", ID=gone.ID)
+        demoted = self.replica(self.node).change_members({"demote": [gone.name], "force": True})
+        self.wait(lambda: demoted.called and not demoted.paused)
+        self.assertEqual([each.ID for each in self.call("MemberList").members if each.isLearner], [gone.ID])
+        self.call("MemberPromote", ID=gone.ID)
+        node = self.replica(self.node).driver.node
+        self.wait(lambda: node.committed_configuration()[0].is_voter(gone.name) and not node.configuration.is_joint)
         self.assertEqual({each.name for each in self.call("MemberRemove", ID=gone.ID).members}, {*NAMES} - {gone.name})
         self.assert_fails(5, "member not found", "MemberRemove", ID=gone.ID)
 
