@@ -1,0 +1,67 @@
+"""Violations of the rules by which one gRPC connection carries a whole program, such as Kubernetes."""
+
+from __future__ import annotations
+
+from tests.mutants.mutant import Edit, Mutant
+
+CONNECTION = "raftkv/web/http/grpc_connection.py"
+MEMORY = "raftkv/etcd/response_memory.py"
+RANGES = "raftkv/etcd/sorted_ranges.py"
+LARGE_READS = "tests.web.test_grpc_large_reads"
+LIMITS = "tests.web.test_grpc_limits"
+
+
+def _mutant(name: str, rule: str, edit: Edit, hint: str) -> Mutant:
+    return Mutant(name=name, rule=rule, reference="our design", edits=(edit,), hints=(hint,))
+
+
+MUTANTS = (
+    _mutant(
+        "batched-reads-do-not-wait",
+        "A read of one large value waits for memory, also in a batch.",
+        Edit("raftkv/etcd/call_batches.py", "elif memory.has_room(size_bytes):", "elif True:"),
+        LARGE_READS,
+    ),
+    _mutant(
+        "reads-wait-for-stalled-clients",
+        "A client that does not read delays large reads only for a while.",
+        Edit(MEMORY, "if self._are_clients_stalled(self._others_bytes(reservation)):", "if False:"),
+        LARGE_READS,
+    ),
+    _mutant(
+        "encoding-is-not-reserved",
+        "The memory of a response stays reserved until it is encoded.",
+        Edit(CONNECTION, "self._reserve(outcome.size_bytes)", "pass"),
+        "tests.web.test_grpc_connection",
+    ),
+    _mutant(
+        "short-range-without-limit",
+        "Only a range with a limit is shortened; its client expects pages.",
+        Edit(RANGES, "return bool(self._limit) and self._selection", "return self._selection"),
+        "tests.etcd.test_large_values",
+    ),
+    _mutant(
+        "remembered-count-without-check",
+        "A remembered count is used only with the read of a page, which checks rights and compaction.",
+        Edit(RANGES, "0 if found.is_count_only else", "0 if False else"),
+        "tests.etcd.test_etcd_services",
+    ),
+    _mutant(
+        "unread-stream-ends-connection",
+        "An unread stream does not end the other calls of its connection.",
+        Edit(CONNECTION, "not (self.is_choked or self.session.is_blocked)", "False"),
+        LIMITS,
+    ),
+    _mutant(
+        "deadline-excuses-any-reset",
+        "Immediate resets are a flood even if the calls have deadlines.",
+        Edit(CONNECTION, "return _DEADLINE_RESET_COST if", "return 0 if"),
+        LIMITS,
+    ),
+    _mutant(
+        "one-compaction-is-regular",
+        "A single Compact does not lift the limits of the history.",
+        Edit("raftkv/kvstore/client_compaction.py", "store, _REPEATED_CALL, now_ms", "store, _ANY_CALL, now_ms"),
+        "tests.etcd.test_client_compaction",
+    ),
+)
