@@ -35,6 +35,12 @@ class CatalogueTests(SynchronousTestCase):
             for file, source in mutant.mutated(ROOT).items():
                 compile(source, file, "exec")
 
+    def test_stay_in_their_part(self) -> None:
+        """A mutant whose text is gone does not change similar text elsewhere, such as in the simulator's model."""
+        for mutant in MUTANTS:
+            for edit in mutant.edits:
+                self.assertEqual(edit.find(ROOT).split("/")[1], edit.file.split("/")[1], mutant.name)
+
     def test_change_something(self) -> None:
         """No mutant leaves its file as it was, and no two do the same."""
         for mutant in MUTANTS:

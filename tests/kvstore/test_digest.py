@@ -7,7 +7,7 @@ import itertools
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store, digest
-from raftkv.kvstore.commands import delete, grant, in_session, put
+from raftkv.kvstore.commands import compact, delete, grant, in_session, put, set_alarm, set_feature_level
 from tests.kvstore.helpers import apply
 
 
@@ -53,6 +53,16 @@ class DigestTests(SynchronousTestCase):
         for batch in (writes, writes[::-1], [*writes, writes[0]], [*writes, writes[1]], [writes[0], *writes]):
             store = Store()
             apply(store, *batch)
+            digests.add(store.digest())
+        self.assertEqual(len(digests), 5)
+
+    def test_compaction_and_alarms_count(self) -> None:
+        """The compact revision and the alarms are part of the digest."""
+        store = Store()
+        apply(store, set_feature_level(1), put(b"a", b"1"), put(b"a", b"2"))
+        digests = {store.digest()}
+        for command in (compact(1), compact(2), set_alarm(1, 1, active=True), set_alarm(2, 1, active=True)):
+            apply(store, command)
             digests.add(store.digest())
         self.assertEqual(len(digests), 5)
 

@@ -69,6 +69,13 @@ class LeaseTests(SynchronousTestCase):
         self.assertEqual(apply(restored, expire(9), at_ms=1100), [(OK, 1, False)])
         self.assertIsNone(restored.get(b"a"))
 
+    def test_numbers_are_not_used_again(self) -> None:
+        """B36: the number of an ended lease is not granted again, even after a snapshot."""
+        apply(self.store, revoke(2))
+        for each in (restore(snapshot(self.store)), self.store):
+            apply(each, grant(1000))
+            self.assertEqual([lease[0] for lease in each.leases(limit=9)], [1, 3])
+
     def test_late_keepalive(self) -> None:
         """B37: a keepalive after the deadline is refused, even if the lease has not been removed yet."""
         self.assertEqual(apply(self.store, keepalive(1), at_ms=1099), [(OK, 1000)])

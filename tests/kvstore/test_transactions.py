@@ -200,6 +200,15 @@ class TransactionTests(SynchronousTestCase):
             self.assertEqual((self.store.digest(), after[:-1]), (before[0], before[1][:-1]))
         self.assertEqual(apply(self.store, put(b"l", b"", lease=99)), [(LEASE_NOT_FOUND, 99)])
 
+    def test_refusal_keeps_the_past(self) -> None:
+        """Earlier revisions read the same after a refused transaction has deleted one key and created another again."""
+        apply(self.store, delete(b"p/1"))
+        before = self.store.page(b"", b"", 9, revision=3).items
+        refused = transaction([], [delete(b"a"), put(b"p/1", b"z"), increment(b"p/2", 1)])
+        self.assertEqual(apply(self.store, refused)[0][0], NOT_A_NUMBER)
+        self.assertEqual(self.store.page(b"", b"", 9, revision=3).items, before)
+        self.assertEqual(list(self.store._records.tombstones.revisions), [b"p/1"])
+
     def test_written_twice(self) -> None:
         """Two writes of one key, which the checks would refuse, fail."""
         for twice in ([put(b"a", b""), delete(b"a")], [delete_range(b"p/", b"p0"), put(b"p/1", b"")]):

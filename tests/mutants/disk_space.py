@@ -119,7 +119,7 @@ MUTANTS = (
     ),
     Mutant(
         name="silent-voters-count-as-full",
-        rule="No write is refused for lack of space if no disk is full, however few voters respond.",
+        rule="No write is refused for lack of space if no voter's disk is full, however few voters respond.",
         reference="our design",
         edits=(Edit(REPLICATION, "        if not full & voters:\n            return False\n", ""),),
         hints=CORE,

@@ -118,7 +118,7 @@ MUTANTS = (
                 "        self._act_on(self._election.count(state.node_id, granted=True))\n",
             ),
         ),
-        hints=PAPER,
+        hints=BUGS,
     ),
     Mutant(
         name="no-pre-vote",
@@ -350,7 +350,7 @@ MUTANTS = (
         rule="A leader of an earlier term gets a response with the current term, so that it steps down.",
         reference="section 5.1, B5",
         edits=(Edit(NODE, "elif isinstance(message, AppendEntries | Heartbeat | InstallSnapshot):", "elif False:"),),
-        hints=BUGS,
+        hints=PAPER,
     ),
     Mutant(
         name="heartbeat-does-not-reset-the-timeout",

@@ -64,7 +64,7 @@ MUTANTS = (
                 "alarms=(),\n        )\n\n    # -- commands",
             ),
         ),
-        hints=STORE_TESTS,
+        hints=("tests.kvstore.test_digest",),
     ),
     Mutant(
         name="missing-value-differs",

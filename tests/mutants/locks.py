@@ -219,7 +219,7 @@ MUTANTS = (
                 "compact_revision=0,\n            feature_level",
             ),
         ),
-        hints=HISTORY_TESTS,
+        hints=("tests.kvstore.test_digest",),
     ),
     Mutant(
         name="digest-not-kept-up-by-renewal",

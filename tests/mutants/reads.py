@@ -100,7 +100,7 @@ MUTANTS = (
                 "self._state.reads.append(ReadState(context=context, index=self._state.commit_index))",
             ),
         ),
-        hints=PAPER,
+        hints=BUGS,
     ),
     Mutant(
         name="late-response-fits-any-request",
@@ -114,7 +114,7 @@ MUTANTS = (
         rule="A response to a request from before a restart does not answer any later one.",
         reference="our design, B28",
         edits=(Edit(NODE, "first_number=random.getrandbits(48)", "first_number=0 * random.getrandbits(48)"),),
-        hints=(*PAPER, *BUGS),
+        hints=BUGS,
     ),
     Mutant(
         name="waiting-reads-collide",

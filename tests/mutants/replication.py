@@ -162,7 +162,7 @@ MUTANTS = (
         rule="A follower deletes entries only if they conflict: a late message has no effect.",
         reference="section 5.3, B14",
         edits=(Edit(FOLLOWER, "if term not in (None, entry.term):", "if term is not None:"),),
-        hints=BUGS,
+        hints=PAPER,
     ),
     Mutant(
         name="conflict-kept",
@@ -340,7 +340,7 @@ MUTANTS = (
         rule="If the log has the last entry of a snapshot, the entries after it are kept.",
         reference="Figure 13, B46",
         edits=(Edit(FOLLOWER, "elif state.log.term_at(snapshot.index) == snapshot.term:", "elif False:"),),
-        hints=BUGS,
+        hints=PAPER,
     ),
     Mutant(
         name="snapshot-keeps-a-conflict",

@@ -20,7 +20,7 @@ MUTANTS = (
         name="always-success",
         rule="If a compare is false, the failure operations are executed.",
         reference="our design",
-        edits=(Edit(TRANSACTIONS, "(success if succeeded else failure)", "success"),),
+        edits=(Edit(TRANSACTIONS, "operations = success if succeeded else failure", "operations = success"),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
@@ -202,7 +202,7 @@ MUTANTS = (
         rule="Large results are not kept for repeated requests.",
         reference="B70",
         edits=(Edit(SESSIONS, "        if len(answer) > MAX_KEPT_ANSWER_BYTES:\n", "        if False:\n"),),
-        hints=SESSION_TESTS,
+        hints=TRANSACTION_TESTS,
     ),
     Mutant(
         name="failed-conditions-not-kept",

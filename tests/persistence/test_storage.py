@@ -227,6 +227,13 @@ class StorageTests(SynchronousTestCase):
         self.assertEqual(self.durable, [1, 6])
         self.assertEqual(sum(self.disk.syncs.values()) - syncs, 2)  # the hard state's, and one for five appends
 
+    def test_newest_hard_state(self) -> None:
+        """B1: if several hard states share one sync, the newest is stored."""
+        states = [HardState(term=1), HardState(term=2), HardState(term=2, voted_for="b")]
+        self.write(*(Write(write_id=number, hard_state=state) for number, state in enumerate(states, 1)))
+        self.assertEqual(self.durable, [1, 3])
+        self.assertEqual(self.restart().hard_state, states[-1])
+
     def test_one_sync_for_an_append(self) -> None:
         """An append with an unchanged hard state costs one sync."""
         self.write(Write(write_id=1, hard_state=HardState(term=1)))

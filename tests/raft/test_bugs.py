@@ -16,6 +16,8 @@ from raftkv.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    ReadIndexRequest,
+    ReadIndexResponse,
     RequestVote,
     RequestVoteResponse,
     SnapshotMeta,
@@ -718,6 +720,22 @@ class ReadBugs(SynchronousTestCase):
         cluster.tick("b", count=5)
         cluster.stabilize()
         self.assertEqual(cluster.servers["b"].reads, {context: 1})
+
+    def test_response_from_before_a_restart(self) -> None:
+        """B28: a late response to a request from before a restart does not answer a new read with its old index."""
+        cluster = Cluster("a", "b", "c")
+        cluster.elect("a")
+        cluster.read("b")
+        (request,) = cluster.network
+        cluster.stabilize()
+        cluster.restart("b")
+        cluster.propose("a", b"x")
+        cluster.stabilize()
+        context = cluster.read("b")
+        assert isinstance(request, ReadIndexRequest)
+        cluster.deliver(ReadIndexResponse(term=request.term, sender="a", to="b", context=request.context, index=1))
+        cluster.stabilize()
+        self.assertEqual(cluster.servers["b"].reads[context], 2)
 
     def test_read_index_ahead_of_apply(self) -> None:
         """B32: the read index is the leader's commit index, which the follower may not have applied yet."""

@@ -12,7 +12,7 @@ from raftkv.raft.disk_condition import DiskRoom, LogRoom, Room
 from raftkv.raft.log import entry_size
 from raftkv.raft.messages import AppendEntries, AppendEntriesResponse, Entry, EntryKind, Heartbeat, HeartbeatResponse
 from raftkv.raft.ready import Role
-from tests.raft.cluster import Cluster, entry, log_of, make_node
+from tests.raft.cluster import Cluster, configuration, entry, log_of, make_node
 from tests.raft.single_core import append_entries, persisted, taken
 
 ELECTION_TICKS = 10
@@ -406,6 +406,18 @@ class ClusterTests(SynchronousTestCase):
             self.cluster.tick()
         self.assertFalse(self.cluster["a"].cluster_lacks_room)
         self.cluster.propose("a", b"x")
+
+    def test_full_learner(self) -> None:
+        """The full disk of a learner does not count, even while the leader has heard no other voter for long."""
+        members = configuration("a", "b", "c", learners=("d",))
+        self.cluster = Cluster("a", "b", "c", "d", members=members, election_ticks=ELECTION_TICKS)
+        self.cluster.elect("a")
+        self.fill("d")
+        for name in "bc":
+            self.cluster.crash(name)
+        for _ in range(2 * ELECTION_TICKS):
+            self.live(1)
+            self.assertFalse(self.cluster["a"].cluster_lacks_room)
 
     def test_leader_full(self) -> None:
         """A leader with a full disk refuses writes that need space, and everything that exceeds its budget."""
