@@ -107,21 +107,25 @@ class _StreamWatches:
             watcher.watch.go_on()
 
     def request_progress(self) -> None:
+        """Send one revision for all watches, as soon as all of them have received their events."""
         self._unreported = {_NO_WATCH, *self.by_id}
         for each in [*self.by_id.values()]:
             each.watch.ask_progress()
-        self.note_progress(_NO_WATCH)
+        self._unreported.remove(_NO_WATCH)
+        if self._unreported:
+            return
+        sent = {each.watch.sent_revision for each in self.by_id.values()} or {self.stream.call.store.revision()}
+        # Clients resume after this revision. As in etcd, there is no response if a watch begins later than that.
+        if len(sent) == 1 and (revision := sent.pop()) <= self.stream.call.store.revision():
+            self.send(_NO_WATCH, max(1, revision))
 
     def note_progress(self, watch_id: int) -> bool:
-        """Answer a progress request after the last watch has reported; return whether it waited for this one."""
+        """Note that a watch has reported or ended; return whether a progress request waited for it."""
         if watch_id not in self._unreported:
             return False
         self._unreported.remove(watch_id)
         if not self._unreported:
-            for each in self.by_id.values():
-                each.flush()
-            sent = [each.watch.sent_revision for each in self.by_id.values() if each.is_created]
-            self.send(_NO_WATCH, max(1, min([self.stream.call.store.revision(), *sent])))
+            self.request_progress()  # the others may have fallen behind since their reports
         return True
 
 

@@ -215,12 +215,14 @@ class WatchTests(EtcdTestCase):
     def test_progress(self) -> None:
         """A progress request has one answer, after all events. Only watches that ask get regular reports."""
         self.native(*[commands.put(b"k", b"")] * 3)
-        stream = self.watch({"progress_notify": True}, {"start_revision": 99, "progress_notify": True})
+        stream = self.watch({"progress_notify": True}, {"start_revision": 4})
+        future = self.watch({"start_revision": 99, "progress_notify": True})
         stream.request(create_request={"key": b"k", "start_revision": 2})
         stream.request(progress_request={})
         self.run_for(11)
         found = [(each.watch_id, each.header.revision, len(each.events)) for each in stream.responses[3:]]
         self.assertEqual(found, [(2, 3, 2), (-1, 3, 0), (0, 3, 0)])
+        self.assertEqual(len(future.responses), 1)
 
     def test_large_revision(self) -> None:
         """A revision is one message, or fragments on request."""
