@@ -13,6 +13,7 @@ from functools import partial
 
 from raftkv.simulation.discovery_simulation import run_discovery_seed
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
+from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from raftkv.simulation.simulation import run_seed
@@ -21,6 +22,11 @@ from raftkv.simulation.tally import Tally, describe
 Run = Callable[..., Outcome]  #: runs a seed, see :func:`run_seed`
 
 _PROGRESS_SECONDS = 5.0
+#: Runs of another kind, by flag, with its help.
+_SCENARIOS: dict[str, tuple[Run, str]] = {
+    "discovery": (run_discovery_seed, "only found clusters, through an unreliable source"),
+    "kubernetes": (run_kubernetes_seed, "only send the traffic of Kubernetes, and check the guarantees of etcd's API"),
+}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -31,8 +37,8 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parse(arguments)
     seeds = range(options.start, options.start + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
-    run: Run = run_discovery_seed if options.discovery else partial(run_seed, features=options.features)
-    flags = [f"--{name}" for name in (*options.features, *(("discovery",) if options.discovery else ()))]
+    run: Run = _SCENARIOS[options.scenario][0] if options.scenario else partial(run_seed, features=options.features)
+    flags = [f"--{name}" for name in (*options.features, options.scenario) if name]
     if options.trace:
         return _print_traces(seeds, reduction, run)
     began = time.monotonic()
@@ -55,14 +61,16 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     for name, feature in FEATURES.items():
         summary = (feature.__doc__ or "").partition("\n")[0]
         added.add_argument(f"--{name}", dest="features", action="append_const", const=name, default=[], help=summary)
-    parser.add_argument("--discovery", action="store_true", help="only found clusters, through an unreliable source")
+    scenarios = parser.add_mutually_exclusive_group()
+    for name, (_, summary) in _SCENARIOS.items():
+        scenarios.add_argument(f"--{name}", dest="scenario", action="store_const", const=name, help=summary)
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")
     parser.add_argument("--without", type=_numbers, default=frozenset(), help="faults to leave out, such as 2,5,1006")
     parser.add_argument("--clients", type=int, help="largest number of clients")
     parser.add_argument("--until", type=float, help="end the faults after so many simulated seconds")
     options = parser.parse_args(arguments)
-    if options.discovery and (options.features or options.mixed):
-        parser.error("--discovery simulates only the founding of a cluster, and cannot be combined with features")
+    if options.scenario and (options.features or options.mixed):
+        parser.error(f"--{options.scenario} is a simulation of its own, and cannot be combined with features")
     if options.mixed and options.start < FIRST_MIXED_SEED:
         options.start += FIRST_MIXED_SEED
     if "engines" in options.features and options.start < FIRST_ENGINE_SEED:

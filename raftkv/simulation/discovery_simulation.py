@@ -33,7 +33,7 @@ from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.address_changes import with_real_transport
-from raftkv.simulation.outcome import Outcome, count_disks
+from raftkv.simulation.outcome import Outcome, outcome_of
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import ClusterSettings, Life, SimulatedNode
@@ -233,22 +233,13 @@ def run_discovery_seed(seed: int, *, keep_trace: bool = False, reduction: Reduct
         cluster.simulate(_FAULT_SECONDS if reduction.seconds is None else reduction.seconds)
     except Exception as error:
         failure, details = f"{type(error).__name__}: {error}".splitlines()[0], traceback.format_exc()
-    return Outcome(
+    return outcome_of(
+        cluster,
         seed=seed,
         failure=failure,
         details=details,
-        digest=cluster.trace.digest(),
-        simulated_seconds=cluster.clock.seconds(),
         cpu_seconds=time.process_time() - began,
-        events=cluster.clock.events,
-        terms=len(cluster.safety_checker.leaders),
-        entries=len(cluster.safety_checker.committed),
         operations={},
         faults=dict(cluster.counts),
-        network=dict(cluster.network.counts),
-        disks=count_disks(cluster),
-        situations=frozenset(cluster.coverage.situations),
-        steps=frozenset(cluster.coverage.steps),
         injected=[],
-        lines=cluster.trace.lines,
     )

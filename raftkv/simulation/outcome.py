@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
+from typing import Any
 
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.client_operations import kind_of_operation
@@ -46,6 +47,23 @@ class Outcome:
     steps: frozenset[int]
     injected: list[tuple[int, float, str]]
     lines: list[str] = field(default_factory=list)
+
+
+def outcome_of(cluster: CheckedCluster, **fields: Any) -> Outcome:
+    """Return an outcome with the statistics that a cluster keeps, and the other fields."""
+    return Outcome(
+        digest=cluster.trace.digest(),
+        simulated_seconds=cluster.clock.seconds(),
+        events=cluster.clock.events,
+        terms=len(cluster.safety_checker.leaders),
+        entries=len(cluster.safety_checker.committed),
+        network=dict(cluster.network.counts),
+        disks=count_disks(cluster),
+        situations=frozenset(cluster.coverage.situations),
+        steps=frozenset(cluster.coverage.steps),
+        lines=cluster.trace.lines,
+        **fields,
+    )
 
 
 def count_disks(cluster: CheckedCluster) -> dict[str, int]:

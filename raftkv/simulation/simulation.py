@@ -35,7 +35,7 @@ from raftkv.simulation.final_scenarios import (
 )
 from raftkv.simulation.history import OperationHistory
 from raftkv.simulation.liveness import Liveness
-from raftkv.simulation.outcome import Outcome, count_disks, count_operations
+from raftkv.simulation.outcome import Outcome, count_operations, outcome_of
 from raftkv.simulation.program_changes import Downgrade, ProgramChanges, draw_programs, with_later_operations
 from raftkv.simulation.random_settings import (
     FAULT_SECONDS,
@@ -299,25 +299,16 @@ class Simulation:
             *(schedule for feature in self.features.values() for schedule in feature.schedules),
         )
         of_features = dict(item for feature in self.features.values() for item in feature.counts.items())
-        return Outcome(
+        return outcome_of(
+            cluster,
             seed=self.seed,
             features=tuple(self.features),
             failure=failure,
             details=details,
-            digest=cluster.trace.digest(),
-            simulated_seconds=cluster.clock.seconds(),
             cpu_seconds=cpu_seconds,
-            events=cluster.clock.events,
-            terms=len(cluster.safety_checker.leaders),
-            entries=len(cluster.safety_checker.committed),
             operations={**count_operations(self.history), **self.checked, **of_features, **cluster.long_entries},
             faults=dict(item for each in schedules for item in each.counts.items()) | dict(self.watchers.counts),
-            network=dict(cluster.network.counts),
-            disks=count_disks(cluster),
-            situations=frozenset(cluster.coverage.situations),
-            steps=frozenset(cluster.coverage.steps),
             injected=sorted((fault for schedule in schedules for fault in schedule.injected), key=lambda each: each[1]),
-            lines=cluster.trace.lines,
         )
 
 

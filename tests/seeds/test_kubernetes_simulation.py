@@ -1,0 +1,134 @@
+"""The traffic of Kubernetes under faults: some seeds, and a planted bug for each check."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.etcd import kv_translation, watch_service
+from raftkv.etcd.etcd_calls import EtcdCall
+from raftkv.kvstore import client_compaction
+from raftkv.server.watching import event_delivery
+from raftkv.server.watching.watch_hub import Watches
+from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
+from raftkv.web.http.grpc_connection import GrpcCall
+
+
+class SeedTests(SynchronousTestCase):
+    """Correct nodes."""
+
+    def test_seeds(self) -> None:
+        """The guarantees hold, every kind of call is checked, and a seed repeats exactly."""
+        outcomes = [run_kubernetes_seed(seed) for seed in (0, 1, 2, 0)]
+        self.assertEqual([each.details for each in outcomes], [""] * 4)
+        self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
+        counts = sum((Counter(each.operations) for each in outcomes), Counter())
+        kinds = ("swaps", "conflicts", "later_pages", "events", "requested_progress", "resumed_watches", "restarts")
+        self.assertEqual([each for each in (*kinds, "compactions_by_the_client") if not counts[each]], [])
+
+
+class PlantedBugTests(SynchronousTestCase):
+    """Nodes with one bug."""
+
+    def plant(self, owner, name, bug) -> None:
+        """Replace a function by one that gets the original as its first argument."""
+        original = getattr(owner, name)
+        self.patch(owner, name, lambda *arguments, **keywords: bug(original, *arguments, **keywords))
+
+    def assert_caught(self, rule: str, seed: int = 0) -> None:
+        """Check that a seed breaks a rule. Later seeds stand in if a change of the nodes gives it another course."""
+        failures = (run_kubernetes_seed(each).failure for each in range(seed, seed + 60))
+        self.assertTrue(any(each.startswith(f"Violation: {rule}:") for each in failures))
+
+    def test_ordered(self) -> None:
+        """Past events are sent in reverse."""
+        self.plant(watch_service._Watcher, "flush", lambda flush, watcher: (watcher._unsent.reverse(), flush(watcher)))
+        self.assert_caught("watch order")
+
+    def test_unique(self) -> None:
+        """A message is sent twice."""
+        self.plant(GrpcCall, "send_encoded", lambda send, call, messages: send(call, messages + messages[-1:]))
+        self.assert_caught("watch unique")
+
+    def test_complete(self) -> None:
+        """Every fifth revision is not sent."""
+        self.plant(event_delivery.NewEvents, "add", lambda add, *rest: rest[-1].revision % 5 and add(*rest))
+        self.assert_caught("watch reliable")
+
+    def test_atomic(self) -> None:
+        """Each event has a message of its own."""
+
+        def singly(changed, watcher, events, *, is_whole):
+            return [changed(watcher, [each], is_whole=True) for each in events][-1]
+
+        self.plant(watch_service._Watcher, "changed", singly)
+        self.assert_caught("watch atomic")
+
+    def test_resumable(self) -> None:
+        """A watch with a start revision begins after it."""
+
+        def late(begin, watches, watch, first):
+            begin(watches, watch, first + bool(watch.request.from_revision))
+
+        self.plant(Watches, "_begin_at", late)
+        self.assert_caught("watch resumed")
+
+    def test_previous_values(self) -> None:
+        """Past events lack their previous values."""
+        self.plant(event_delivery, "read_values", lambda read, *rest: read(*rest)._replace(previous=None))
+        self.assert_caught("previous value")
+
+    def test_progress_overtakes(self) -> None:
+        """A progress request is answered at once, with the revision of the node."""
+        self.patch(
+            watch_service._StreamWatches,
+            "request_progress",
+            lambda watches: watches.send(-1, watches.stream.call.store.revision()),
+        )
+        self.assert_caught("watch bookmark", seed=3)
+
+    def test_progress_is_not_sent(self) -> None:
+        """A progress request is ignored."""
+        self.patch(watch_service._StreamWatches, "request_progress", lambda watches: None)
+        self.assert_caught("liveness")
+
+    def test_cancelled_although_kept(self) -> None:
+        """Every watch of the past is reported as compacted."""
+        self.patch(event_delivery.LaggingWatches, "add", lambda queue, watch: queue._host.compacted(watch, 1))
+        self.assert_caught("watch compacted")
+
+    def test_stale_watch(self) -> None:
+        """A watch of the present begins in the past."""
+        self.patch(Watches, "_may_begin", lambda watches, watch, error: watches._begin_at(watch, 2))
+        self.assert_caught("stale watch")
+
+    def test_pages(self) -> None:
+        """Later pages show the current revision."""
+
+        def current(translate, request, *rest):
+            request.revision = 0
+            return translate(request, *rest)
+
+        self.plant(kv_translation, "range_operation", current)
+        self.assert_caught("wrong read")
+
+    def test_stale_list(self) -> None:
+        """A list does not wait for the leader."""
+        self.plant(EtcdCall, "read", lambda read, call, *rest: read(call, "stale"))
+        self.assert_caught("read misses a write")
+
+    def test_compare_and_swap(self) -> None:
+        """A transaction compares nothing."""
+
+        def unconditional(translate, request, *rest):
+            del request.compare[:]
+            return translate(request, *rest)
+
+        self.plant(kv_translation, "TranslatedTransaction", unconditional)
+        self.assert_caught("compare and swap")
+
+    def test_early_compaction(self) -> None:
+        """The leader compacts although a client does."""
+        self.patch(client_compaction, "is_regular", lambda store, now_ms: False)
+        self.assert_caught("early compaction")
