@@ -82,6 +82,7 @@ class FakeCluster:
 
     :ivar before: functions by the line of a request, which run before it is served. An error is its response.
     :ivar seen: all requests, in the order in which they came.
+    :ivar streamed: the bodies of all streams, as far as they were sent.
     """
 
     def __init__(self, nodes: int = 3) -> None:
@@ -91,6 +92,7 @@ class FakeCluster:
         self.replace_store()
         self.seen: list[Seen] = []
         self.streams = 0
+        self.streamed = bytearray()
         self._planned: deque[Planned] = deque()
         self._open: set[socket.socket] = set()
         self._streaming: set[socket.socket] = set()
@@ -283,6 +285,7 @@ class FakeCluster:
         self.changed.notify_all()
         for piece in troubled(pieces, trouble):
             connection.sendall(http.send(h11.Data(data=piece)))
+            self.streamed += piece
         connection.sendall(http.send(h11.EndOfMessage()))
 
 

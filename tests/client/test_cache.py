@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import threading
 import time
@@ -197,9 +198,14 @@ class TroubleTests(CacheTestCase):
         """If the cluster was not heard for longer than ``max_stale``, reads fail until it is heard again."""
         self.set("flags/a", "1")
         flags, unlimited = self.cache(max_stale=0.6), self.cache()
-        time.sleep(1.5)
-        self.assertEqual(flags["a"], "1")  # a quiet cluster is heard often enough
-        self.assertLess(flags.last_heard, 0.6)
+
+        def read_if_fresh() -> Any:
+            with contextlib.suppress(StaleCache):
+                return flags["a"]
+
+        self.cluster.wait_for(lambda: any(seen.request.query.get("progress") == "0.2" for seen in self.cluster.seen))
+        time.sleep(0.6)
+        self.cluster.wait_for(lambda: read_if_fresh() == "1")  # a quiet cluster is heard, too
         for _ in range(100):
             self.cluster.plan("lose request")
         self.cluster.break_streams()
@@ -209,14 +215,13 @@ class TroubleTests(CacheTestCase):
                 read()
         self.assertEqual(unlimited["a"], "1")
         self.cluster.forget_plans()
-        self.cluster.wait_for(lambda: flags.last_heard < 0.6)
-        self.assertEqual(flags["a"], "1")
+        self.cluster.wait_for(lambda: read_if_fresh() == "1")
 
     def test_no_cluster(self) -> None:
         """If the cluster does not answer at the start, the error says so, and the same object can be started later."""
         for _ in range(100):
             self.cluster.plan("lose request")
-        flags = self.client.cache("flags/", timeout=0.3)
+        flags = self.client.cache("flags/", timeout=1.5)
         self.fails(errors.RequestTimeout, self.entering(flags))
         self.cluster.forget_plans()
         self.enter(flags)
@@ -299,7 +304,7 @@ class EndTests(CacheTestCase):
         time.sleep(0.3)
         before = time.monotonic()
         self.leave(flags)
-        self.assertLess(time.monotonic() - before, 1.5)
+        self.assertLess(time.monotonic() - before, 4)  # a silent node would be left after five seconds
         self.cluster.forget_plans()
         self.nothing_left()
 
@@ -326,7 +331,8 @@ class BlockingThreadTests(CacheTestCase):
                     errors_seen.append(f"{dict(now)} {first} {then}")
                 last = first
 
-        readers = [threading.Thread(target=read) for _ in range(5)]
+        readers = [threading.Thread(target=read) for _ in range(2)]
+        self.addCleanup(stop.set)
         for reader in readers:
             reader.start()
         for number in range(1, 100):

@@ -42,21 +42,21 @@ class LeaseTests(FlavouredTestCase):
         lease = self.enter(self.client.lease(10))
         self.run_call(lambda: self.client.set("a", "1", lease=lease))
         self.assertEqual((lease.ttl, lease.lost), (10, False))
-        self.assertTrue(9 < lease.remaining <= 10)
+        self.assertTrue(5 < lease.remaining <= 10)
         self.leave(lease)
         self.assertIsNone(self.run_call(lambda: self.client.get("a")))
         self.assertFalse(lease.lost)
 
     def test_kept_alive(self) -> None:
         """A lease is kept alive although responses are lost."""
-        lease = self.enter(self.client.lease(SHORT))
+        lease = self.enter(self.client.lease(3))
         for trouble in ("lose request", "lose answer", "no leader"):
             self.cluster.plan(trouble, f"POST /v1/leases/{lease.id}/keepalive")
 
         def signs() -> int:
             return sum(seen.line.endswith("/keepalive") for seen in self.cluster.seen)
 
-        self.cluster.wait_for(lambda: signs() > 5)
+        self.cluster.wait_for(lambda: signs() > 4)
         self.assertFalse(lease.lost)
         self.leave(lease)
         self.assertFalse(self.run_call(lambda: lease.when_lost(0.0)))

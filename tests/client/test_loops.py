@@ -45,7 +45,8 @@ class LoopTests(SynchronousTestCase):
         self.cluster.plan("hang")
         loop = asyncio.new_event_loop()
         calls = [loop.create_task(client.increment("n")) for _ in range(3)]
-        loop.run_until_complete(asyncio.wait(calls, timeout=0.1))
+        while not self.cluster.seen:
+            loop.run_until_complete(asyncio.wait(calls, timeout=0.01))
         for call in calls:
             call._log_destroy_pending = False  # type: ignore[attr-defined]  # which is what this test is about
         loop.close()

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
 from tests.functional.cluster_test_case import ClusterTestCase
+from tests.functional.commands import run_here
 from tests.functional.processes import RAFTKV, Node, environment, free_port
 
 MARGIN = 1_000_000_000
@@ -19,17 +20,8 @@ class BackupTestCase(ClusterTestCase):
     """Helpers for the tests of backups."""
 
     def run_command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run the command to its end, on the reactor's thread or another."""
-        return subprocess.run(
-            [*RAFTKV, "snapshot", *arguments],
-            cwd=self.folder,
-            env=environment(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
+        """Run ``raftkv snapshot`` to its end."""
+        return run_here(self.folder, "snapshot", *arguments)
 
     def facts(self, done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
         """Return the JSON output of a command."""
@@ -39,8 +31,9 @@ class BackupTestCase(ClusterTestCase):
 
     def save(self, node: Node, file: str) -> Deferred[subprocess.CompletedProcess[str]]:
         """Download a backup while the reactor runs."""
+        command = [*RAFTKV, "snapshot", "save", file, "--address", node.url, "--json"]
         saved: Deferred[subprocess.CompletedProcess[str]] = deferToThread(
-            self.run_command, "save", file, "--address", node.url, "--json"
+            subprocess.run, command, cwd=self.folder, env=environment(), capture_output=True, text=True, timeout=60
         )
         return saved
 

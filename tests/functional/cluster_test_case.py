@@ -17,12 +17,11 @@ class ClusterTestCase(FunctionalTestCase):
         self.assertGreater(len(load.acknowledged), 0, self.logs())
         client = KVClient(node.url, follow_leader=False, timeout=20.0)
         try:
-            written, lost = list(load.acknowledged.items()), []
-            for start in range(0, len(written), 50):  # each waiting call has a connection
-                pending = [(key, value, client.get(key)) for key, value in written[start : start + 50]]
-                lost += [key for key, value, answer in pending if await answer != value]
+            records = client.range(prefix=f"{load.prefix}/")
+            found = {record.key: record.text async for record in records}
         finally:
             await client.close()
+        lost = [key for key, value in load.acknowledged.items() if found.get(key) != value]
         self.assertEqual(lost, [], f"{len(lost)} acknowledged writes are lost on {node.name}")
 
     def assert_same_state(self, nodes: Sequence[Node]) -> None:

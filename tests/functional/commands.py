@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import chdir
+from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner
@@ -23,6 +24,17 @@ fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 signal.signal(signal.SIGINT, signal.default_int_handler)
 main()
 """
+
+
+def run_here(
+    folder: Path, *arguments: str, variables: Mapping[str, str] | None = None
+) -> subprocess.CompletedProcess[str]:
+    """Run a command in the main thread of this process, which saves a second, and return what a process would."""
+    with chdir(folder):
+        done = CliRunner().invoke(main, arguments, env=variables, catch_exceptions=False)
+    return subprocess.CompletedProcess(
+        arguments, done.exit_code, *map(os.fsdecode, (done.stdout_bytes, done.stderr_bytes))
+    )
 
 
 class CommandTestCase(FunctionalTestCase):
@@ -65,10 +77,8 @@ class CommandTestCase(FunctionalTestCase):
 
     def expect(self, output: str, *arguments: str, status: int = 0) -> None:
         """Run a command in this process; check its exit status and output, of standard error if the status is not 0."""
-        with chdir(self.folder):
-            done = CliRunner().invoke(main, arguments, env=self.variables, catch_exceptions=False)
-        printed = os.fsdecode(done.stderr_bytes if status else done.stdout_bytes)
-        self.assertEqual((done.exit_code, printed), (status, output), done.output)
+        done = run_here(self.folder, *arguments, variables=self.variables)
+        self.assertEqual((done.returncode, done.stderr if status else done.stdout), (status, output), done)
 
     def call(self, line: str, *, status: int = 0, data: str | bytes | None = None, **variables: str | None) -> str:
         """Run a command in this process, which is much faster; check its exit status, and return all its output."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
 from typing import Any
 
 from tests.functional.cluster_test_case import ClusterTestCase
-from tests.functional.processes import RAFTKV, Node, environment
+from tests.functional.commands import run_here
+from tests.functional.processes import Node
 
 
 def damage_tables(node: Node) -> None:
@@ -27,9 +27,7 @@ class EngineNodesTestCase(ClusterTestCase):
 
     def raftkv(self, *arguments: str, status: int = 0) -> str:
         """Run a command, and return its output."""
-        done = subprocess.run(
-            [*RAFTKV, *arguments], cwd=self.folder, env=environment(), capture_output=True, text=True, check=False
-        )
+        done = run_here(self.folder, *arguments)
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         return done.stdout
 

@@ -40,7 +40,7 @@ class Load:
         # The nodes in another order for each half of the writers, so that some begin with a follower.
         urls = [node.url for node in nodes]
         self._clients = [KVClient(urls[shift:] + urls[:shift], timeout=20.0, **settings) for shift in range(len(urls))]
-        self._prefix = prefix
+        self.prefix = prefix
         self._pause_seconds = pause_seconds
         self._stopping = False
         self.acknowledged: dict[str, str] = {}
@@ -52,7 +52,7 @@ class Load:
         client = self._clients[number % len(self._clients)]
         count = 0
         while not self._stopping:
-            key, value = f"{self._prefix}/{number}/{count}", f"value {count}"
+            key, value = f"{self.prefix}/{number}/{count}", f"value {count}"
             try:
                 await client.set(key, value)
             except RaftKVError:
@@ -63,6 +63,14 @@ class Load:
             if self._pause_seconds:
                 await sleep(self._pause_seconds)
             count += 1
+
+    async def wait_for_writes(self, count: int = 100) -> None:
+        """Wait until so many more writes are acknowledged."""
+        goal, give_up = len(self.acknowledged) + count, time.monotonic() + 60
+        while len(self.acknowledged) < goal:
+            if time.monotonic() > give_up:
+                raise AssertionError(f"waited 60 s for {count} writes; {self.failed} have failed")
+            await sleep(0.02)
 
     def longest_pause_since(self, moment: float) -> float:
         """Return the longest time without an acknowledgement after a moment, in seconds."""

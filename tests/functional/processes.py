@@ -34,6 +34,10 @@ from tests.functional.canaries import secrets_in_file
 ROOT = Path(__file__).resolve().parent.parent.parent
 TWISTD = [sys.executable, "-c", "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"]
 RAFTKV = [sys.executable, "-m", "raftkv.cli"]
+#: Settings for a test that needs one leader throughout: a stall of a busy machine starts no election. The first
+#: election takes that much longer.
+STEADY: Mapping[str, Any] = {"electionTimeout": 2.0, "heartbeatInterval": 0.1}
+
 _TOP_LEVEL = {setting.key.partition(".")[0] for setting in SETTINGS}
 
 # Below the range that outgoing connections draw theirs from, so that no dialling node can take a chosen port first.
@@ -238,10 +242,10 @@ class Node:
             raise AssertionError(f"{self.name} answers {answer.status} {answer.body!r}")
         return answer.json.get("value")
 
-    def status(self) -> Any:
+    def status(self, limit: float = 8) -> Any:
         """Return ``/v1/status``; ``None`` without a response."""
         try:
-            return self.request("GET", "/v1/status", limit=1).json
+            return self.request("GET", "/v1/status", limit=limit).json
         except (OSError, http.client.HTTPException):
             return None
 
@@ -326,9 +330,14 @@ class FunctionalTestCase(TestCase):
         return etcd
 
     def wait_ready(self, *nodes: Node, limit_seconds: float = 30) -> None:
-        """Wait until nodes are ready."""
+        """Wait until nodes are ready; if there are several, also until none of them waits for its promotion.
+
+        A founder that starts late joins as a learner. Until it votes, a cluster of three survives no failure.
+        """
         for node in nodes:
             self.wait_until(lambda node=node: is_ready(node), f"{node.name} to be ready", limit_seconds)
+        for node in nodes if len(nodes) > 1 else ():
+            self.wait_until(lambda node=node: not _awaits_promotion(node), f"{node.name} to vote", limit_seconds)
 
     def wait_until(self, condition: Callable[[], Any], what: str, limit_seconds: float = 30) -> Any:
         """Wait until a condition returns a true value, and return that."""
@@ -345,7 +354,7 @@ class FunctionalTestCase(TestCase):
         """Wait for a leader, and return the one of the latest term."""
 
         def find() -> Node | None:
-            statuses = [(node, node.status()) for node in nodes if node.is_running]
+            statuses = [(node, node.status(limit=1)) for node in nodes if node.is_running]  # some may be paused
             leading = [(status["term"], node) for node, status in statuses if status and status["role"] == "leader"]
             return max(leading, key=lambda found: found[0])[1] if leading else None
 
@@ -418,6 +427,11 @@ class FunctionalTestCase(TestCase):
             return Path(f"/proc/{pid}/cwd").resolve() == self.folder
         except OSError:
             return False
+
+
+def _awaits_promotion(node: Node) -> bool:
+    members = node.request("GET", "/v1/cluster").json.get("members", ())  # none without a required login
+    return any(member["id"] == node.name and member["promoting"] for member in members)
 
 
 def is_ready(node: Node) -> bool:

@@ -110,7 +110,7 @@ class ClosedClusterTests(CommandTestCase):
             return str(token["id"])
 
         first = renew_file()
-        script = ("--ttl", "1", "--", "sh", "-c", "echo running; exec sleep 100")
+        script = ("--ttl", "3", "--", "sh", "-c", "echo running; exec sleep 100")
         service = self.spawn("service", "run", "s", "--address", "a:1", "--token-file", "token", *script)
         watch = self.spawn("watch", "k", "--from-revision", "1")
         self.call("set k 1")

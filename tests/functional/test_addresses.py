@@ -64,7 +64,10 @@ class AddressTests(FunctionalTestCase):
         leader.path.write_text(yaml.safe_dump({**leader.settings, "rpcAdvertisedAddr": f"127.0.0.1:{wrong}"}))
         leader.start()
         self.wait_ready(leader)
-        self.assertEqual(leader.request("POST", "/v1/cluster/transfer-leadership", {"to": leader.name}).status, 200)
+        self.wait_until(
+            lambda: leader.request("POST", "/v1/cluster/transfer-leadership", {"to": leader.name}).status == 200,
+            "the transfer",
+        )
         refusal = f"127.0.0.1:{wrong}: connection refused"
         for node in others:
             self.wait_not_ready(node, refusal)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.functional.backup_test_case import MARGIN, BackupTestCase
 from tests.functional.load import Load
-from tests.functional.processes import sleep
+from tests.functional.processes import STEADY
 
 
 class BackupTests(BackupTestCase):
@@ -18,12 +18,12 @@ class BackupTests(BackupTestCase):
         """B61: all that was acknowledged before the backup is in the new cluster, at revisions that the old one never
         had; those of the old one are compacted, and its nodes are refused."""
         nodes = self.make_cluster()
-        load = Load(nodes)
-        await sleep(1.5)
+        load = Load(nodes, pause_seconds=0.02)
+        await load.wait_for_writes()
         follower = next(node for node in nodes if node is not self.leader(nodes))
         acknowledged = dict(load.acknowledged)
         saved = self.facts(await self.save(follower, "backup"))
-        await sleep(0.5)
+        await load.wait_for_writes()
         await load.stop()
         self.assertGreater(len(load.acknowledged), len(acknowledged))
         latest = max(node.status()["revision"] for node in nodes)
@@ -88,7 +88,12 @@ class BackupTests(BackupTestCase):
         archive = self.folder / "archive"
         archive.mkdir()
         nodes = self.make_cluster(
-            archiveDir="archive", archiveInterval=0.5, snapshotInterval=0.2, snapshotThreshold=20_000, maxSnapshots=1
+            archiveDir="archive",
+            archiveInterval=0.5,
+            snapshotInterval=0.2,
+            snapshotThreshold=20_000,
+            maxSnapshots=1,
+            **STEADY,
         )
         answers = [nodes[number % 3].set(f"k{number % 10}", f"{number} " + "x" * 1000) for number in range(150)]
         self.assertEqual({answer.status for answer in answers}, {200})

@@ -8,28 +8,16 @@ import subprocess
 from collections.abc import Callable
 from typing import Any
 
-from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, free_port
+from tests.functional.commands import run_here
+from tests.functional.processes import RAFTKV, STEADY, FunctionalTestCase, Node, environment, free_port
 
 
 class BenchTests(FunctionalTestCase):
     """``raftkv bench``."""
 
-    def arguments(self, node: Node, *more: str) -> list[str]:
-        """Return a command line."""
-        return [*RAFTKV, "bench", "-a", node.url, *more]
-
     def bench(self, node: Node, *more: str) -> subprocess.CompletedProcess[str]:
         """Run the command."""
-        return subprocess.run(
-            self.arguments(node, *more),
-            cwd=self.folder,
-            env=environment(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=100,
-            check=False,
-        )
+        return run_here(self.folder, "bench", "-a", node.url, *more)
 
     def keys(self, node: Node) -> int:
         """Return the number of keys."""
@@ -42,7 +30,7 @@ class BenchTests(FunctionalTestCase):
     def begin(self, node: Node, *more: str) -> subprocess.Popen[str]:
         """Start the command with a terminal, whose output goes to a file."""
         return subprocess.Popen(
-            self.arguments(node, *more),
+            [*RAFTKV, "bench", "-a", node.url, *more],
             cwd=self.folder,
             env=environment({"FORCE_COLOR": "1", "NO_COLOR": "1"}),
             stdin=subprocess.DEVNULL,
@@ -54,13 +42,13 @@ class BenchTests(FunctionalTestCase):
 
     def test_every_way(self) -> None:
         """Each interface and kind of request gives results without errors, and leaves no keys."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         leader = self.leader(nodes)
         other = next(node for node in nodes if node is not leader)
         other.set("mine", "precious")
         for via, work in (("native", "put"), ("http", "mixed"), ("client", "get"), ("native", "get-stale")):
             done = self.bench(
-                *(other, "--via", via, "--work", work, "--seconds", "0.4", "--warmup", "0.1", "--keys", "1200"),
+                *(other, "--via", via, "--work", work, "--requests", "300", "--keys", "1200"),
                 *("--prefix", "b ä/", "--json"),
             )
             self.assertEqual((done.returncode, "Traceback" in done.stderr), (0, False), done)

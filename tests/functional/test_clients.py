@@ -30,7 +30,7 @@ class UseTests(ClientTestCase):
         rest = run(lambda: client.page(prefix=f"{name}/", limit=5, keys_only=True, continue_from=pages.next))
         self.assertEqual((pages.count, len(pages.keys + rest.keys), rest.next), (7, 7, None))
         self.assertEqual(run(lambda: client.increment(f"{name}/n", 5)).value, 5)
-        lease = run(client.lease(5).start)
+        lease = run(client.lease(60).start)
         result = run(
             lambda: client.transaction(
                 compare=[missing(f"{name}/t"), Compare(f"{name}/n", "value", "=", "5")],
@@ -42,7 +42,7 @@ class UseTests(ClientTestCase):
         events = [run(step(watch)) for _ in range(10)]
         self.assertEqual([event.revision for event in events], list(range(begun + 1, begun + 11)))
         self.assertTrue(events[-1].is_delete)
-        lock = run(client.lock(f"{name}/lock", ttl=5).acquire)
+        lock = run(client.lock(f"{name}/lock", ttl=60).acquire)
         run(lambda: client.set(f"{name}/fenced", "v", lock=lock))
         self.assertTrue(run(lock.release))
         error = self.assert_fails(run, errors.LockNotHeld, lambda: client.set(f"{name}/fenced", "w", lock=lock))

@@ -12,7 +12,7 @@ from tests.functional.canaries import PASSWORD
 from tests.functional.commands import CommandTestCase
 from tests.functional.load_test_case import LoadTestCase, check_transcript
 from tests.functional.manual_commands import commands_of
-from tests.functional.processes import ROOT, free_port
+from tests.functional.processes import ROOT, STEADY, free_port
 
 PAGE = ROOT / "docs" / "security.md"
 
@@ -52,7 +52,7 @@ class ClosingTests(LoadTestCase):
 
     async def test_without_a_stop(self) -> None:
         """An open cluster gets TLS and is closed, without a restart or a failed write."""
-        nodes = first, _, _ = self.make_cluster()
+        nodes = first, _, _ = self.make_cluster(**STEADY)
         ca = str(self.certs.authority_path)
         self.call(f"certs create --dir {self.certs.path} {' '.join(str(node.path) for node in nodes)}")
         await self.switch_load()

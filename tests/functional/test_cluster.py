@@ -7,7 +7,7 @@ import time
 
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.load import Load, PlainWriter
-from tests.functional.processes import sleep
+from tests.functional.processes import STEADY, Node, sleep
 
 
 class UseTests(ClusterTestCase):
@@ -15,7 +15,7 @@ class UseTests(ClusterTestCase):
 
     def test_write_through_each_node(self) -> None:
         """A write through any node can be read through any other at once, and all states are equal in the end."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         for writer in nodes:
             for reader in nodes:
                 value = f"{writer.name} for {reader.name}"
@@ -29,7 +29,7 @@ class UseTests(ClusterTestCase):
 
     def test_leader_in_every_answer(self) -> None:
         """The responses of all nodes have the HTTP address of the same leader."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         leader = self.leader(nodes)
         for node in nodes:
             headers = node.set("k", "v").headers
@@ -39,14 +39,12 @@ class UseTests(ClusterTestCase):
     def test_cluster_by_each_node(self) -> None:
         """Each node returns all three members, with the data that only the leader has."""
         nodes = self.make_cluster()
+
+        def healthy(node: Node) -> list[str]:
+            return [member["id"] for member in node.request("GET", "/v1/cluster").json["members"] if member["healthy"]]
+
         for node in nodes:
-            members = self.wait_until(
-                lambda node=node: [
-                    member for member in node.request("GET", "/v1/cluster").json["members"] if member["healthy"]
-                ],
-                "members",
-            )
-            self.assertEqual([member["id"] for member in members], ["n1", "n2", "n3"])
+            self.wait_until(lambda node=node: healthy(node) == ["n1", "n2", "n3"], "three healthy members")
 
 
 class FailureTests(ClusterTestCase):
@@ -56,11 +54,11 @@ class FailureTests(ClusterTestCase):
         """After kill -9 of the leader, writes resume, and every acknowledged one is read back."""
         nodes = self.make_cluster(electionTimeout=1.0, heartbeatInterval=0.1)
         load = Load(nodes)
-        await sleep(1.5)
+        await load.wait_for_writes()
         victim = self.leader(nodes)
         killed = time.monotonic()
         victim.kill()
-        await sleep(7)
+        await load.wait_for_writes()
         pause = load.longest_pause_since(killed)
         await load.stop()
         print(
@@ -68,7 +66,6 @@ class FailureTests(ClusterTestCase):
             f"writes went on after {pause:.2f} s ({pause / 1.0:.2f} election time-outs) ",
             end="",
         )
-        self.assertGreater(load.acknowledged_since(killed + pause), 0, self.logs())
         survivors = [node for node in nodes if node is not victim]
         self.assertIn("\nraftkv_leaders_gone_total 1", "".join(map(metrics_of, survivors)), self.logs())
         for node in survivors:
@@ -83,9 +80,9 @@ class FailureTests(ClusterTestCase):
         nodes = self.make_cluster()
         load = Load(nodes)
         for node in nodes:
-            await sleep(1)
+            await load.wait_for_writes()
             node.kill()
-            await sleep(2)
+            await load.wait_for_writes()
             node.start()
             self.wait_ready(node)
         await load.stop()
@@ -97,7 +94,7 @@ class FailureTests(ClusterTestCase):
         """Killing all nodes at once under load loses nothing that was acknowledged (B51)."""
         nodes = self.make_cluster()
         load = Load(nodes)
-        await sleep(2)
+        await load.wait_for_writes()
         for node in nodes:
             node.signal(signal.SIGKILL)
         for node in nodes:
@@ -114,14 +111,14 @@ class FailureTests(ClusterTestCase):
         """A leader that is stopped and wakes up neither loses writes nor answers reads from its past (B28, B30)."""
         nodes = self.make_cluster()
         load = Load(nodes)
-        await sleep(1)
+        await load.wait_for_writes()
         paused = self.leader(nodes)
         others = [node for node in nodes if node is not paused]
         self.assertEqual(paused.set("k", "old").status, 200)
         paused.signal(signal.SIGSTOP)
         successor = self.leader(others)
         self.assertEqual(successor.set("k", "new").status, 200)
-        await sleep(1)
+        await load.wait_for_writes()
         paused.signal(signal.SIGCONT)
         self.assertEqual(paused.get("k"), "new")
         await load.stop()
@@ -131,15 +128,13 @@ class FailureTests(ClusterTestCase):
 
     async def test_paused_follower(self) -> None:
         """Writes continue while a follower is stopped, and it catches up afterwards."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         leader = self.leader(nodes)
         follower = next(node for node in nodes if node is not leader)
         load = Load([node for node in nodes if node is not follower])
-        await sleep(0.5)
+        await load.wait_for_writes()
         follower.signal(signal.SIGSTOP)
-        moment = time.monotonic()
-        await sleep(2)
-        self.assertGreater(load.acknowledged_since(moment), 0)
+        await load.wait_for_writes(500)
         self.assertEqual(self.leader(nodes), leader)
         follower.signal(signal.SIGCONT)
         await load.stop()
@@ -150,7 +145,7 @@ class FailureTests(ClusterTestCase):
         """Stopping each node in turn hands leadership over, exits with 0 and loses nothing."""
         nodes = self.make_cluster()
         load = Load(nodes)
-        await sleep(1)
+        await load.wait_for_writes()
         longest = 0.0
         for _ in nodes:
             leader = self.leader(nodes)
@@ -159,7 +154,7 @@ class FailureTests(ClusterTestCase):
             while leader.is_running:
                 await sleep(0.05)
             self.assertEqual(leader.wait(), 0, leader.log())
-            await sleep(1.5)
+            await load.wait_for_writes()
             longest = max(longest, load.longest_pause_since(moment))
             leader.start()
             self.wait_ready(leader)
@@ -226,11 +221,11 @@ class FailureTests(ClusterTestCase):
         follower = next(node for node in nodes if node is not leader)
         follower.kill()
         load = Load([node for node in nodes if node is not follower])
-        await sleep(3)
+        while not leader.status()["snapshot_index"]:
+            await load.wait_for_writes()
         await load.stop()
-        self.wait_until(lambda: leader.status()["snapshot_index"] > 0, "a snapshot")
         follower.start()
         self.wait_ready(follower)
         await self.verify(follower, load)
         self.assert_same_state(nodes)
-        self.assertGreater(follower.status()["snapshot_index"], 0)
+        self.wait_until(lambda: follower.status()["snapshot_index"], "a snapshot")

@@ -11,8 +11,8 @@ import sys
 
 import yaml
 
-from tests.functional.commands import CommandTestCase
-from tests.functional.processes import RAFTKV, environment, free_port
+from tests.functional.commands import CommandTestCase, run_here
+from tests.functional.processes import RAFTKV, STEADY, environment, free_port
 from tests.tlsproxy import Authority, Proxy
 
 # The command with other default addresses, because the real ones may be in use on a test machine.
@@ -31,12 +31,12 @@ class CommandTests(CommandTestCase):
         node = self.make_node()
         node.start()
         self.wait_ready(node)
-        self.assertEqual(self.raftkv("set", "k", "v", "-a", node.url).stdout, "revision 1\n")
+        self.assertEqual(run_here(self.folder, "set", "k", "v", "-a", node.url).stdout, "revision 1\n")
         self.assertEqual(self.raftkv("set", "long", "-a", node.url, data="a\nb\n").stdout, "revision 2\n")
-        self.assertEqual(self.raftkv("get", "long", "-a", node.url).stdout, "a\nb\n")
-        self.assertEqual(self.raftkv("delete", "k", "-a", node.url).stdout, "deleted, revision 3\n")
-        self.assertEqual(self.raftkv("delete", "k", "-a", node.url).stdout, "not there, revision 3\n")
-        missing = self.raftkv("get", "k", "-a", node.url)
+        self.assertEqual(run_here(self.folder, "get", "long", "-a", node.url).stdout, "a\nb\n")
+        self.assertEqual(run_here(self.folder, "delete", "k", "-a", node.url).stdout, "deleted, revision 3\n")
+        self.assertEqual(run_here(self.folder, "delete", "k", "-a", node.url).stdout, "not there, revision 3\n")
+        missing = run_here(self.folder, "get", "k", "-a", node.url)
         self.assertEqual(
             (missing.returncode, missing.stdout, missing.stderr), (1, "", "Error: key 'k' does not exist\n")
         )
@@ -121,15 +121,15 @@ class CommandTests(CommandTestCase):
 
     def test_status(self) -> None:
         """The status has a line for each member, and complete JSON with ``--json``."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         nodes[0].set("k", "v")
-        table = self.raftkv("status", "-a", nodes[1].url)
+        table = run_here(self.folder, "status", "-a", nodes[1].url)
         self.assertEqual(table.returncode, 0, table.stderr)
         self.assertIn(f"{self.leader(nodes).name} leads in term", table.stdout)
-        value = json.loads(self.raftkv("status", "--json", "-a", nodes[1].url).stdout)
+        value = json.loads(run_here(self.folder, "status", "--json", "-a", nodes[1].url).stdout)
         self.assertEqual(sorted(value["nodes"]), ["n1", "n2", "n3"])
         nodes[2].kill()
-        self.assertIn("no answer", self.raftkv("status", "-a", nodes[1].url, "-a", nodes[0].url).stdout)
+        self.assertIn("no answer", run_here(self.folder, "status", "-a", nodes[1].url, "-a", nodes[0].url).stdout)
 
     def test_members(self) -> None:
         """A watch outlives its only given node, a downgrade needs every member, and a risky removal is announced."""

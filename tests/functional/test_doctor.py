@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from typing import Any
 
-from tests.functional.processes import RAFTKV, FunctionalTestCase, environment
+from tests.functional.commands import run_here
+from tests.functional.processes import STEADY, FunctionalTestCase
 
 
 class DoctorTests(FunctionalTestCase):
@@ -14,16 +14,13 @@ class DoctorTests(FunctionalTestCase):
 
     def doctor(self, *arguments: str) -> tuple[int, dict[str, Any]]:
         """Return the exit status, and the results by check."""
-        command = [*RAFTKV, "doctor", "--json", *arguments]
-        done = subprocess.run(
-            command, cwd=self.folder, env=environment(), capture_output=True, text=True, timeout=60, check=False
-        )
+        done = run_here(self.folder, "doctor", "--json", *arguments)
         report = json.loads(done.stdout or done.stderr)
         return done.returncode, {each["check"]: each for each in report.get("checks", [report])}
 
     def test_cluster(self) -> None:
         """One node is enough to check all; a killed one is a problem, and the exit status is 1."""
-        nodes = self.make_cluster(3)
+        nodes = self.make_cluster(3, **STEADY)
         _, found = self.doctor("-a", nodes[0].url)
         self.assertEqual(found["members"]["message"], "all 3 nodes answer")
         for check in ("members", "leader", "versions", "ports", "alarms", "clocks", "open files"):

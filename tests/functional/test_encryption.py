@@ -10,7 +10,7 @@ import zstandard
 
 from tests.functional.load_test_case import LoadTestCase, check_transcript
 from tests.functional.manual_commands import commands_of
-from tests.functional.processes import ROOT, Node
+from tests.functional.processes import ROOT, STEADY, Node
 
 CANARIES = {f"canary/{random.Random(n).randbytes(8).hex()}": random.Random(-n).randbytes(16).hex() for n in (1, 2, 3)}
 SMALL = {"logSegmentBytes": 1 << 20, "diskReserve": 0}
@@ -78,7 +78,7 @@ class EncryptionTests(LoadTestCase):
 
     async def test_b99_rotation_under_load(self) -> None:
         """A rotation loses no write, no file has a canary, and a repair and the offline commands work with the keys."""
-        nodes = first, _, last = self.make_cluster(archiveDir=str(self.archive), archiveInterval=1, **SMALL)
+        nodes = first, _, last = self.make_cluster(archiveDir=str(self.archive), archiveInterval=1, **SMALL, **STEADY)
         self.spread_canaries(first)
         self.assertEqual(readable_kinds(self.data), {".segment", ".snapshot", ".entries", ".backup"})
         for node in nodes:

@@ -138,9 +138,9 @@ class FullDiskTests(FunctionalTestCase):
         """
         nodes = self.start(["n1"])
         full = nodes[0]
-        if self.leader(nodes) is not full:
-            self.leader(nodes).request("POST", "/v1/cluster/transfer-leadership", {"to": "n1"})
-            self.wait_until(lambda: self.leader(nodes) is full, "n1 to lead")
+        self.wait_until(
+            lambda: full.request("POST", "/v1/cluster/transfer-leadership", {"to": "n1"}).status == 200, "n1 to lead"
+        )
         codes = []
         for _ in range(6):
             codes += self.fill(nodes, 100)

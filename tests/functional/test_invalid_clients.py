@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import os
 import socket
+from random import Random
 
 import msgpack
 
-from tests.functional.processes import FunctionalTestCase, Node, free_port
+from tests.functional.processes import STEADY, FunctionalTestCase, Node, free_port
 
 
 def send_bytes(port: int, data: bytes, limit_seconds: float = 15) -> bytes:
@@ -68,11 +68,11 @@ class InvalidInputTests(FunctionalTestCase):
 
     def test_malformed_input_on_the_msgpack_ports(self) -> None:
         """Malformed input closes the connection, is logged at a limited rate, and does not affect the cluster."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(limits={"headerTimeout": 3}, **STEADY)
         node = nodes[0]
         hello = msgpack.packb((0, "raftkv", 1, 1, "raft", "f" * 32, "stranger", "e" * 32, "h:1", "h:2", "h:3")) + b"\n"
         offers = [
-            os.urandom(4096),
+            Random(1).randbytes(4096),
             b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
             b"\xc6\xff\xff\xff\xff" + bytes(1000),  # a byte string that would have 4 GiB
             b"\xdd\xff\xff\xff\xff" * 1000,  # arrays of 4 billion elements in each other
@@ -95,7 +95,7 @@ class InvalidInputTests(FunctionalTestCase):
         node = self.make_node(limits={"headerTimeout": 1, "maxHeaderBytes": 4096})
         node.start()
         self.wait_ready(node)
-        send_bytes(node.http_port, os.urandom(4096))
+        send_bytes(node.http_port, Random(1).randbytes(4096))
         request = b"POST /set HTTP/1.1\r\nHost: x\r\nContent-Length: x\r\n\r\n"
         self.assertIn(b" 400 ", send_bytes(node.http_port, request))
         send_bytes(node.http_port, b"GET / HTTP/1.1\r\nX: " + b"x" * 1_000_000)
@@ -110,7 +110,7 @@ class InvalidInputTests(FunctionalTestCase):
 
     def test_node_of_another_cluster(self) -> None:
         """A node of another cluster at a member's address neither joins nor affects the cluster."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         term = nodes[0].status()["term"]
         ours = nodes[0].settings["raft"]["peers"]
         stranger = self.make_node("n4", peers={**ours, "n4": f"127.0.0.1:{free_port()}"})

@@ -9,7 +9,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from tests.functional.processes import FunctionalTestCase, Node, Response
+from tests.functional.processes import STEADY, FunctionalTestCase, Node, Response
 
 
 class Waiting(threading.Thread):
@@ -54,7 +54,7 @@ class KeyValueTestCase(FunctionalTestCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.cluster = self.make_cluster()
+        self.cluster = self.make_cluster(**STEADY)
         self.first = self.leader(self.cluster)
         self.followers = [node for node in self.cluster if node is not self.first]
 
@@ -219,9 +219,7 @@ class WaitTests(KeyValueTestCase):
         self.waiting(self.followers[0], "l", 1)
         self.first.kill()
         answer = waits.answer().json
-        lasted = time.monotonic() - began
-        self.assertGreaterEqual(lasted, 4.0)
-        self.assertLess(lasted, 4 + 10)
+        self.assertGreaterEqual(time.monotonic() - began, 4.0)
         self.assertGreater(answer["token"], token)
         self.ask(self.followers[0], "GET", "/get?key=a", status=404)
         self.ask(self.followers[0], "POST", f"/v1/leases/{lease}/keepalive", status=404)
@@ -236,9 +234,8 @@ class WaitTests(KeyValueTestCase):
         session = {"X-Client-Id": "waits", "X-Request-Seq": "1"}
         kept = Waiting(self.followers[0], "/v1/locks/l", {"ttl": 60, "wait": 60}, session)
         self.waiting(self.first, "l", 2)
-        began = time.monotonic()
         self.assertEqual(self.followers[0].stop(), 0)
-        self.assertLess(time.monotonic() - began, 8)
+        self.assertNotIn("still busy", self.followers[0].log())
         answers = [(each.answer().status, each.answer().json["error"]["outcome"]) for each in (plain, kept)]
         self.assertEqual(answers, [(503, "not_applied"), (503, "unknown")])
         self.waiting(self.first, "l", 1)

@@ -62,11 +62,12 @@ class LocalClusterTests(FunctionalTestCase):
         command = self.begin(nodes)
         self.wait_until(lambda: "Ctrl-C to stop" in self.said(), "the cluster to come up again")
         self.assertIn("1 key at revision 1", self.said())
+        self.wait_ready(*nodes)
         leader = self.leader_of(nodes)
         pid = next(int(line.split(" pid ")[1].split()[0]) for line in self.said().splitlines() if leader.url in line)
         subprocess.run(["kill", "-9", str(pid)], check=True)
         self.wait_until(lambda: f"{leader.name} was killed by SIGKILL" in self.said(), "the death to be told")
-        self.wait_until(lambda: self.said().count(" leads in term") == 2, "the new leader to be told")
+        self.wait_until(lambda: self.said().count(" leads in term") >= 2, "the new leader to be told")
         command.send_signal(signal.SIGINT)
         self.assertEqual(command.wait(60), 1, self.said())
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.functional.load import Load, Register
 from tests.functional.membership_test_case import MembershipTestCase
-from tests.functional.processes import Node, free_port, sleep
+from tests.functional.processes import STEADY, Node, free_port, sleep
 
 
 class GrowthTests(MembershipTestCase):
@@ -23,19 +23,23 @@ class GrowthTests(MembershipTestCase):
         first.start()
         self.wait_ready(first)
         nodes = [first]
-        load = Load(nodes)
-        await sleep(0.5)
+        load = Load(nodes, pause_seconds=0.03)
+        await load.wait_for_writes(50)
         for group in (("n2", "n3"), ("n4", "n5")):
             nodes += [self.join(name, first) for name in group]
             await self.until_voters(first, nodes)
-            await sleep(0.5)
+            await load.wait_for_writes(50)
+        # The first clients know only the node that is about to be removed.
+        growing, load = load, Load(nodes, pause_seconds=0.03, prefix="later")
+        await growing.stop()
+        await load.wait_for_writes(50)
         leader = self.leader(nodes)
         rest = [node for node in nodes if node is not leader]
         asked = time.monotonic()
         answer = rest[0].request("DELETE", f"/v1/cluster/members/{leader.name}")
         self.assertEqual(answer.status, 200, answer.body)
         took = time.monotonic() - asked
-        await sleep(1)
+        await load.wait_for_writes(50)
         self.wait_removed(leader)
         refused = leader.request("GET", "/get?key=k")
         self.assertEqual((refused.status, refused.json["error"]["code"]), (503, "removed"))
@@ -49,6 +53,7 @@ class GrowthTests(MembershipTestCase):
             end="",
         )
         for node in nodes:
+            await self.verify(node, growing)
             await self.verify(node, load)
         self.assert_same_state(nodes)
         self.assertEqual(leader.stop(), 0)
@@ -76,10 +81,10 @@ class ChurnTests(MembershipTestCase):
         while the next one does, and the leader is killed while another is removed. Nothing that was acknowledged is
         lost, and no read goes back (B23)."""
         nodes = self.make_cluster()
-        load = Load(nodes, writers=4)
+        load = Load(nodes, writers=4, pause_seconds=0.02)
         register = Register(lambda: nodes)
         for number, old in enumerate(list(nodes), 4):
-            await sleep(0.5)
+            await load.wait_for_writes(50)
             fresh = self.join(f"n{number}", *nodes)
             await self.disturb(number, fresh, nodes)
             await self.until(lambda fresh=fresh: self.role(nodes, fresh.name) == "voter", f"{fresh.name} to vote")
@@ -216,7 +221,7 @@ class ChangeTests(MembershipTestCase):
 
     def test_refusals(self) -> None:
         """Invalid changes are refused with the reason, through any node."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         leader = self.leader(nodes)
         follower = next(node for node in nodes if node is not leader)
 
@@ -259,7 +264,7 @@ class ChangeTests(MembershipTestCase):
 
     def test_transfer(self) -> None:
         """Leadership is transferred to the requested node, and the response follows afterwards."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         leader = self.leader(nodes)
         to = next(node for node in nodes if node is not leader)
         answer = to.request("POST", "/v1/cluster/transfer-leadership", {"to": to.name})

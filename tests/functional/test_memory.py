@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
-from tests.functional.processes import FunctionalTestCase, Node
+from tests.functional.processes import STEADY, FunctionalTestCase, Node
 
 MIB = 1024 * 1024
 VALUE_BYTES = 256 * 1024
@@ -36,7 +36,7 @@ class MemoryTests(FunctionalTestCase):
         """
         if not Path("/proc/self/status").exists():
             self.skipTest("this system does not tell what a process takes of memory")  # type: ignore[no-untyped-call]
-        nodes = self.make_cluster(logCacheBytes=MIB, snapshotThreshold=1 << 32, history={"maxBytes": MIB})
+        nodes = self.make_cluster(logCacheBytes=MIB, snapshotThreshold=1 << 32, history={"maxBytes": MIB}, **STEADY)
         leader = self.leader(nodes)
         follower = next(node for node in nodes if node is not leader)
         self.write(leader, 20)

@@ -6,8 +6,9 @@ import json
 import subprocess
 
 from tests.functional.cluster_test_case import ClusterTestCase
+from tests.functional.commands import run_here
 from tests.functional.load import Load
-from tests.functional.processes import RAFTKV, environment, sleep
+from tests.functional.processes import sleep
 
 
 class RecoverTests(ClusterTestCase):
@@ -16,21 +17,13 @@ class RecoverTests(ClusterTestCase):
     def recover(self, name: str) -> subprocess.CompletedProcess[str]:
         """Run the command on a node's directory."""
         arguments = [f"data/{name}", "--force-new-cluster", "--node-id", name, "--yes", "--json"]
-        return subprocess.run(
-            [*RAFTKV, "recover", *arguments],
-            cwd=self.folder,
-            env=environment(),
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
+        return run_here(self.folder, "recover", *arguments)
 
     async def test_two_of_three_are_gone(self) -> None:
         """The third serves all acknowledged writes and takes new ones; an old node is refused by it."""
         nodes = self.make_cluster()
         load = Load(nodes)
-        await sleep(2)
+        await load.wait_for_writes()
         await load.stop()
         self.assert_same_state(nodes)
         survivor, *lost = nodes

@@ -11,13 +11,13 @@ import contextlib
 import json
 import re
 import socket
-import subprocess
 import tarfile
 from typing import Any
 from urllib.parse import quote
 
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
-from tests.functional.processes import RAFTKV, ROOT, Node, environment
+from tests.functional.commands import run_here
+from tests.functional.processes import ROOT, Node
 from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, released_program
 
 RELEASED = ROOT / "tests" / "released"
@@ -32,15 +32,7 @@ def without_clocks(value: Any) -> Any:
 
 def start_restored(case: ClusterTestCase, node: Node, backup: str) -> None:
     """Restore a backup for a node, and start it."""
-    done = subprocess.run(
-        [*RAFTKV, "snapshot", "restore", backup, "--config", node.path.name],
-        cwd=case.folder,
-        env=environment(),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = run_here(case.folder, "snapshot", "restore", backup, "--config", node.path.name)
     case.assertEqual(done.returncode, 0, done.stderr)
     node.start()
     case.wait_ready(node)

@@ -43,7 +43,7 @@ class ReloadTests(CommandTestCase):
 
         self.assertEqual(statuses(), [4] * 5)
         await self.assertFailure(native.set("long", "long"), TooLarge)
-        node.configure(limits={"headerTimeout": 0.2, "maxTransactionOperations": 5000}, httpAccessLog=True)
+        node.configure(limits={"headerTimeout": 2, "maxTransactionOperations": 5000}, httpAccessLog=True)
         (changes,) = self.documents(f"reload -a {node.url}")
         applied = [f"limits.{key}" for key in ("maxKeyBytes", "maxValueBytes", "headerTimeout", "maxConnections")]
         restart = ["httpAccessLog", "limits.maxTransactionOperations"]
@@ -51,9 +51,8 @@ class ReloadTests(CommandTestCase):
         self.assertEqual(statuses(), [2] * 5)
         await native.set("long", "longer")
         self.assertEqual(await native.get("long"), "longer")
-        for port in ports:
-            with socket.create_connection(("127.0.0.1", port), timeout=20) as silent:
-                self.assertRaises(ConnectionResetError, silent.recv, 1)
+        for silent in [self.enterContext(socket.create_connection(("127.0.0.1", port), timeout=20)) for port in ports]:
+            self.assertRaises(ConnectionResetError, silent.recv, 1)
         for _ in range(10):
             another = http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=20)
             self.addCleanup(another.close)

@@ -79,8 +79,10 @@ class WipedTests(WipedTestCase):
         for number in range(30):  # more than one message holds
             self.assertEqual(nodes[0].set(f"large{number}", "x" * 200_000).status, 200)
         self.come_back(nodes, nodes[1])
-        answer = nodes[0].request("POST", "/v1/cluster/transfer-leadership", {"to": "n2"})
-        self.assertEqual(answer.status, 200, answer)
+        self.wait_until(
+            lambda: nodes[0].request("POST", "/v1/cluster/transfer-leadership", {"to": "n2"}).status == 200,
+            "the transfer",
+        )
         self.come_back(nodes, nodes[2])
 
     def test_joined_node(self) -> None:

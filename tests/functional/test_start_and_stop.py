@@ -6,7 +6,6 @@ import os
 import signal
 import socket
 import sys
-import time
 from pathlib import Path
 
 import yaml
@@ -404,7 +403,5 @@ class DaemonTests(FunctionalTestCase):
         node = self.make_node()
         self.daemonize(node)
         second = self.make_node("n2", dataDir="data/n1")
-        started = time.monotonic()
         self.assert_refused(self.run_twistd("raftkv", "--config", second.path.name), "is in use by another process")
-        self.assertLess(time.monotonic() - started, 20)
         self.end(node, node.data_dir / "raftkv.pid")

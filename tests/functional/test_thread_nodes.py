@@ -66,14 +66,14 @@ class ThreadNodeTests(SynchronousTestCase):
         """An import survives its leader. A registered key also survives slow links and an outage beyond its ttl."""
         with LocalCluster(nodes=3) as cluster:
             client, first = cluster.client(timeout=60), cluster.leader()
-            with client.register("me", "here", ttl=3):
+            with client.register("me", "here", ttl=5):
                 registered = client.get_record("me")
                 lines = (f'{{"key":"k{number}","value":""}}' for number in range(3000))
                 client.import_lines(lines, progress=lambda *_: first.kill())
                 self.assertIsNot(cluster.leader(), first)
                 for node in cluster.nodes:
                     node.kill()
-                time.sleep(3.1)
+                time.sleep(5.1)
                 for node in cluster.nodes:
                     node.start()
                     node.delay(0.02)

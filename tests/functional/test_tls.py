@@ -113,7 +113,7 @@ class TlsTests(CommandTestCase):
 
     def test_b70_b72_bad_input(self) -> None:
         """Every port closes slow, endless and malformed input, evaluates none of it, and does not grow (B70, B72)."""
-        (node,) = self.make_cluster(1, tls=True, limits={"headerTimeout": 1, "idleTimeout": 1})
+        (node,) = self.make_cluster(1, tls=True, limits={"headerTimeout": 3, "idleTimeout": 3})
         member, endless, before = self.certs.node_path("n1"), bytes(64 << 20), resident_bytes(node)
         chunked = b"PUT /v1/kv/k HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\nfffffff\r\n"
         connections = []

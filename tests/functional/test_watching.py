@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.functional.load import Load
-from tests.functional.processes import FunctionalTestCase, Node, sleep
+from tests.functional.processes import STEADY, FunctionalTestCase, Node
 
 
 class Watching(threading.Thread):
@@ -111,15 +111,15 @@ class WatchTests(FunctionalTestCase):
             Watching([leader, other, follower], "load/"),
             Polling([leader, follower, other], "load/"),
         ]
+        self.wait_until(lambda: watchers[1].streams, "a stream through the leader")
         load = Load(nodes, writers=4)
-        await sleep(2)
+        await load.wait_for_writes()
         leader.kill()
-        await sleep(4)
+        await load.wait_for_writes()
         leader.start()
         self.wait_ready(leader)
-        await sleep(1)
+        await load.wait_for_writes()
         await load.stop()
-        self.assertGreater(len(load.acknowledged), 100)
         last = max(node.status()["revision"] for node in nodes)
         for watcher in watchers:
             self.wait_until(lambda watcher=watcher: (watcher.last_id or 0) >= last, "a watcher to be told everything")
@@ -145,9 +145,8 @@ class WatchTests(FunctionalTestCase):
         for number in range(10):
             second.set(f"k{number}", "v")
         self.wait_until(lambda: len(watcher.events) == 10, "the first events")
-        began = time.monotonic()
         self.assertEqual(first.stop(), 0)
-        self.assertLess(time.monotonic() - began, 8)
+        self.assertNotIn("still busy", first.log())
         self.wait_until(lambda: watcher.streams > 1, "another stream")
         self.assertEqual(watcher.clean_ends, 1)
         for number in range(10, 20):
@@ -158,7 +157,7 @@ class WatchTests(FunctionalTestCase):
 
     async def test_paused_node(self) -> None:
         """A paused node sends nothing; its watcher moves to another node, and back, without a gap."""
-        nodes = self.make_cluster()
+        nodes = self.make_cluster(**STEADY)
         leader = self.leader(nodes)
         follower = next(node for node in nodes if node is not leader)
         watcher = Watching([follower, leader], "k")
