@@ -1,0 +1,16 @@
+"""raftkv beside a real etcd, with many seeds."""
+
+from __future__ import annotations
+
+from tests.functional.beside_etcd import BesideEtcdTestCase
+
+
+class DifferenceTests(BesideEtcdTestCase):
+    """Each seed continues with the keys and leases of the one before."""
+
+    timeout = 900
+
+    def test_like_etcd(self) -> None:
+        """Random calls and watches over gRPC have the same responses, errors and events."""
+        for seed in range(1, 21):
+            self.compare_seed(seed, rounds=15)

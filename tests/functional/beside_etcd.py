@@ -1,0 +1,226 @@
+"""Sends the same random gRPC calls to raftkv and to a real etcd, and compares the responses and the watched events.
+
+Each known difference is left out where the requests are drawn or the responses are read, and ``docs/etcd.md`` lists it.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections.abc import Callable
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+
+from tests.etcd.etcd_model import BY_NAME, KEYS, RandomRequests
+from tests.functional.processes import FunctionalTestCase, Node
+from tests.web.grpc_test_case import ClientStream, message, request_headers
+
+_LEASES = (1001, 2**63 - 1, 0, 5)  # the last two never exist
+_POLL_SECONDS = 0.03
+_FIRST_WATCH = 1  # its id
+
+
+class BlockingClient:
+    """One gRPC connection, without the threads of ``grpcio``."""
+
+    def __init__(self, node: Node) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", node.http_port), timeout=30)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._h2 = H2Connection(H2Configuration(header_encoding="ascii"))
+        self._h2.initiate_connection()
+        self._streams: dict[int, ClientStream] = {}
+
+    def open(self, name: str) -> ClientStream:
+        stream = ClientStream(self._h2.get_next_available_stream_id(), BY_NAME[name].path)
+        self._h2.send_headers(stream.number, request_headers(stream.path, {"te": "trailers"}))
+        self._streams[stream.number] = stream
+        return stream
+
+    def send(self, stream: ClientStream, request: dict[str, Any], *, ends: bool = False) -> None:
+        self._h2.send_data(stream.number, message(stream.path, **request), end_stream=ends)
+        self.socket.sendall(self._h2.data_to_send())
+
+    def close(self, stream: ClientStream) -> None:
+        self._h2.reset_stream(stream.number)
+
+    def wait(self, condition: Callable[[], Any], repeat: Callable[[], None] = lambda: None) -> None:
+        """Read until a condition holds, and call ``repeat`` whenever nothing arrives."""
+        for _ in range(2000):
+            if condition():
+                return
+            if select.select([self.socket], [], [], _POLL_SECONDS)[0]:
+                self._read()
+            else:
+                repeat()
+        raise AssertionError(f"no response from port {self.socket.getpeername()[1]}")
+
+    def _read(self) -> None:
+        for event in self._h2.receive_data(self.socket.recv(65536)):
+            if isinstance(event, events.ResponseReceived | events.TrailersReceived):
+                self._streams[event.stream_id].headers.update(event.headers)
+            elif isinstance(event, events.DataReceived):
+                self._streams[event.stream_id].data += event.data
+                self._h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+        self.socket.sendall(self._h2.data_to_send())
+
+    def call(self, name: str, request: dict[str, Any]) -> Any:
+        """Return the response, or the code and text of the error."""
+        stream = self.open(name)
+        self.send(stream, request, ends=True)
+        self.wait(lambda: stream.status)
+        if stream.status[0]:
+            return stream.status
+        (response,) = stream.responses()
+        if name == "LeaseTimeToLive":
+            response.TTL = min(response.TTL, 1)  # time passes
+            response.keys.sort()  # etcd has them in a map
+        elif name == "LeaseLeases":
+            response.leases.sort(key=lambda each: each.ID)
+        return _without_identity(response)
+
+
+def _without_identity(response: Any) -> Any:
+    response.header.cluster_id = response.header.member_id = response.header.raft_term = 0
+    return response
+
+
+class Watches:
+    """A stream of watches on one server."""
+
+    def __init__(self, client: BlockingClient, requests: list[dict[str, Any]]) -> None:
+        self._client = client
+        self._stream = client.open("Watch")
+        self._given_up: set[int] = set()
+        for each in requests:
+            client.send(self._stream, {"create_request": each})
+        client.wait(lambda: sum(each.created for each in self._stream.responses()) == len(requests))
+
+    def catch_up(self, revision: int) -> None:
+        """Wait for all events up to the current revision. etcd ignores a progress request while a watch lags."""
+
+        def ask() -> None:
+            for each in self._stream.responses():
+                if each.compact_revision and each.watch_id not in self._given_up:
+                    self._given_up.add(each.watch_id)
+                    self._client.send(self._stream, {"cancel_request": {"watch_id": each.watch_id}})
+            self._client.send(self._stream, {"progress_request": {}})
+
+        def is_reported() -> bool:
+            progress = (each for each in self._stream.responses() if each.watch_id == -1 and not each.created)
+            return any(each.header.revision == revision for each in progress)
+
+        ask()
+        self._client.wait(is_reported, ask)
+
+    def finish(self, compact_revision: int) -> dict[Any, Any]:
+        """Cancel the first watch, and return by id what each one has received, however it was divided into messages."""
+        self._client.send(self._stream, {"cancel_request": {"watch_id": _FIRST_WATCH}})
+        self._client.wait(
+            lambda: any(each.canceled and each.watch_id == _FIRST_WATCH for each in self._stream.responses())
+        )
+        self._client.close(self._stream)
+        received: dict[Any, Any] = {}
+        for response in map(_without_identity, self._stream.responses()):
+            items = received.setdefault(response.watch_id, [])
+            for event in response.events:
+                if event.kv.mod_revision <= compact_revision:
+                    event.ClearField("prev_kv")  # etcd reads it from the revision before, if that still exists
+                items.append(event)
+            if response.compact_revision:
+                items.append(("compacted", response.compact_revision, response.canceled))
+            elif response.created or (response.canceled and response.watch_id not in self._given_up):
+                items.append(response)
+        return received
+
+
+class BesideEtcdTestCase(FunctionalTestCase):
+    """One node, and etcd 3.5."""
+
+    etcd_version = "3.5"
+
+    def setUp(self) -> None:
+        super().setUp()
+        node = self.make_node()
+        node.start()
+        etcd = self.start_etcd("--unsafe-no-fsync")
+        self.wait_ready(node)
+        self.clients = [BlockingClient(node), BlockingClient(etcd)]
+        for each in self.clients:
+            self.addCleanup(each.socket.close)
+        self.state = SimpleNamespace(revision=1, compact_revision=0)
+
+    def compare_seed(self, seed: int, rounds: int) -> None:
+        """In each round, begin some watches, make calls, and compare the events."""
+        self.seed, self.random = seed, Random(seed)
+        requests = RandomRequests(self.random, self.state)
+        for _ in range(rounds):
+            wanted = [{"key": b"round", "watch_id": _FIRST_WATCH}, *map(self.draw_watch, range(100, 106))]
+            streams = [Watches(each, wanted) for each in self.clients]
+            self.catch_up(streams)  # or a compaction might overtake the watches of one server only
+            for _ in range(40):
+                self.compare(*(requests.draw() if self.random.random() < 0.75 else self.draw_unusual()))
+            self.catch_up(streams)
+            ours, theirs = (each.finish(self.state.compact_revision) for each in streams)
+            for watch_id in {*ours, *theirs}:
+                self.assertEqual(ours.get(watch_id), theirs.get(watch_id), f"seed {seed}: {watch_id} of {wanted}")
+
+    def catch_up(self, streams: list[Watches]) -> None:
+        for _ in range(2):  # so that the watches of future revisions have begun
+            self.compare("Put", {"key": b"round"})
+        for each in streams:
+            each.catch_up(self.state.revision)
+
+    def compare(self, name: str, request: dict[str, Any]) -> None:
+        ours, theirs = (each.call(name, request) for each in self.clients)
+        self.assertEqual(ours, theirs, f"seed {self.seed}, at {self.state}: {name} {request}\n{ours}\n{theirs}")
+        if not isinstance(theirs, tuple):
+            self.state.revision = theirs.header.revision
+            if name == "Compact":
+                self.state.compact_revision = request["revision"]
+
+    def draw_watch(self, free_id: int) -> dict[str, Any]:
+        choice, state = self.random.choice, self.state
+        starts = (0, 0, 1, state.revision - 5, state.revision, state.revision + 2, state.compact_revision)
+        return {
+            "key": choice((b"", b"\0", b"a", *KEYS)),
+            "range_end": choice((b"", b"\0", b"\0", b"a0", b"c")),
+            "start_revision": max(choice(starts), 0),
+            "prev_kv": choice((False, True)),
+            "filters": choice(([], [], [], [0], [1], [0, 1])),
+            "watch_id": choice((0, 0, 0, 0, free_id, _FIRST_WATCH)),  # never that of a compacted watch
+            "fragment": choice((False, True)),
+        }
+
+    def draw_unusual(self) -> tuple[str, dict[str, Any]]:
+        """Return a call about a lease, or one at the edge of what is valid."""
+        choice = self.random.choice
+        key, lease = choice(KEYS), choice(_LEASES)
+        keys = {"key": choice((b"", key, key)), "range_end": choice((b"", b"a", b"c", key))}
+        put = {"key": choice((b"", key, key)), "value": choice((b"", b"1")), "lease": choice((0, 0, -1, lease))}
+        put |= {"ignore_value": choice((False, True)), "ignore_lease": choice((False, True))}
+        plain, delete, read = {"request_put": {"key": key}}, {"request_delete_range": keys}, {"request_range": keys}
+        inner = {"request_txn": {"success": [plain], "failure": [choice((plain, read))]}}
+        operations = [choice((plain, delete, read, inner)) for _ in range(2)]
+        return choice(
+            (
+                ("LeaseTimeToLive", {"ID": lease, "keys": choice((False, True))}),
+                ("LeaseKeepAlive", {"ID": lease}),
+                ("LeaseLeases", {}),
+                ("LeaseRevoke", {"ID": choice((0, -1, 5))}),
+                ("LeaseGrant", {"ID": 5, "TTL": 2**62}),
+                ("Put", put),
+                ("DeleteRange", {**keys, "prev_kv": True}),
+                ("Range", {**keys, "revision": choice((-1, 0)), "serializable": True}),
+                ("Range", {**keys, "sort_target": choice(range(5))}),
+                ("Compact", {"revision": choice((-1, 0, self.state.revision, 2**62)), "physical": True}),
+                ("Txn", {choice(("success", "failure")): operations}),
+                ("Txn", {choice(("success", "failure")): operations}),
+                ("Txn", {"success": choice(([], [{}], [read] * 128, [read] * 129))}),
+                ("Txn", {"compare": [{**keys, "target": choice(range(5)), "result": choice(range(4))}]}),
+            )
+        )
