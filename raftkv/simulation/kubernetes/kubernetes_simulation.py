@@ -63,7 +63,8 @@ class KubernetesSimulation(ClusterObserver):
             settings=settings, network_settings=draw_network(rng), seed=rng.getrandbits(64), keep_trace=keep_trace
         )
         limits = replace(cluster.config("n1").limits, watch_buffer_bytes=rng.choice((256, 65536)))
-        cluster.adapt = lambda config: replace(config, limits=limits)
+        engine = "rocksdb" if seed % 4 == 3 else "memory"
+        cluster.adapt = lambda config: replace(config, limits=limits, engine=engine, engine_overlay_bytes=8000)
         cluster.applied_writes = _RepeatedWrites()
         cluster.observers.append(self)
         self._window_bytes = rng.choice((512, 65535))
