@@ -321,4 +321,17 @@ MUTANTS = (
         edits=(Edit("raftkv/web/http/http_server.py", "        self.api.open_bodies.stop()\n", ""),),
         hints=STREAM_TESTS,
     ),
+    Mutant(
+        name="progress-before-the-start",
+        rule="A progress request gets no response while a watch of its stream begins after the node's revision.",
+        reference="etcd's API guarantees",
+        edits=(
+            Edit(
+                "raftkv/etcd/watch_service.py",
+                "(revision := sent.pop()) <= self.stream.call.store.revision():",
+                "(revision := min(sent.pop(), self.stream.call.store.revision())):",
+            ),
+        ),
+        hints=("tests.etcd.test_watch_progress",),
+    ),
 )
