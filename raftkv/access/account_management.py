@@ -24,7 +24,7 @@ from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, U
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
-from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, MONITOR, RANGE_RIGHTS
+from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 
 AccountKind = Literal["user", "role", "namespace"]
@@ -78,7 +78,7 @@ class AccountManagement:
             await self._check_closing(access, plaintext=False)
         if kind == "user" and "disabled" in fields and not fields["disabled"]:
             await self._end_etcd_logins(access, name)
-        await self._change(access, command, f"set the {kind} {name}")
+        await self.change(access, command, f"set the {kind} {name}")
         confirmed: Deferred[RaftKVError | None] = Deferred()
         self._local.confirm(confirmed.callback)
         if (error := await confirmed) is not None:
@@ -106,7 +106,7 @@ class AccountManagement:
             command = account_commands.remove_namespace(name, force=force)
         else:
             command = account_commands.remove_user(name) if kind == "user" else account_commands.remove_role(name)
-        await self._change(access, command, f"removed the {kind} {name}")
+        await self.change(access, command, f"removed the {kind} {name}")
         return {}
 
     def _document(self, kind: AccountKind, name: str) -> Document:
@@ -130,7 +130,7 @@ class AccountManagement:
     async def open(self, access: Access) -> Document:
         """Give ``anonymous`` the role ``all``."""
         if not self.accounts_for(access).is_open:
-            await self._change(access, account_commands.set_open(True), "opened the cluster")
+            await self.change(access, account_commands.set_open(True), "opened the cluster")
         return {"open": True}
 
     async def close(self, access: Access, *, plaintext: bool) -> Document:
@@ -139,12 +139,12 @@ class AccountManagement:
         :param plaintext: whether the members may communicate without TLS.
         """
         await self._check_closing(access, plaintext=plaintext)
-        await self._change(access, account_commands.set_open(False), "closed the cluster")
+        await self.change(access, account_commands.set_open(False), "closed the cluster")
         return {"open": False}
 
     async def _check_closing(self, access: Access, *, plaintext: bool) -> None:
-        accounts = self.accounts_for(access)
-        if access.rights.user is None and not any(map(self._can_log_in, accounts.administrators())):
+        administrators = self.accounts_for(access).administrators()
+        if access.rights.user not in administrators and not any(map(self._can_log_in, administrators)):
             raise Conflict("no administrator can log in; first add a user with the role admin and a password or token")
         if plaintext or len(self._local.node.local_cluster()["members"]) <= 1:
             return
@@ -179,13 +179,13 @@ class AccountManagement:
             command = account_commands.add_token(
                 secret_hash, caller.user, expires_ms=expires_ms, note=note, password_version=caller.password_version
             )
-            await self._change(access, command, f"logged in with the token {document['id']}", NODE)
+            await self.change(access, command, f"logged in with the token {document['id']}", NODE)
         return document
 
     async def end_session(self, access: Access) -> Document:
         """Revoke the token of the request, if it has one."""
         if token := access.rights.caller.token:
-            await self._change(access, account_commands.revoke_token(token), f"logged out with the token {token}")
+            await self.change(access, account_commands.revoke_token(token), f"logged out with the token {token}")
         return {}
 
     async def add_token(
@@ -205,7 +205,7 @@ class AccountManagement:
         secret, secret_hash = new_token(self._random_bytes)
         expires_ms = ttl_ms and round(self._local.wall_seconds() * 1000) + ttl_ms
         command = account_commands.add_token(secret_hash, owner.number, roles=roles, expires_ms=expires_ms, note=note)
-        await self._change(access, command, f"created the token {token_id(secret_hash)} for {owner.name}")
+        await self.change(access, command, f"created the token {token_id(secret_hash)} for {owner.name}")
         return _token_document(secret, secret_hash, expires_ms)
 
     def tokens(self, access: Access, user: str) -> Document:
@@ -234,7 +234,7 @@ class AccountManagement:
         if self._local.accounts.token(token) is None:  # before it is recorded: the client may have sent the secret
             access.require(ADMIN)
             raise NotFound("there is no token with this id")
-        await self._change(access, account_commands.revoke_token(token), f"revoked the token {token}")
+        await self.change(access, account_commands.revoke_token(token), f"revoked the token {token}")
         return {}
 
     def _owner(self, access: Access, name: str) -> User | None:
@@ -279,10 +279,10 @@ class AccountManagement:
         return {"allowed": is_allowed, "because": because}
 
     def stored_bytes(self, access: Access) -> int:
-        """Return the size of the keys and values of all namespaces."""
-        access.require(MONITOR)
+        """Return the size of the keys and values of all namespaces; without the right ``monitor``, of the client's."""
         store = self._local.key_value.state()
-        return sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
+        namespaces = store.accounts.namespaces() if access.may_monitor else [access.rights.existing_namespace()]
+        return sum(store.usage(namespace)[1] for namespace in namespaces)
 
     def quota_bytes(self) -> int:
         """Return the limit on the size of the namespace ``default``; 0 if it has none."""
@@ -308,7 +308,7 @@ class AccountManagement:
         access.require(ADMIN)
         return self._local.accounts
 
-    async def _change(self, access: Access, command: Command, what: str, caller: Caller | None = None) -> None:
+    async def change(self, access: Access, command: Command, what: str, caller: Caller | None = None) -> None:
         """Apply a command, and log it with its author.
 
         :param caller: in place of the client.

@@ -26,7 +26,7 @@ from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, LoginAttempt, Passw
 from raftkv.config import NodeConfig
 from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, IKeyValue, INode, Result
-from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, SETUP_FIRST_ADMINISTRATOR, SETUP_WHILE_OPEN
 from raftkv.transport.connection_facts import ConnectionFacts
 
 #: What a route or call requires. ``public``: nothing. ``login``: any user, or ``anonymous`` if it has a role.
@@ -157,6 +157,20 @@ class Authorizer(Service):
     ) -> Access:
         """Return the store for a client without admitting it. Each use is checked, and a password counts as wrong."""
         return Access(self._local, CallerRights(self._local, peer, proof_of(peer, credentials), namespace))
+
+    def etcd_administrator(self, access: Access, peer: ConnectionFacts, *, is_closing: bool) -> Access:
+        """Return the access with which a client of etcd's API manages accounts. Use it for nothing else.
+
+        An etcd without authentication lets any client do that, and its clients do not log in. Here that needs
+        ``auth.etcdOpenAccounts``. A verified certificate suffices to create the first administrator, and to close the
+        cluster afterwards (B91). The client keeps its name, and the leader checks the state of the cluster again.
+        """
+        if not self.is_open or access.rights.refusal("admin") is None:
+            return access
+        has_certificate = bool(peer.user_names) or peer.has_member_certificate
+        if self._local.config.etcd_open_accounts or (has_certificate and is_closing):
+            return Access(self._local, access.rights.for_setup(SETUP_WHILE_OPEN))
+        return Access(self._local, access.rights.for_setup(SETUP_FIRST_ADMINISTRATOR)) if has_certificate else access
 
     def readmit(self, peer: ConnectionFacts, credentials: Credentials, namespace: str) -> Access | None:
         """Return the result of :meth:`admit` for the right ``keys`` if it is cached, which is much faster."""
@@ -318,6 +332,11 @@ class Authorizer(Service):
 
         answered = self._passwords.check(attempt).addCallbacks(checked, failed)
         answered.addErrback(lambda failure: self._log.failure("{route} failed", failure, route=request.action))
+
+    def hash_password(self, peer: ConnectionFacts, password: str) -> Deferred[str]:
+        """Fire with the hash of a new password, unless it has come over a connection that a login could not use."""
+        refusal = tls_refusal(self._local, peer)
+        return fail(refusal) if refusal else self._passwords.hash(password)
 
     def login(
         self, peer: ConnectionFacts, user: str, password: str, *, is_etcd: bool = False

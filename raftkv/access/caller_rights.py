@@ -79,9 +79,9 @@ class CallerRights:
         how = self._proof.how if accounts.has_users or self._peer.is_control else "anonymous"
         self._lacks_tls = how in _SECRET_PROOFS and tls_refusal(self._local, self._peer) is not None
         found = None if self._lacks_tls else principal_of(accounts, self._peer, self._proof)
-        self._permissions = found and accounts.permissions(found.user, found.token)
         user, token, password_version = found or Principal(ANONYMOUS_USER)
-        self.caller = Caller(user, token, self._peer.host, self.namespace_name, password_version)
+        self.caller = Caller(user, token, self._peer.host, self.namespace_name, self._proof.setup or password_version)
+        self._permissions = found and accounts.permissions_of(self.caller)
         self.has_etcd_login = bool((stored := accounts.token(token)) and stored.etcd_login_ms)
         self.namespace = accounts.namespace(self.namespace_name)
         self.user = found and accounts.user_by_number(user)
@@ -92,6 +92,10 @@ class CallerRights:
         named = accounts.user(self._proof.user)
         name = accounts.name_of(user) if found else named and named.name
         self.tally = self._local.journal.tally(name, how, self._peer.host)
+
+    def for_setup(self, setup: int) -> CallerRights:
+        """Return the rights of the same client with a ``SETUP_`` value of :mod:`raftkv.kvstore.callers`."""
+        return CallerRights(self._local, self._peer, self._proof._replace(setup=setup), self.namespace_name)
 
     def permissions(self) -> Permissions | None:
         """Return the present rights; ``None`` if the credentials are wrong."""

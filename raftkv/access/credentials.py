@@ -39,12 +39,14 @@ class Proof(NamedTuple):
     """Credentials without their secret, which are checked again after each change of the accounts.
 
     :ivar password_hash: the hash that the password of ``user`` was found to match; empty if none.
+    :ivar setup: a ``SETUP_`` value of :mod:`raftkv.kvstore.callers`; 0 for none.
     """
 
     how: How
     token_hash: bytes = b""
     user: str = ""
     password_hash: str = ""
+    setup: int = 0
 
     def __repr__(self) -> str:
         return f"Proof({self.how})"

@@ -181,6 +181,7 @@ class NodeConfig:
     tls_prefers_http2: bool = False
     login_ttl_seconds: float = 43_200.0
     etcd_login_max_age_seconds: float = 0.0
+    etcd_open_accounts: bool = False
     max_staleness_seconds: float = 60.0
     encryption_key_file: str = ""
     audit_file: str = ""

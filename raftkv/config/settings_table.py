@@ -465,6 +465,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         doc="Age after which a login through etcd's API is not renewed, even if it is used. 0: unlimited.",
     ),
     Setting(
+        key="auth.etcdOpenAccounts",
+        field="etcd_open_accounts",
+        kind=Boolean(),
+        doc="Whether any client of etcd's API can manage accounts, and so become an administrator, while the cluster "
+        "is open.",
+    ),
+    Setting(
         key="auth.maxStaleness",
         field="max_staleness_seconds",
         kind=Seconds(2, 86_400 * 365),

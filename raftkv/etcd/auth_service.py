@@ -1,22 +1,22 @@
-"""etcd's Auth service: logins, and raftkv's users and roles in etcd's terms. Only raftkv's own API changes them."""
+"""etcd's Auth service: logins, and raftkv's users and roles in etcd's terms. ``account_service`` changes them."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from raftkv.access.caller_access import Access
 from raftkv.errors import BadRequest, Conflict, Unauthenticated
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, result_of
-from raftkv.etcd.etcd_messages import PermissionType
-from raftkv.kvstore.accounts import Accounts
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE
-from raftkv.kvstore.rights import EVERY_NAMESPACE, READ, WRITE
+from raftkv.etcd.etcd_errors import PERMISSION_DENIED, server_error
+from raftkv.etcd.etcd_permissions import permission_of
+from raftkv.kvstore.accounts import Accounts, User
+from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, AccessRole
 
-#: By whether a grant allows to read and to write.
-_PERMISSION_TYPES: Final = {
-    (True, False): PermissionType.READ,
-    (False, True): PermissionType.WRITE,
-    (True, True): PermissionType.READWRITE,
-}
+ROOT: Final = "root"  #: etcd's role with all rights, and its first user
+_SETUP_ADVICE: Final = (
+    "permission denied: while the cluster is open, managing accounts needs auth.etcdOpenAccounts, "
+    "or a client certificate until there is an administrator; or use the raftkv command"
+)
 
 
 async def authenticate(call: EtcdCall, request: Request) -> Response:
@@ -38,33 +38,57 @@ async def auth_status(call: EtcdCall, request: Request) -> Response:
 
 
 async def list_users(call: EtcdCall, request: Request) -> Response:
-    return {"header": call.header(), "users": sorted(user.name for user in _accounts(call).users())}
+    accounts, _ = await administer(call)
+    return {"header": call.header(), "users": sorted(user.name for user in accounts.users())}
 
 
 async def get_user(call: EtcdCall, request: Request) -> Response:
-    user = _accounts(call).user(request.name)
-    if user is None:
-        raise Conflict("user name not found")
-    return {"header": call.header(), "roles": list(user.roles)}
+    """Return the roles of a user. Each user may ask for its own."""
+    await call.read()
+    user = call.store.rights.user if call.store.rights.permissions() else None
+    if user is None or user.name != request.name:
+        accounts, _ = await administer(call)
+        user = find_user(accounts, request.name)
+    return {"header": call.header(), "roles": sorted(user.roles)}
 
 
 async def list_roles(call: EtcdCall, request: Request) -> Response:
-    return {"header": call.header(), "roles": sorted(role.name for role in _accounts(call).roles())}
+    accounts, _ = await administer(call)
+    return {"header": call.header(), "roles": sorted(role.name for role in accounts.roles())}
 
 
 async def get_role(call: EtcdCall, request: Request) -> Response:
-    """Return the rights of a role to read and write in the default namespace; etcd knows no others."""
-    role = _accounts(call).role(request.role)
+    """Return the permissions of a role. Each user may ask for the roles that it has."""
+    await call.read()
+    own = call.store.rights.permissions()
+    role = next((each for each in (own.roles if own else ()) if each.name == request.role), None)
+    if role is None:
+        accounts, _ = await administer(call)
+        role = find_role(accounts, request.role)
+    return {"header": call.header(), "perm": [*filter(None, map(permission_of, sorted(role.grants)))]}
+
+
+async def administer(call: EtcdCall, *, is_closing: bool = False) -> tuple[Accounts, Access]:
+    """Return the present accounts and the access with which the caller may change them, or raise the refusal."""
+    await call.barrier()
+    authorizer = call.member.authorizer
+    access = authorizer.etcd_administrator(call.store, call.context.peer, is_closing=is_closing)
+    if authorizer.is_open and access.refusal(ADMIN):
+        raise server_error(PERMISSION_DENIED, _SETUP_ADVICE)
+    return authorizer.management.accounts_for(access), access
+
+
+def find_user(accounts: Accounts, name: str) -> User:
+    """Return a user, or raise etcd's error."""
+    user = accounts.user(name)
+    if user is None:
+        raise Conflict("user name not found")
+    return user
+
+
+def find_role(accounts: Accounts, name: str) -> AccessRole:
+    """Return a role, or raise etcd's error. ``root`` is ``admin``, unless raftkv's own API has created such a role."""
+    role = accounts.role(name) or (ADMIN_ROLE if name == ROOT else None)
     if role is None:
         raise Conflict("role name not found")
-    permissions = []
-    for namespace, start, end, rights in role.grants:
-        kind = _PERMISSION_TYPES.get((READ in rights, WRITE in rights))
-        if kind is not None and namespace in (DEFAULT_NAMESPACE, EVERY_NAMESPACE):
-            range_end = b"" if end == start + b"\0" else end or b"\0"
-            permissions.append({"permType": kind, "key": start or b"\0", "range_end": range_end})
-    return {"header": call.header(), "perm": permissions}
-
-
-def _accounts(call: EtcdCall) -> Accounts:
-    return call.member.authorizer.management.accounts_for(call.store)
+    return role

@@ -15,7 +15,15 @@ from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer, RouteRig
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import Limits
 from raftkv.errors import TooLarge
-from raftkv.etcd import auth_service, cluster_service, etcd_streams, kv_service, lock_service, watch_service
+from raftkv.etcd import (
+    account_service,
+    auth_service,
+    cluster_service,
+    etcd_streams,
+    kv_service,
+    lock_service,
+    watch_service,
+)
 from raftkv.etcd.call_batches import CallBatch, CallBatches
 from raftkv.etcd.etcd_calls import (
     CallContext,
@@ -35,6 +43,7 @@ from raftkv.kvstore import commands
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 
 #: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
+#: The handlers for users and roles check the right ``admin`` themselves, since it has exceptions.
 _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitable[Response]]]]] = {
     "/etcdserverpb.KV/Range": ("keys", kv_service.read_range),
     "/etcdserverpb.KV/Put": ("keys", kv_service.put),
@@ -48,18 +57,29 @@ _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitabl
     "/etcdserverpb.Cluster/MemberList": ("login", cluster_service.list_members),
     "/etcdserverpb.Cluster/MemberRemove": ("operate", cluster_service.remove_member),
     "/etcdserverpb.Cluster/MemberPromote": ("operate", cluster_service.promote_member),
-    "/etcdserverpb.Maintenance/Alarm": ("monitor", cluster_service.alarm),
-    "/etcdserverpb.Maintenance/Status": ("monitor", cluster_service.status),
+    "/etcdserverpb.Maintenance/Alarm": ("login", cluster_service.alarm),
+    "/etcdserverpb.Maintenance/Status": ("login", cluster_service.status),
     "/etcdserverpb.Maintenance/Defragment": ("operate", cluster_service.defragment),
     "/etcdserverpb.Maintenance/Hash": ("monitor", cluster_service.hash_state),
     "/etcdserverpb.Maintenance/HashKV": ("monitor", cluster_service.hash_keys),
     "/etcdserverpb.Maintenance/MoveLeader": ("operate", cluster_service.move_leader),
     "/etcdserverpb.Auth/Authenticate": ("public", auth_service.authenticate),
     "/etcdserverpb.Auth/AuthStatus": ("monitor", auth_service.auth_status),
-    "/etcdserverpb.Auth/UserList": ("admin", auth_service.list_users),
-    "/etcdserverpb.Auth/UserGet": ("admin", auth_service.get_user),
-    "/etcdserverpb.Auth/RoleList": ("admin", auth_service.list_roles),
-    "/etcdserverpb.Auth/RoleGet": ("admin", auth_service.get_role),
+    "/etcdserverpb.Auth/UserList": ("login", auth_service.list_users),
+    "/etcdserverpb.Auth/UserGet": ("login", auth_service.get_user),
+    "/etcdserverpb.Auth/RoleList": ("login", auth_service.list_roles),
+    "/etcdserverpb.Auth/RoleGet": ("login", auth_service.get_role),
+    "/etcdserverpb.Auth/AuthEnable": ("login", account_service.enable),
+    "/etcdserverpb.Auth/AuthDisable": ("login", account_service.disable),
+    "/etcdserverpb.Auth/UserAdd": ("login", account_service.add_user),
+    "/etcdserverpb.Auth/UserDelete": ("login", account_service.delete_user),
+    "/etcdserverpb.Auth/UserChangePassword": ("login", account_service.change_password),
+    "/etcdserverpb.Auth/UserGrantRole": ("login", account_service.grant_role),
+    "/etcdserverpb.Auth/UserRevokeRole": ("login", account_service.revoke_role),
+    "/etcdserverpb.Auth/RoleAdd": ("login", account_service.add_role),
+    "/etcdserverpb.Auth/RoleDelete": ("login", account_service.delete_role),
+    "/etcdserverpb.Auth/RoleGrantPermission": ("login", account_service.grant_permission),
+    "/etcdserverpb.Auth/RoleRevokePermission": ("login", account_service.revoke_permission),
     "/v3lockpb.Lock/Lock": ("keys", lock_service.lock),
     "/v3lockpb.Lock/Unlock": ("keys", lock_service.unlock),
     "/v3electionpb.Election/Campaign": ("keys", lock_service.campaign),
@@ -77,12 +97,7 @@ _STREAMS: Final[dict[str, tuple[RouteRight, Callable[[EtcdStream], Awaitable[Non
 #: Unary calls that wait for other clients. A stopping server has to cancel them.
 WAITING_METHODS: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
 #: What to use instead of the methods that raftkv refuses, by the beginning of their path.
-_ALTERNATIVES: Final = {
-    "/etcdserverpb.Cluster/": "raftkv member",
-    "/etcdserverpb.Auth/User": "raftkv user",
-    "/etcdserverpb.Auth/Role": "raftkv role",
-    "/etcdserverpb.Auth/Auth": "raftkv auth",
-}
+_ALTERNATIVES: Final = {"/etcdserverpb.Cluster/": "raftkv member"}
 _BEARER: Final = re.compile(rb"^bearer +(?=\S)", re.IGNORECASE)  # optional before a token
 _FIRST_REVISION: Final = b"raftkv: first revision for etcd"  # name of a lock and of its session
 

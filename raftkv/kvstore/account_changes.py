@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from raftkv.kvstore import commands
+from raftkv.kvstore.account_commands import condition_of
 from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
@@ -27,6 +28,7 @@ MAX_TOKENS: Final = 10_000  #: of one user
 _LOGINS_ENDED_AT_ONCE: Final = 100  # the oldest ones, if a user has too many tokens
 FREED_REVISION: Final = "freed_revision"  #: counter: from this revision on, the history has no removed namespace
 _LAST_NAMESPACE: Final = "last_namespace"
+CHANGED_MEANWHILE: Final = "the user or role was changed by another request"
 
 _Fields = tuple[tuple[str, Any], ...]
 
@@ -89,17 +91,19 @@ class AccountExecution:
 
     # -- users and roles -----------------------------------------------------------------------------------------
 
-    def _set_role(self, name: str, rights: tuple[Any, ...] | None) -> Result:
+    def _set_role(self, name: str, rights: tuple[Any, ...] | None, *expected: object) -> Result:
         accounts = self._accounts
+        _check_unchanged(accounts.role(name), expected)
         old, new = accounts.role(name), None if rights is None else role_of(name, *rights)
         if new is None and (users := [user.name for user in accounts.users() if name in user.roles]):
             raise _Conflict(f"the role {name} is in use; first take it from {', '.join(users[:10])}")
         self._set_checked(accounts.role_table, name, new)
         return self._changed("role", name, old, new)
 
-    def _set_user(self, name: str, fields: _Fields | None) -> Result:
+    def _set_user(self, name: str, fields: _Fields | None, *expected: object) -> Result:
         accounts = self._accounts
         old = accounts.user(name)
+        _check_unchanged(old, expected)
         new = None if fields is None else self._updated(name, old, fields)
         self._set_checked(accounts.user_table, name, None if new == OPEN_ANONYMOUS else new)
         if old is None and new is not None:
@@ -234,6 +238,11 @@ class AccountExecution:
             # A compaction keeps the changes of its own revision, so this one has none.
             self._accounts.counters.set(FREED_REVISION, (FREED_REVISION, records.commit([])))
         return (OK, bool(removed.rows))
+
+
+def _check_unchanged(row: AccessRole | User | None, expected: tuple[object, ...]) -> None:
+    if expected and expected != (condition_of(row),):
+        raise _Conflict(CHANGED_MEANWHILE)
 
 
 def _first_keys(runs: Iterator[list[bytes]], limit: int) -> Iterator[list[bytes]]:

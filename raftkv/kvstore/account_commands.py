@@ -18,7 +18,7 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
 from raftkv.kvstore.namespaces import SHARE_FIELDS
-from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, Grant
+from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole, Grant
 
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
 MAX_GRANT_BYTES: Final = 256 * 1024  #: of the bounds of all grants of a role
@@ -54,6 +54,19 @@ def set_user(name: str, /, **fields: Any) -> Command:
 def remove_user(name: str) -> Command:
     """Return a command that removes a user with its tokens."""
     return _checked(commands.SET_USER, name, None)
+
+
+def if_unchanged(command: Command, row: AccessRole | User | None) -> Command:
+    """Return a command for a role or user with a condition, which needs feature level 4.
+
+    :param row: the role must still have these rights, or the user these roles. ``None``: it must not exist.
+    """
+    return _checked(*command, condition_of(row))
+
+
+def condition_of(row: AccessRole | User | None) -> tuple[Any, ...] | None:
+    """Return what :func:`if_unchanged` compares."""
+    return (tuple(map(tuple, row.grants)), row.cluster) if isinstance(row, AccessRole) else row and row.roles
 
 
 def set_open(is_open: bool) -> Command:
@@ -135,6 +148,10 @@ def _checked(*command: Any) -> Command:
 def check_account_command(command: Command) -> None:
     """Check a command with one of the ``ACCOUNT_CODES``, since a malformed one in the log would stop every node."""
     length, check = _CHECKS[command[0]]
+    if command[0] in (commands.SET_ROLE, commands.SET_USER) and len(command) == length + 1:
+        if command[-1] is not None:  # its elements are only compared
+            _items(command[-1], "expected")
+        command = command[:-1]
     check(*_parts(command, length)[1:])
 
 

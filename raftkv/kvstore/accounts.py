@@ -10,7 +10,15 @@ import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, DEFAULT_NAMESPACE, NODE_USER, Caller
+from raftkv.kvstore.callers import (
+    ANONYMOUS_USER,
+    CONTROL_USER,
+    DEFAULT_NAMESPACE,
+    NODE_USER,
+    SETUP_FIRST_ADMINISTRATOR,
+    SETUP_WHILE_OPEN,
+    Caller,
+)
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.displaced_changes import AccountChange, DisplacedChanges
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares
@@ -81,6 +89,7 @@ class Token(NamedTuple):
 OPEN_ANONYMOUS: Final = User("anonymous", ANONYMOUS_USER, (ALL_ROLE.name,))  #: in a new cluster
 _TRUSTED_NAMES: Final = {CONTROL_USER: "(control socket)", NODE_USER: "(node)"}  # no user can have these
 _TRUSTED: Final = Permissions((ADMIN_ROLE,))
+_SETUPS: Final = (SETUP_WHILE_OPEN, SETUP_FIRST_ADMINISTRATOR)
 
 
 def token_id(secret_hash: bytes) -> str:
@@ -214,10 +223,17 @@ class Accounts:
 
     def permissions_of(self, caller: Caller) -> Permissions | None:
         """Return the same, and ``None`` also if the caller's password was replaced since it was verified."""
+        if caller.password_version in _SETUPS:
+            return self._setup_permissions(caller)
         user = self._users_by_number.get(caller.user)
         if user is not None and caller.password_version not in (-1, user.password_version):
             return None
         return self.permissions(caller.user, caller.token)
+
+    def _setup_permissions(self, caller: Caller) -> Permissions | None:
+        own = self.permissions(caller.user, caller.token)
+        may_set_up = self.is_open and (caller.password_version == SETUP_WHILE_OPEN or not self.administrators())
+        return _TRUSTED if own is not None and may_set_up else own
 
     def _find_permissions(self, number: int, id_of_token: str) -> Permissions | None:
         if number in _TRUSTED_NAMES:

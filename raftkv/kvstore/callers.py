@@ -13,6 +13,11 @@ NODE_USER: Final = -2  #: the writes of a node itself, such as the end of a leas
 
 DEFAULT_NAMESPACE: Final = "default"
 
+# In place of a caller's password version: it is an administrator while the cluster is open. A further field of the
+# caller would not be understood by a leader of revision ad3ab6f, which refuses these values like an old password.
+SETUP_WHILE_OPEN: Final = -2
+SETUP_FIRST_ADMINISTRATOR: Final = -3  #: and only while there is no administrator
+
 
 class Caller(NamedTuple):
     """The authenticated sender of a request.
@@ -22,6 +27,7 @@ class Caller(NamedTuple):
     :ivar address: the client's host, for the audit trail.
     :ivar namespace: the name of the request's namespace.
     :ivar password_version: of the password that the receiving node has verified; -1 for other credentials.
+        Or a ``SETUP_`` value.
     """
 
     user: int

@@ -292,8 +292,8 @@ _ROWS: Final = {
     commands.EXPIRE_SESSIONS: _for_cluster("before_ms", use=Use.NODES, level=0, right=OPERATE),
     commands.SET_FEATURE_LEVEL: _for_cluster("level", use=Use.NODES, level=1, right=OPERATE),
     commands.SET_ALARM: _for_cluster("member type active", use=Use.NODES, level=1, right=OPERATE),
-    commands.SET_ROLE: _for_cluster("name rights", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.SET_USER: _for_cluster("name fields", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.SET_ROLE: _for_cluster("name rights expected[4]", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.SET_USER: _for_cluster("name fields expected[4]", use=Use.ACCOUNTS, level=2, right=ADMIN),
     commands.ADD_TOKEN: _for_cluster(
         "hash user roles expires_ms note password_version", use=Use.ACCOUNTS, level=2, right=ADMIN
     ),

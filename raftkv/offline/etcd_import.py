@@ -8,31 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, ConfigurationError, TooLarge
-from raftkv.etcd.etcd_messages import PermissionType
+from raftkv.etcd.etcd_permissions import grant_of
 from raftkv.kvstore import Store, digest
 from raftkv.kvstore.account_commands import set_open, set_role, set_user
 from raftkv.kvstore.accounts import OPEN_ANONYMOUS
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, Command, grant, pack_batch, put, set_feature_level
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.rights import ADMIN_ROLE, READ, WRITE, Grant
+from raftkv.kvstore.rights import ADMIN_ROLE
 from raftkv.offline.archive_replay import RebuiltState
 from raftkv.offline.etcd_snapshot import EtcdSnapshot
 
 _ROOT_ROLE: Final = b"root"  # has all rights in etcd, whatever its permissions are
-_RIGHTS: Final[dict[int, tuple[str, ...]]] = {
-    PermissionType.READ: (READ,),
-    PermissionType.WRITE: (WRITE,),
-    PermissionType.READWRITE: (READ, WRITE),
-}
 _ENTRY_COMMANDS: Final = 1000
 
 Unsupported = Callable[
@@ -132,7 +126,7 @@ def _account_commands(source: EtcdSnapshot, unsupported: Unsupported) -> Iterato
         if role.name != _ROOT_ROLE:
             name = role.name.decode(errors="replace")
             try:
-                yield set_role(name, filter(None, map(_grant, role.permissions)))
+                yield set_role(name, filter(None, map(grant_of, role.permissions)))
                 roles[role.name] = name
             except BadRequest as error:
                 unsupported(f"role {_quoted(role.name)}: {error}")
@@ -144,18 +138,6 @@ def _account_commands(source: EtcdSnapshot, unsupported: Unsupported) -> Iterato
             yield set_user(name, roles=[roles[role] for role in user.roles if role in roles])
         except BadRequest as error:
             unsupported(f"user {_quoted(user.name)}: {error}")
-
-
-def _grant(permission: Any) -> Grant | None:
-    """Return the grant for a permission; ``None`` if that allows nothing."""
-    start, end, rights = permission.key, permission.range_end, _RIGHTS.get(permission.permType)
-    if end == b"\0":
-        start, end = b"" if start == b"\0" else start, b""
-    elif not end:
-        end = start + b"\0"
-    elif end <= start:
-        return None
-    return Grant(DEFAULT_NAMESPACE, start, end, rights) if rights else None
 
 
 def _quoted(name: bytes) -> str:

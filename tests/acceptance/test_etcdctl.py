@@ -1,12 +1,14 @@
-"""etcdctl on three nodes."""
+"""etcdctl on real nodes, and beside a real etcd."""
 
 from __future__ import annotations
 
 import json
 import shlex
 import signal
+from string import Template
 
 from tests.functional.etcdctl import EtcdctlTestCase
+from tests.functional.processes import Node
 
 # Standard input follows a "<", with ";" for the end of a line.
 SCRIPT = """
@@ -48,6 +50,123 @@ lease keep-alive --once abc
 alarm list
 alarm disarm
 """
+
+ACCOUNT_SCRIPT = """
+auth enable
+user add root:first-password
+user add root:first-password
+user add app --new-user-password=first-password
+user add job --no-password
+role add app
+role add app
+role add other
+role get app
+role grant-permission app readwrite app/ --prefix
+role grant-permission app write k
+role grant-permission app read k
+role grant-permission app read m p
+role grant-permission other read x --from-key
+role grant-permission other write "" --prefix
+role grant-permission missing read k
+role get app
+role get other
+role get missing
+user grant-role app other
+user grant-role app app
+user grant-role app app
+user grant-role app missing
+user grant-role missing app
+user get app
+user get app --detail
+user get missing
+user revoke-role job app
+role delete other
+role delete other
+user get app
+auth enable
+user list
+put app/a 1
+$ROOT auth enable
+$ROOT put k 1
+$APP put app/a 1
+$APP put k 2
+$APP get k
+$APP get z
+$APP user get app --detail
+$APP user get root
+$APP role get app
+$APP user list
+$APP role list
+$APP user add eve:first-password
+$APP user grant-role app root
+$APP user passwd app --interactive=false <other-password;
+$APP auth disable
+$APP alarm list
+$ROOT role revoke-permission app k
+$ROOT role revoke-permission app k
+$APP get k
+$ROOT role revoke-permission app app/ --prefix
+$ROOT role get app
+$ROOT user revoke-role app app
+$APP get m
+$ROOT user passwd app --interactive=false <other-password;
+$ROOT user passwd missing --interactive=false <other-password;
+$APP user get app
+--user=app:other-password user get app
+$ROOT user delete job
+$ROOT user delete job
+$ROOT auth disable
+get k
+"""
+LOGINS = {"ROOT": "--user=root:first-password", "APP": "--user=app:first-password"}
+
+
+class AccountTests(EtcdctlTestCase):
+    """Accounts that are managed with etcdctl alone, on one node."""
+
+    timeout = 300
+    etcd_version = "3.5"
+
+    def ask(self, node: Node, line: str) -> str:
+        command, _, data = Template(line).substitute(LOGINS).partition("<")
+        return self.etcdctl([node], *shlex.split(command), data=data.replace(";", "\n"))
+
+    def test_like_etcd(self) -> None:
+        """Commands print the same as with a real etcd, apart from the built-in users and roles."""
+        (node,), etcd = self.make_cluster(1, auth={"etcdOpenAccounts": True}), self.start_etcd("--bcrypt-cost=4")
+        outputs = [(line, self.ask(node, line), self.ask(etcd, line)) for line in ACCOUNT_SCRIPT.strip().splitlines()]
+        self.assertEqual([(line, ours, theirs) for line, ours, theirs in outputs if ours != theirs], [])
+        for line, ours, theirs in (
+            ("user list", "anonymous app root", "app root"),
+            ("role list", "admin all app", "app root"),
+            ("user get root", "User: root Roles: admin", "User: root Roles: root"),
+            (
+                "role get root",
+                "Role root KV Read: [\0, <open ended> KV Write: [\0, <open ended>",
+                "Role root KV Read: KV Write:",
+            ),
+        ):
+            self.assertEqual([self.ask(each, line).split() for each in (node, etcd)], [ours.split(), theirs.split()])
+
+    def test_certificate(self) -> None:
+        """A client with a certificate creates root and closes the cluster; a user without rights finds it healthy."""
+        node = self.make_node(tls=True)
+        node.start()
+        self.wait_ready(node)
+        self.certs.add_user("installer")
+        path = self.certs.user_path("installer")
+        certified = shlex.join((f"--cert={path}", f"--key={path.with_suffix('.key')}"))
+        for line, expected in (
+            ("user add root:first-password", "auth.etcdOpenAccounts"),
+            (f"{certified} user add root:first-password", "User root created"),
+            (f"{certified} auth enable", "Authentication Enabled"),
+            (f"{certified} user add app:first-password", "user name is empty"),
+            ("$ROOT user add app:first-password", "User app created"),
+            ("$ROOT auth status", "Authentication Status: true"),
+            ("$APP endpoint health", "is healthy"),
+            ("$APP endpoint status", "3.6.5"),
+        ):
+            self.assertIn(expected, self.ask(node, line), line)
 
 
 class EtcdctlTests(EtcdctlTestCase):

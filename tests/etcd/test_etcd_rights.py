@@ -56,7 +56,7 @@ class RightsTests(EtcdTestCase):
         for token, code, text, allowed in (
             ("", 3, "etcdserver: user name is empty", ()),
             ("wrong", 16, "etcdserver: invalid auth token", ()),
-            ("idle", 7, DENIED, ("MemberList",)),
+            ("idle", 7, DENIED, ("MemberList", "Status", "Alarm")),
         ):
             self.use(token)
             self.assert_fails(code, text, "Put", key=b"k")
@@ -84,7 +84,7 @@ class RightsTests(EtcdTestCase):
             self.assert_fails(7, DENIED, name, **request)
             self.assert_fails(7, DENIED, "Txn", failure=[{"request_txn": {"success": [{operations[name]: request}]}}])
         self.assert_fails(7, DENIED, "Txn", compare=[{"key": b"k"}])
-        for name in ("LeaseTimeToLive", "LeaseRevoke", "LeaseKeepAlive", "Watch", "Observe", "Lock", "Status"):
+        for name in ("LeaseTimeToLive", "LeaseRevoke", "LeaseKeepAlive", "Watch", "Observe", "Lock", "Hash"):
             self.assertEqual(self.refusal(name), DENIED, name)
         self.assertNotIn(7, [each.ID for each in self.call("LeaseLeases").leases])
 

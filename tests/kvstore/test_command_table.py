@@ -34,7 +34,8 @@ LONGEST = (
     c.fenced(b"k1", 1, c.put(b"k2", b"v")),
     c.transaction([c.compare(c.TARGET_VALUE, c.EQUAL, b"k", b"v")], [c.get(b"k")], [c.delete(b"k")], c.ETCD_RULES),
     *(c.compact(1), c.expire(1), c.expire_sessions(1), c.set_feature_level(1), c.set_alarm(1, 1, active=True)),
-    *(a.set_role("r"), a.set_user("u"), a.add_token(bytes(32), 9), a.set_namespace("n"), a.set_open(True)),
+    *(a.if_unchanged(a.set_role("r"), None), a.if_unchanged(a.set_user("u"), None)),
+    *(a.add_token(bytes(32), 9), a.set_namespace("n"), a.set_open(True)),
     *(a.revoke_token("t"), a.expire_tokens(1), a.free_namespace(1)),
 )
 TEAM = Namespace("team", 3)

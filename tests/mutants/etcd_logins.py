@@ -1,4 +1,4 @@
-"""Violations of the rules for the tokens of etcd's logins."""
+"""Violations of the rules for logins and accounts in etcd's API."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from tests.mutants.mutant import Edit, Mutant
 
 LEADER = "raftkv/server/requests/write_authorization.py"
 TESTS = ("tests.etcd.test_etcd_logins",)
+ACCOUNTS = "raftkv/kvstore/accounts.py"
+ACCOUNT_TESTS = ("tests.etcd.test_etcd_accounts",)
 
 MUTANTS = (
     Mutant(
@@ -35,5 +37,33 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(LEADER, "token if accounts.permissions_of(caller) else None", "token"),),
         hints=TESTS,
+    ),
+    Mutant(
+        name="first-administrator-without-certificate",
+        rule="Without the setting, the first administrator needs a certificate.",
+        reference="B91",
+        edits=(Edit("raftkv/access/authorizer.py", "bool(peer.user_names) or peer.has_member_certificate", "True"),),
+        hints=ACCOUNT_TESTS,
+    ),
+    Mutant(
+        name="second-administrator-by-certificate",
+        rule="A certificate creates only the first administrator.",
+        reference="B91",
+        edits=(Edit(ACCOUNTS, "or not self.administrators()", "or True"),),
+        hints=ACCOUNT_TESTS,
+    ),
+    Mutant(
+        name="setup-of-a-closed-cluster",
+        rule="The leader lets clients without the right manage accounts only in an open cluster.",
+        reference="B91",
+        edits=(Edit(ACCOUNTS, "may_set_up = self.is_open and", "may_set_up = True and"),),
+        hints=ACCOUNT_TESTS,
+    ),
+    Mutant(
+        name="permission-overwritten",
+        rule="Simultaneous changes of a role through etcd's API keep each other's effect.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/account_changes.py", "if expected and expected !=", "if False and expected !="),),
+        hints=ACCOUNT_TESTS,
     ),
 )

@@ -561,7 +561,8 @@ class Proposals:
 
         callers = callers_of(writes)
         if self._store().feature_level < ACCOUNTS_LEVEL and all(
-            caller.user == ANONYMOUS_USER and caller.namespace == DEFAULT_NAMESPACE for caller, _ in callers
+            caller.user == ANONYMOUS_USER and caller.namespace == DEFAULT_NAMESPACE and caller.password_version == -1
+            for caller, _ in callers
         ):
             callers = ()  # the leader assumes these
         self._forwarder.write(address, commands, answered, callers)
