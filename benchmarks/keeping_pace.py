@@ -38,8 +38,9 @@ _ROWS: Final = (  # field, title, and the limit that it should stay within
     ("state_mib", "state, MiB", ""),
     ("log_mib", "largest log on disk, MiB", ""),
     ("log_ratio", "  ratio to threshold or state", "3"),
-    ("clean_start_seconds", "start after a stop, CPU s", ""),
-    ("killed_start_seconds", "start after kill -9, CPU s", ""),
+    ("clean_start_seconds", "start after a stop, s", ""),
+    ("killed_start_seconds", "start after kill -9, s", ""),
+    ("killed_start_cpu_seconds", "  CPU time of all its threads, s", ""),
     ("start_difference", "  difference", "10"),
 )
 
@@ -109,11 +110,12 @@ class Run:
             "log_ratio": self._log_bytes / max(state_bytes, threshold_bytes),
             "clean_start_seconds": clean_seconds,
             "killed_start_seconds": killed_seconds,
+            "killed_start_cpu_seconds": self._node.cpu_seconds(),
             "start_difference": killed_seconds - clean_seconds,
         }
 
     def _start(self) -> float:
-        """Start the node; return its CPU time until it has applied its log."""
+        """Start the node; return the time until it has applied its log."""
 
         def has_replayed() -> bool:
             if not self._cluster.is_ready(0):
@@ -123,9 +125,10 @@ class Run:
             return bool(status["applied_index"] == status["last_index"])
 
         _note("starting the node")
+        began = time.monotonic()
         self._node.start()
         wait_until("the start", has_replayed, [self._node], _LIMIT_SECONDS)
-        return self._node.cpu_seconds()
+        return time.monotonic() - began
 
     def _save(self) -> float | None:
         _note("saving a backup")

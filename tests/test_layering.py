@@ -6,6 +6,7 @@ import ast
 import re
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import ClassVar
 
@@ -19,6 +20,12 @@ PACKAGE = Path(raftkv.__file__).parent
 def modules(folder: Path) -> Iterator[Path]:
     """Yield the source files below a folder."""
     return iter(sorted(folder.rglob("*.py")))
+
+
+@cache
+def parsed(path: Path) -> ast.Module:
+    """Return the syntax tree of a file."""
+    return ast.parse(path.read_text(), str(path))
 
 
 def part_of(path: Path) -> str:
@@ -50,9 +57,10 @@ def imports(node: ast.AST) -> Iterator[str]:
             yield from imports(child)
 
 
+@cache
 def imported_by(path: Path) -> set[str]:
     """Return every module that a file imports."""
-    return set(imports(ast.parse(path.read_text(), str(path))))
+    return set(imports(parsed(path)))
 
 
 class LayeringTests(SynchronousTestCase):
@@ -192,7 +200,7 @@ class LayeringTests(SynchronousTestCase):
         }
         for name in ("reading", "protocols", "client", "web", "workers", "bench"):
             for path in modules(PACKAGE / name):
-                for node in ast.walk(ast.parse(path.read_text(), str(path))):
+                for node in ast.walk(parsed(path)):
                     if isinstance(node, ast.ImportFrom) and node.module == "raftkv.kvstore":
                         self.assertEqual([alias.name for alias in node.names], ["commands"], str(path))
                 # Type checkers may import more, for the type of a state that is passed as an argument.
@@ -203,7 +211,7 @@ class LayeringTests(SynchronousTestCase):
         """The ports get the store from the authorizer: none of them accepts the unchecked one."""
         for name in ("protocols", "etcd", "web", "workers"):
             for path in modules(PACKAGE / name):
-                names = {node.name for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.alias)}
+                names = {node.name for node in ast.walk(parsed(path)) if isinstance(node, ast.alias)}
                 self.assertEqual(names & {"IKeyValue", "Replica", "LocalAccounts"}, set(), str(path))
 
     def test_generator_is_lean(self) -> None:
@@ -236,7 +244,7 @@ class LayeringTests(SynchronousTestCase):
         remaining = {}
         for name, path in names.items():
             used = set()
-            for node in ast.walk(ast.parse(path.read_text(), str(path))):
+            for node in ast.walk(parsed(path)):
                 if isinstance(node, ast.Import):
                     used.update(alias.name for alias in node.names)
                 elif isinstance(node, ast.ImportFrom):
@@ -262,7 +270,7 @@ class LayeringTests(SynchronousTestCase):
     def test_global_reactor(self) -> None:
         """No module imports the global reactor while it is loaded, which would install one."""
         for path in modules(PACKAGE):
-            for node in ast.parse(path.read_text(), str(path)).body:
+            for node in parsed(path).body:
                 if isinstance(node, ast.ImportFrom) and node.module == "twisted.internet":
                     names = {alias.name for alias in node.names}
                     self.assertNotIn("reactor", names, f"{path.relative_to(PACKAGE)} imports the reactor at the top")
@@ -284,7 +292,7 @@ class LayeringTests(SynchronousTestCase):
     def test_short_functions(self) -> None:
         """No function has more than 100 lines: a longer one has stages that can be named."""
         for path in modules(PACKAGE):
-            for node in ast.walk(ast.parse(path.read_text(), str(path))):
+            for node in ast.walk(parsed(path)):
                 if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
                     self.assertLessEqual((node.end_lineno or 0) - node.lineno + 1, 100, f"{path}: {node.name}")
 

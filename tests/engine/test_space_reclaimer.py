@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import re
 from typing import Any
@@ -9,6 +10,8 @@ from typing import Any
 from raftkv.engine.engine_interface import TableSpace
 from raftkv.errors import SnapshotFailed
 from raftkv.kvstore.commands import Command, compact, delete_range, put
+from raftkv.server.snapshots.engine_upkeep import EngineUpkeep
+from raftkv.server.state import state_machine
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from tests.engine.engine_test_case import EngineTestCase
 
@@ -76,6 +79,19 @@ class ReclaimerTests(EngineTestCase):
         taken = self.replica().snapshotter.taken
         self.advance(10)
         self.assertEqual(self.replica().snapshotter.taken, taken)
+
+    def test_start_comes_first(self) -> None:
+        """Waste is freed only after a start has replayed the log, which it would slow down."""
+        self.fill()
+        self.write(20)
+        self.patch(SimulatedEngine, "space", lambda engine, name: TableSpace(live_bytes=0, is_wasteful=True))
+        self.patch(state_machine, "_SLICE_COMMANDS", 1)
+        self.patch(EngineUpkeep, "_throttle", lambda upkeep: 0.05 * next(pauses))
+        pauses = itertools.cycle((1, 0))
+        self.restart()
+        last_index = self.replica().status()["last_index"]
+        self.until(lambda: self.replica().snapshotter.is_writing or self.replica().snapshotter.taken)
+        self.assertGreaterEqual(self.replica().state().applied_index, last_index)
 
     def test_defragment(self) -> None:
         """With each engine, one state and no old log are left, also on a node without a leader."""

@@ -34,9 +34,11 @@ class SourceTests(DiscoveryTestCase):
         [node] = self.make_nodes(source, 1, expect=1)
         self.start(node)
         self.variables = {"RAFTKV_DISCOVER": source}
-        self.assertEqual(self.raftkv("incr", "n").stdout, "1\n")
+        # A node registers in the background, and Consul's catalogue follows its agent later still.
+        done = self.raftkv("incr", "n", "--timeout", "40")
+        self.assertEqual(done.stdout, "1\n", done.stderr)
         self.assertEqual(node.stop(), 0)
-        self.assertIn("it lists no nodes", self.raftkv("get", "n").stderr)
+        self.wait_until(lambda: "it lists no nodes" in self.raftkv("get", "n").stderr, "the node's removal", 20)
 
 
 class ClientTests(DiscoveryTestCase):

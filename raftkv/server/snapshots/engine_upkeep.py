@@ -79,7 +79,7 @@ class EngineUpkeep:
             ensureDeferred(self._rebuild(engine.damage)).addErrback(engine.disk_failed)
         if not snapshotter.can_take:
             return
-        if snapshotter.is_only_voter and snapshotter.is_export_due(engine.snapshot):
+        if snapshotter.is_only_voter and not snapshotter.is_replaying and snapshotter.is_export_due(engine.snapshot):
             # Its failures are logged, and a later tick repeats it.
             snapshotter.export(self._node.snapshot_index).addErrback(lambda failure: failure.trap(RaftKVError))
         self._unavoidable_bytes = overlay_of(self._state_machine.store).size_bytes

@@ -245,9 +245,7 @@ class Snapshotter(Service):
 
     def _is_overdue(self) -> bool:
         state_machine, storage = self._state_machine(), self._storage
-        if state_machine.store.applied_index < self._recovered_index:
-            return False  # it would delay the start
-        return snapshot_is_overdue(
+        return not self.is_replaying and snapshot_is_overdue(
             log_bytes=storage.log_bytes() - storage.log_bytes_behind(state_machine.store.applied_index),
             threshold_bytes=self._settings.threshold_bytes,
             # A start also replays what arrives until the next snapshot is complete.
@@ -265,6 +263,11 @@ class Snapshotter(Service):
         """Take a snapshot now, unless one has just failed for lack of space."""
         if self._clock.seconds() >= self._next_take:
             self._take_quietly()
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the log of the start is still being applied. Work that can wait would delay that."""
+        return self._state_machine().store.applied_index < min(self._recovered_index, self._node.last_index)
 
     @property
     def can_take(self) -> bool:

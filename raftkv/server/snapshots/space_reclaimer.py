@@ -74,6 +74,8 @@ class SpaceReclaimer:
         self._seen_count = snapshotter.taken
         if now < self._next_seconds or self._working.locked or not snapshotter.can_take:
             return
+        if snapshotter.is_replaying and not self._node.disk_is_full:
+            return
         if self._has_shrunk() or (self._is_wasteful() and snapshotter.taken != self._finished_count):
             self._working.run(lambda: ensureDeferred(self._reclaim())).addErrback(self._not_reclaimed)
         elif now >= self._next_offer_seconds and self._node.spared_peers() and self._fits_into_reserve():
