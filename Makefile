@@ -1,6 +1,8 @@
 # Requires git, make and Python 3.11 or later with venv. Everything else is installed into .venv.
 
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# The system's Python comes first: it is an optimised build, and those of pyenv take a quarter longer for the tests.
+PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip' 2>/dev/null && echo /usr/bin/python3.11 || \
+	command -v python3.11 || command -v python3)
 VENV := .venv
 BIN := $(VENV)/bin
 JOBS ?= 2

@@ -32,6 +32,9 @@ PLANS = {
     "acceptance": [("acceptance",)],
 }
 
+# More processes than cores, since these tests wait for up to half of their time: for nodes, or for the clients' timers.
+_WAITING_JOBS = {"unit": 2, "functional": 1}
+
 # "PASSED (skips=1, successes=20)" or "FAILED (failures=2, errors=1, successes=18)": trial's last line.
 _VERDICT = re.compile(r"^(PASSED|FAILED)(?: \((.*)\))?\s*$")
 _GOOD = ("successes", "expectedFailures")
@@ -95,8 +98,7 @@ def run_step(tiers: tuple[str, ...], jobs: int) -> list[TierResult]:
     output = io.StringIO()
     with ThreadPoolExecutor(1) as pool:
         beside = [pool.submit(run_tier, tier, jobs, output, "nice", "-n19") for tier in others]
-        # Tests with real processes wait for about half of their time.
-        results = [run_tier(first, jobs + first.endswith("functional"), sys.stdout)]
+        results = [run_tier(first, jobs + _WAITING_JOBS.get(first.removeprefix("long-"), 0), sys.stdout)]
         results += [each.result() for each in beside]
     print(output.getvalue(), end="")
     return results

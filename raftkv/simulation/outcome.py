@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -89,3 +92,15 @@ def count_operations(history: OperationHistory) -> dict[str, int]:
                 operation.consistency == "stale" and operation.staleness_seconds is not None
             )
     return dict(counts)
+
+
+@contextmanager
+def paused_collector() -> Iterator[None]:
+    """Collect no garbage during a run: that would take a third of its time, and it frees little before its end."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

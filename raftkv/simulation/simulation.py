@@ -35,7 +35,7 @@ from raftkv.simulation.final_scenarios import (
 )
 from raftkv.simulation.history import OperationHistory
 from raftkv.simulation.liveness import Liveness
-from raftkv.simulation.outcome import Outcome, count_operations, outcome_of
+from raftkv.simulation.outcome import Outcome, count_operations, outcome_of, paused_collector
 from raftkv.simulation.program_changes import Downgrade, ProgramChanges, draw_programs, with_later_operations
 from raftkv.simulation.random_settings import (
     FAULT_SECONDS,
@@ -193,6 +193,7 @@ class Simulation:
         reads_wrong_past = query is not None and is_of_the_past(query) and not states.past_is_right
         return reads_wrong_past or states.is_excused(name, index)
 
+    @paused_collector()
     def run(self) -> Outcome:
         """Simulate everything and check the results."""
         began = time.process_time()

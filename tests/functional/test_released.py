@@ -12,6 +12,7 @@ import json
 import re
 import socket
 import tarfile
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -21,6 +22,13 @@ from tests.functional.processes import ROOT, Node
 from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, released_program
 
 RELEASED = ROOT / "tests" / "released"
+
+
+def unpack(archive: Path, folder: Path) -> None:
+    """Extract the files of a release."""
+    with tarfile.open(archive) as stored:
+        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # which Python 3.11.2 lacks
+        stored.extractall(folder)
 
 
 def without_clocks(value: Any) -> Any:
@@ -47,8 +55,7 @@ class ReleasedTests(ClusterTestCase):
         super().setUp()
         self.expected: dict[str, Any] = json.loads((RELEASED / self.revision / "expected.json").read_text())
         self.addCleanup(self.wait_until(self._claim_ports, "the ports", 100).close)
-        with tarfile.open(RELEASED / self.revision / "data.tar.gz") as stored:
-            stored.extractall(self.folder / "data", filter="data")
+        unpack(RELEASED / self.revision / "data.tar.gz", self.folder / "data")
 
     def _claim_ports(self) -> socket.socket | None:
         """Keep other processes that run these tests away from the ports."""
@@ -174,8 +181,7 @@ class ReleasedFeatureTests(ClusterTestCase):
     def check(self, feature: str) -> None:
         """Check state, rights, routes and metrics of the stored node, and the keys of its backup."""
         expected = json.loads((RELEASED / NEWEST_RELEASE / "features.json").read_text())[feature]
-        with tarfile.open(RELEASED / NEWEST_RELEASE / "features.tar.gz") as stored:
-            stored.extractall(self.folder / "data", filter="data")
+        unpack(RELEASED / NEWEST_RELEASE / "features.tar.gz", self.folder / "data")
         node = self.node_with(feature, f"data/{feature}")
         node.start()
         self.wait_ready(node)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -31,8 +31,9 @@ from raftkv.kvstore.commands import (
     unlock,
 )
 from tests.kvstore.command_strategies import FENCED, PLAIN
+from tests.support.property_tests import seeded
 
-SETTINGS = settings(derandomize=True, database=None, deadline=None, max_examples=300)
+SETTINGS = seeded(300)
 LIMITS = CommandLimits(
     max_key_bytes=8,
     max_value_bytes=20,

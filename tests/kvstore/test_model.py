@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -12,6 +12,7 @@ from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, Command, delete, expire
 from raftkv.simulation.reference_store import ReferenceStore
 from raftkv.simulation.store_queries import difference
 from tests.kvstore.helpers import apply, restore, snapshot
+from tests.support.property_tests import seeded
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d/1", b"d/2", b"\xff"]) | st.binary(min_size=1, max_size=1)
 EXPECTED = st.sampled_from([ANY, ANY, EXISTS, ABSENT]) | st.integers(1, 20)
@@ -19,7 +20,7 @@ WRITES = st.builds(put, KEYS, st.binary(max_size=3), EXPECTED) | st.builds(delet
 IN_SESSIONS = st.builds(in_session, st.sampled_from([b"x", b"y", b"z"]), st.integers(0, 12), WRITES)
 COMMANDS = WRITES | IN_SESSIONS | st.builds(expire_sessions, st.integers(0, 100))
 ENTRIES = st.lists(st.tuples(st.integers(0, 100), st.lists(COMMANDS, max_size=6)), max_size=25)
-SETTINGS = settings(derandomize=True, database=None, deadline=None, max_examples=80)
+SETTINGS = seeded(80)
 
 
 class ModelTests(SynchronousTestCase):

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import ordered_keys as keys_module
 from raftkv.kvstore import prefix_end
 from raftkv.kvstore.ordered_keys import OrderedKeys
+from tests.support.property_tests import seeded
 
-SETTINGS = settings(derandomize=True, database=None, deadline=None, max_examples=60)
+SETTINGS = seeded(60)
 KEYS = st.binary(max_size=2)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -53,6 +52,7 @@ from tests.kvstore.command_strategies import (
     WRITES_IN_TXN,
 )
 from tests.kvstore.helpers import apply, restore, snapshot
+from tests.support.property_tests import seeded
 
 CHOSEN = st.integers(1, 30)  # leases, some of which are numbers of tickets, or will be reached by the counter
 
@@ -352,12 +352,5 @@ class StatefulTests(SynchronousTestCase):
     def run_machine(self, machine: type[StoreMachine]) -> None:
         run_state_machine_as_test(
             machine,
-            settings=settings(
-                derandomize=True,
-                database=None,
-                deadline=None,
-                max_examples=60,
-                stateful_step_count=40,
-                suppress_health_check=list(HealthCheck),
-            ),
+            settings=seeded(60, stateful_step_count=40),
         )

@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 import msgpack
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -30,6 +30,7 @@ from raftkv.raft.messages import (
     SnapshotMeta,
     TimeoutNow,
 )
+from tests.support.property_tests import seeded
 
 CONFIGURATION = Configuration(
     members={name: Member(id=name, incarnation="i", raft_addr="h:1") for name in "abc"},
@@ -184,7 +185,7 @@ values = st.recursive(
 class RoundTripTests(SynchronousTestCase):
     """Decoding reverses encoding."""
 
-    @settings(derandomize=True, max_examples=200, deadline=None)
+    @seeded(200)
     @given(anything)
     def test_round_trip(self, message: Message) -> None:
         """Every message is decoded to an equal one."""
@@ -297,7 +298,7 @@ class StrictnessTests(SynchronousTestCase):
         ):
             self.assert_refused((16, 5, wrong))
 
-    @settings(derandomize=True, max_examples=300, deadline=None)
+    @seeded(300)
     @given(values)
     def test_arbitrary_values(self, value: object) -> None:
         """Any other value raises ProtocolViolation, never another error."""

@@ -8,13 +8,14 @@ from __future__ import annotations
 import random
 import re
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as some
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.web.http.request_parser import ChunkedDecoder, parse_headers
+from tests.support.property_tests import seeded
 from tests.web.api_test_case import HOST, ApiServer
 
 SEEDS = 150
@@ -314,7 +315,7 @@ HEADER_PIECES = some.sampled_from(
     )
 )
 #: The same examples in every run, and none kept on disk.
-ALWAYS_THE_SAME = settings(derandomize=True, database=None, deadline=None, max_examples=400)
+ALWAYS_THE_SAME = seeded(400)
 
 
 class TwinTests(SynchronousTestCase):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import time
 import traceback
 from collections.abc import Callable, Coroutine, Sequence
@@ -25,7 +24,7 @@ from raftkv.simulation.kubernetes.grpc_client import ClientConnection
 from raftkv.simulation.kubernetes.guarantees import CompactionRule, check_swaps
 from raftkv.simulation.liveness import LIVENESS_SECONDS
 from raftkv.simulation.log_replay import AppliedWrites
-from raftkv.simulation.outcome import Outcome, outcome_of
+from raftkv.simulation.outcome import Outcome, outcome_of, paused_collector
 from raftkv.simulation.random_settings import draw_cluster, draw_leases
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.cluster import ClusterObserver
@@ -158,18 +157,9 @@ class KubernetesSimulation(ClusterObserver):
         self.plane.compactions.check()
 
 
+@paused_collector()
 def run_kubernetes_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
     """Simulate one seed."""
-    was_enabled = gc.isenabled()
-    gc.disable()  # it would take a third of the time, and a run frees little before its end
-    try:
-        return _run(seed, keep_trace, reduction)
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-def _run(seed: int, keep_trace: bool, reduction: Reduction) -> Outcome:
     began, failure, details = time.process_time(), "", ""
     simulation = KubernetesSimulation(seed, keep_trace=keep_trace, reduction=reduction)
     logged = LoggedFailures(alarms_count=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule, run_state_machine_as_test
 from twisted.trial.unittest import SynchronousTestCase
@@ -15,6 +14,7 @@ from raftkv.server.watching import event_delivery, watch_hub, watch_timers
 from raftkv.watches import WatchRequest
 from tests.kvstore.helpers import snapshot
 from tests.server.watching.support import Reader, World, on_key, on_prefix
+from tests.support.property_tests import seeded
 
 KEYS = st.sampled_from([b"a", b"a/1", b"a/2", b"a/2/x", b"b", b"b/1", b"c"])
 EDGES = st.sampled_from([b"", b"a", b"a/", b"a/1", b"a0", b"b", b"b/"])
@@ -202,7 +202,5 @@ class ModelTests(SynchronousTestCase):
         """B53 to B60: events are complete, in order and sent once, and compactions are reported."""
         run_state_machine_as_test(
             WatchMachine,
-            settings=settings(
-                max_examples=80, stateful_step_count=40, deadline=None, suppress_health_check=list(HealthCheck)
-            ),
+            settings=seeded(80, stateful_step_count=40),
         )

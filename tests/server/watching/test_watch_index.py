@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -13,6 +13,7 @@ from raftkv.server.watching.watch import ServerWatch
 from raftkv.server.watching.watch_index import RangeTable, WatchIndex
 from raftkv.watches import WatchReceiver, WatchRequest
 from tests.server.watching.support import on_key, on_prefix
+from tests.support.property_tests import seeded
 
 KEYS = st.binary(max_size=3)
 BOUNDS = st.tuples(KEYS, KEYS)
@@ -48,7 +49,7 @@ class RangeTableTests(SynchronousTestCase):
     def test_as_if_all_were_asked(self) -> None:
         """Whatever came and went, exactly the ranges that hold a key are found, in order."""
 
-        @settings(max_examples=200, deadline=None)
+        @seeded(200)
         @given(st.lists(st.tuples(BOUNDS, st.booleans()), max_size=40), st.lists(KEYS, max_size=10))
         def check(steps: list[tuple[tuple[bytes, bytes], bool]], keys: list[bytes]) -> None:
             table: RangeTable[int] = RangeTable()
@@ -99,7 +100,7 @@ class WatchIndexTests(SynchronousTestCase):
     def test_as_if_all_were_asked(self) -> None:
         """Keys, prefixes and ranges, of puts and deletes: exactly those that a change concerns are found, once each."""
 
-        @settings(max_examples=200, deadline=None)
+        @seeded(200)
         @given(st.lists(st.tuples(REQUESTS, st.booleans()), max_size=30), st.lists(KEYS, max_size=10), st.booleans())
         def check(steps: list[tuple[WatchRequest, bool]], keys: list[bytes], is_delete: bool) -> None:
             index, other, plain = WatchIndex(), WatchIndex(), []
