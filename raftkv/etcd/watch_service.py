@@ -115,7 +115,7 @@ class _StreamWatches:
         if self._unreported:
             return
         sent = {each.watch.sent_revision for each in self.by_id.values()} or {self.stream.call.store.revision()}
-        # Clients resume after this revision. As in etcd, there is no response if a watch begins later than that.
+        # Clients resume after this revision. As in etcd since 2025, a watch that begins later prevents it.
         if len(sent) == 1 and (revision := sent.pop()) <= self.stream.call.store.revision():
             self.send(_NO_WATCH, max(1, revision))
 
