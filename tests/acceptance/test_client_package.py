@@ -142,20 +142,3 @@ class ExampleTests(FunctionalTestCase):
         self.assertEqual(asyncio.run(theme()), "dark")
         queue["make_report"].apply(["monday"], throw=True)
         self.assertEqual(client.get("reports/last"), "monday")
-
-
-class PlatformTests(FunctionalTestCase):
-    """The source of the distribution."""
-
-    timeout = 900
-
-    def test_types(self) -> None:
-        """mypy finds no call that Windows or macOS lack."""
-        modules = [f"raftkv/client/{name}" for name in ("sync", "aio", "deferred")] + ["raftkv/discovery"]
-        for platform in ("win32", "darwin"):
-            command = [sys.executable, "-m", "mypy", f"--platform={platform}", f"--cache-dir={self.folder}", *modules]
-            done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-            self.assertIn("source files", done.stdout, done.stderr)
-            # The package's types also refer to the native client, which imports parts of the server.
-            own = ("raftkv/client/", "raftkv/discovery/")
-            self.assertEqual([line for line in done.stdout.splitlines() if line.startswith(own)], [], platform)

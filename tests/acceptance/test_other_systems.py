@@ -13,9 +13,9 @@ from tests.functional.processes import ROOT
 class TypeTests(SynchronousTestCase):
     """mypy knows which calls each system has."""
 
-    def check(self, platform: str, folder: str) -> None:
-        """Check a folder, but not the modules that it imports only for types."""
-        command = [sys.executable, "-m", "mypy", "--platform", platform, "--follow-imports=silent", folder]
+    def check(self, platform: str, *folders: str) -> None:
+        """Check folders, but not the modules that they import only for types."""
+        command = [sys.executable, "-m", "mypy", "--platform", platform, "--follow-imports=silent", *folders]
         command += ["--cache-dir", f".mypy_cache/{platform}"]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
@@ -26,4 +26,4 @@ class TypeTests(SynchronousTestCase):
 
     def test_windows(self) -> None:
         """The clients pass for Windows."""
-        self.check("win32", "raftkv/client")
+        self.check("win32", "raftkv/client", "raftkv/discovery")

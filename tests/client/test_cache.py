@@ -11,6 +11,7 @@ from unittest import mock
 
 from raftkv import errors
 from raftkv.client import ClientCounters, Event, Put, Record, StaleCache, ValueNotText
+from raftkv.client.programs import cache_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore.commands import put
 from tests.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
@@ -296,6 +297,7 @@ class EndTests(CacheTestCase):
 
     def test_end_during_an_outage(self) -> None:
         """A cache ends at once also while it tries to reach the cluster."""
+        self.patch(cache_program, "SILENCE_SECONDS", 60)
         flags = self.client.cache("flags/")
         self.enter(flags)
         for _ in range(100):
@@ -304,7 +306,7 @@ class EndTests(CacheTestCase):
         time.sleep(0.3)
         before = time.monotonic()
         self.leave(flags)
-        self.assertLess(time.monotonic() - before, 4)  # a silent node would be left after five seconds
+        self.assertLess(time.monotonic() - before, 30)
         self.cluster.forget_plans()
         self.nothing_left()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import signal
 import socket
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +56,12 @@ class EmbeddingTests(TestCase):
             yield node.disownServiceParent()
         yield application.stopService()
         self.assertEqual(self.failures, [])
+
+    def test_engine_without_children(self) -> None:
+        """A node with an engine is refused at once if the application's program cannot run its jobs."""
+        self.patch(sys, "executable", "/bin/false")
+        raft = {"nodeID": "n1", "dataDir": self.folder, "bindAddr": "127.0.0.1:0", "engine": "lmdb"}
+        self.assertIn("/bin/false", str(self.assertRaises(ConfigurationError, self.make_node, raft=raft)))
 
     @inlineCallbacks
     def test_failure(self) -> Any:

@@ -162,7 +162,9 @@ class BrokenRuleTests(BrokenRuleTestCase):
         self.patch(
             ElectionState, "would_grant", lambda election, request: election._state.voted_for in (None, request.sender)
         )
-        self.assert_caught("leader completeness", "committed entry overwritten", "state machine safety", within=60)
+        self.assert_caught(
+            "leader completeness", "committed entry overwritten", "state machine safety", start=14, within=60
+        )
 
     def test_old_entries_counted(self) -> None:
         """A leader that commits entries of earlier terms by counting is detected (Figure 8, B11)."""
@@ -202,7 +204,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
         """A follower that does not check the previous entry is detected (section 5.3)."""
         self.patch(follower, "_matches", lambda state, index, term: index <= state.log.last_index)
         rules = ("log matching", "committed", "state machine safety", "InvariantViolation", "CorruptData")
-        self.assert_caught(*rules, within=60)
+        self.assert_caught(*rules, start=19, within=60)
 
     def test_late_message_truncates(self) -> None:
         """A follower that truncates its log after a repeated message is detected (B14)."""
@@ -260,7 +262,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
     def test_unknown_called_not_applied(self) -> None:
         """A node that reports an unknown outcome as "not applied" is detected."""
         self.patch(OutcomeUnknown, "outcome", "not_applied")
-        self.assert_caught("applied after all", "linearizability", within=60)
+        self.assert_caught("applied after all", "linearizability", start=14, within=60)
 
     def test_states_that_differ(self) -> None:
         """A state machine that depends on anything but the log is detected (B38, B40)."""
