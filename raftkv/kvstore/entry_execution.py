@@ -249,6 +249,7 @@ class EntryExecution:
         for author, count in authors or ((NODE_AUTHOR, len(commands)),):
             self._signature, self._quota = known.get(author) or self._look_up(author)
             leases_and_locks.author = author if self.feature_level >= ACCOUNTS_LEVEL else None
+            leases_and_locks.accounts = self.accounts
             revision, run = records.revision, commands[start : start + count]
             start += count
             if paused := self._execute_run(run, results):

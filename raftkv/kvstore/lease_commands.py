@@ -9,6 +9,7 @@ key changes. So each holder has a greater token than the previous ones, and than
 
 from __future__ import annotations
 
+from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import ANONYMOUS_USER, Author
 from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import (
@@ -36,10 +37,11 @@ class LeasesAndLocks:
     :ivar last_number: the last number of a lease or ticket; both use the same sequence. It skips the leases that
         clients have numbered themselves.
     :ivar author: of the current command, who owns the leases that it creates; ``None`` below feature level 2.
+    :ivar accounts: those of the author.
     :ivar budget: for the commands that run in steps, because they may end a lease with many keys.
     """
 
-    __slots__ = ("_records", "author", "budget", "last_number", "leases", "locks")
+    __slots__ = ("_records", "accounts", "author", "budget", "last_number", "leases", "locks")
 
     def __init__(self, *, records: Records, leases: Leases, locks: Locks, last_number: int) -> None:
         self._records = records
@@ -47,6 +49,7 @@ class LeasesAndLocks:
         self.locks = locks
         self.last_number = last_number
         self.author: Author | None = None
+        self.accounts: Accounts | None = None
         self.budget = WorkBudget()
         leases.named_by_tickets = locks.leases
 
@@ -76,7 +79,11 @@ class LeasesAndLocks:
         elif lease > NO_LEASE and not self.leases.is_alive(lease, now_ms):
             return (LEASE_NOT_FOUND, lease)
         revision = self._records.commit([self._records.change(key, value, lease)])
-        return (OK, revision, lease) if ttl_ms else (OK, revision)
+        if ttl_ms:
+            return (OK, revision, lease)
+        if lease > NO_LEASE:
+            self.note_attached(key, lease)
+        return (OK, revision)
 
     def grant(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute a ``GRANT``."""
@@ -162,6 +169,18 @@ class LeasesAndLocks:
         author = self.author
         if author is not None and (author[0] or author[3]):
             self.leases.owners.set(number, (number, author[0], author[3]))
+
+    def note_attached(self, key: bytes, lease: int) -> None:
+        """Record who has attached a key, after the revision of a put that names the lease."""
+        author, leases = self.author, self.leases
+        if author is None or self.accounts is None:
+            return
+        owner = leases.owner(lease) if author[4] else None
+        # Before the first change of the accounts, a snapshot has no row in which revision ad3ab6f would ignore the key.
+        if owner and owner[0] != author[0] and self.accounts.last_change and key in leases.unordered_keys(lease):
+            leases.foreign_keys[key] = lease
+        elif leases.foreign_keys:
+            leases.foreign_keys.pop(key, None)
 
     def error_of_owner(self, command: Command, author: Author) -> Result | None:
         """Return the error for a command with a lease of another namespace or user: the author cannot find it.

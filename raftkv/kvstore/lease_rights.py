@@ -7,7 +7,7 @@ are in ``docs/decisions/replicated-accounts.md``.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, filterfalse
 
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, Caller
@@ -150,12 +150,12 @@ def _possibly_attached_by(
 ) -> Iterator[bytes]:
     """Leave out the keys that the owner of a lease has certainly not attached.
 
-    The state does not say who has attached a key, so there are two other proofs: the history names an administrator as
-    the author, or the owner's user has lacked the right to the key ever since it was written.
+    Revision ad3ab6f does not record the keys of administrators, so there are two other proofs: the history names an
+    administrator as the author, or the owner's user has lacked the right to the key ever since it was written.
     """
     accounts, changed_revision = store.accounts, None
     all_roles = accounts.permissions(owner.number)
-    for key in keys:
+    for key in filterfalse(store.is_attached_by_administrator, keys):
         record = store.get(key)
         if record is None or record[4] != lease:
             continue  # a long transaction is attaching it

@@ -76,15 +76,19 @@ class Leases:
     :ivar named_by_tickets: the leases of holders of locks and of waiting clients.
     :ivar changing: the leases that have gained or lost a key in the incomplete revision.
     :ivar owners: number, user and namespace of each lease and ticket, except those of ``anonymous`` in ``default``.
+    :ivar foreign_keys: the keys that an administrator has attached to another user's lease, with that lease. Like the
+        authors of revisions, they are in snapshots but not in the digest, and no command's effect depends on them.
     """
 
     __slots__ = (
         "_by_number",
         "_counts",
         "_deadlines",
+        "_detached",
         "_keys",
         "_ordered",
         "changing",
+        "foreign_keys",
         "named_by_tickets",
         "owners",
         "weight",
@@ -99,6 +103,8 @@ class Leases:
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
         self._ordered: dict[int, OrderedKeys] = {}  # the same keys, for leases that have had many
         self.changing: set[int] = set()
+        self.foreign_keys: dict[bytes, int] = {}
+        self._detached: list[bytes] = []  # foreign keys that the incomplete revision has changed; it may be undone
         self._deadlines = Deadlines(self._deadline_of)
 
     def __len__(self) -> int:
@@ -187,6 +193,7 @@ class Leases:
 
     def forget_owners(self) -> None:
         """Let all leases belong to ``anonymous`` in ``default``."""
+        self.foreign_keys.clear()
         for number in [*self.owners.rows]:
             self.owners.set(number, None)
 
@@ -220,6 +227,8 @@ class Leases:
         keys = self._keys[number]
         keys.remove(key)
         self.changing.add(number)
+        if key in self.foreign_keys:
+            self._detached.append(key)
         if not keys:
             del self._keys[number]
             self._ordered.pop(number, None)
@@ -228,12 +237,17 @@ class Leases:
 
     def remove_without_key(self) -> None:
         """End a command: remove the leases that were created for a key and have lost it."""
+        while self._detached:
+            self._forget_if_detached(self._detached.pop())
         for number in self.changing:
             self.remove_if_unused(number)
         self.changing.clear()
 
     def remove_many_without_key(self, budget: WorkBudget) -> Steps[None]:
         """Do the same in steps."""
+        while self._detached:
+            self._forget_if_detached(self._detached.pop())
+            yield from budget.spend(1)
         if len(self.changing) > budget.step_keys:
             # Otherwise the next search for a deadline would pass all the removed leases at once.
             deadlines = Deadlines(self._deadline_of)
@@ -246,6 +260,10 @@ class Leases:
             self.remove_if_unused(number)
             yield from budget.spend(1)
         self.changing.clear()
+
+    def _forget_if_detached(self, key: bytes) -> None:
+        if key not in self.unordered_keys(self.foreign_keys.get(key, 0)):
+            self.foreign_keys.pop(key, None)
 
     def remove_if_unused(self, number: int) -> None:
         """Remove a lease that was created for a key, if it has neither a key nor a ticket any more.
@@ -279,10 +297,10 @@ class Leases:
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` leases of a state that is no longer used; return whether more are left."""
-        for mapping in (self._by_number, self._keys, self._ordered):
+        for mapping in (self._by_number, self._keys, self._ordered, self.foreign_keys):
             for _ in range(min(limit, len(mapping))):
                 mapping.popitem()
-        return bool(self._by_number or self._keys)
+        return bool(self._by_number or self._keys or self.foreign_keys)
 
     def _deadline_of(self, number: int) -> int | None:
         lease = self._by_number.get(number)

@@ -15,7 +15,8 @@ A snapshot is a sequence of chunks. Each one is a msgpack array whose first elem
 - from feature level 2 on, ``(ACCOUNTS, table, rows)`` for each of :func:`account_tables`, and ``(AUTHORS, ((first
   revision, Unix time, (user, token, address)), ...))``. Displaced changes of the accounts precede the tables as
   ``(ACCOUNTS, COUNTERS_TABLE, ((LAST_CHANGE, changes),))``. Revision ad3ab6f takes that for a row of the counters and
-  replaces it with the real one, so they need no higher level;
+  replaces it with the real one, so they need no higher level. The keys that administrators have attached to the
+  leases of others follow them in the same way, as pairs of key and lease;
 - ``(END, number of chunks before this one, their checksum)``.
 
 Equal states have equal bytes, however they were reached (B40). A new kind of chunk requires a new feature level;
@@ -64,6 +65,7 @@ COUNTERS_TABLE: Final = 7  #: the place of ``Accounts.counters`` in :func:`accou
 CHUNK_RECORDS: Final = 1000
 CHUNK_BYTES: Final = 256 * 1024  # of keys and values; the record that reaches this limit is the last one of its chunk
 CHUNK_CHANGES: Final = 1000
+CHUNK_FOREIGN_KEYS: Final = 64
 CHUNK_NUMBERS: Final = 4096  # leases, tickets, marks
 CHUNK_ANSWERS: Final = 2048  # of sessions; the session that reaches this limit is the last one of its chunk
 LARGE_CHUNK_BYTES: Final = 4 * 1024 * 1024  # likewise of tickets and sessions; ordinary ones end by their number first
@@ -181,6 +183,7 @@ class SnapshotView:
         sessions: Iterator[PackedSession],
         tables: Sequence[Iterator[tuple[Any, ...]]],
         displaced: Sequence[AccountChange],
+        foreign_keys: dict[bytes, int],
         authors: Iterator[Authorship],
         closed: Callable[[], None],
     ) -> None:
@@ -198,6 +201,7 @@ class SnapshotView:
         self._sessions = sessions
         self._tables = tables
         self._displaced = displaced
+        self._foreign_keys = foreign_keys
         self._authors = authors
         self._closed: Callable[[], None] | None = closed
         self._chunks = self._make_chunks()
@@ -278,6 +282,9 @@ class SnapshotView:
         pack = msgpack.Packer().pack
         for start in range(0, len(self._displaced), CHUNK_CHANGES):
             yield pack((ACCOUNTS, COUNTERS_TABLE, ((LAST_CHANGE, self._displaced[start : start + CHUNK_CHANGES]),)))
+        foreign = ((key, self._foreign_keys[key]) for key in sorted(self._foreign_keys))
+        while pairs := list(islice(foreign, CHUNK_FOREIGN_KEYS)):
+            yield pack((ACCOUNTS, COUNTERS_TABLE, ((LAST_CHANGE, pairs),)))
         for number, table in enumerate(self._tables):
             rows, rows_bytes = [], 0
             for row in table:

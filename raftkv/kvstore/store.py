@@ -485,6 +485,10 @@ class Store:
         """Return whether an entry between two steps has added or removed keys of a lease."""
         return lease in self._leases_and_locks.leases.changing
 
+    def is_attached_by_administrator(self, key: bytes) -> bool:
+        """Return whether an administrator is known to have attached a key to the lease of another user."""
+        return key in self._leases_and_locks.leases.foreign_keys
+
     def lease_tickets(self, lease: int) -> list[Ticket]:
         """Return the tickets for the locks that a lease holds or waits for."""
         locks = self._leases_and_locks.locks
@@ -579,6 +583,7 @@ class Store:
             sessions=self._sessions.capture(),
             tables=[table.capture() for table, _ in account_tables(self.accounts, leases_and_locks.leases)],
             displaced=self.accounts.displaced.changes.copy(),
+            foreign_keys=leases_and_locks.leases.foreign_keys.copy(),
             authors=self.authors.capture(),
             closed=self._capture_ended,
         )

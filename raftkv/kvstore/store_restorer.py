@@ -182,11 +182,13 @@ class Restorer:
     def _feed_table(self, number: int, rows: tuple[tuple[Any, ...], ...]) -> None:
         table, make_row = account_tables(self._accounts, self._leases)[number]
         for fields in rows:
-            if number == COUNTERS_TABLE and type(fields[1]) is tuple:
+            if number != COUNTERS_TABLE or type(fields[1]) is not tuple:
+                table.set(fields[0], make_row(*fields))
+            elif len(fields[1][0]) == 2:
+                self._leases.foreign_keys.update(fields[1])
+            else:
                 for change in fields[1]:
                     self._accounts.displaced.add(AccountChange(*change))
-            else:
-                table.set(fields[0], make_row(*fields))
 
     def _feed_end(self, chunks: int, checksum: int) -> None:
         if (chunks, checksum) != (self._chunks, self._checksum):

@@ -114,6 +114,7 @@ class TransactionExecution:
         self._revision = self._oldest_read = read_revision or 0
         self._read_bytes = 0
         self._written: set[bytes] = set()  # without the keys of deleted ranges
+        self._attached: list[tuple[bytes, int]] = []  # keys and leases of the puts that name one
         self._has_deleted_range = False
         self._has_etcd_rules = False
         self._decisions: list[bool] = []  # with etcd's rules: whether each transaction succeeds, in their order
@@ -144,6 +145,8 @@ class TransactionExecution:
             return answer
         if self._is_logged:
             yield from records.commit_open(self._budget)
+            for key, lease in self._attached:
+                self._leases_and_locks.note_attached(key, lease)
         return (OK, self._revision or records.revision, succeeded, results)
 
     def note_compaction(self, compact_revision: int) -> None:
@@ -253,6 +256,8 @@ class TransactionExecution:
         if expect == EXISTS and self._records.get(key) is None:
             raise _Refused((PRECONDITION_FAILED, 0))
         self._change(key, self._records.value_for(key, value, expect), lease)
+        if lease > NO_LEASE:
+            self._attached.append((key, lease))
         return _PUT_RESULT
 
     def _change(self, key: bytes, value: bytes, lease: int) -> None:

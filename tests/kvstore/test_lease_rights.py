@@ -15,6 +15,7 @@ from raftkv.kvstore.commands import (
     delete_range,
     grant,
     in_session,
+    increment,
     keepalive,
     lock,
     pack_batch,
@@ -23,6 +24,7 @@ from raftkv.kvstore.commands import (
     transaction,
     unlock,
 )
+from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import Grant, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
@@ -163,22 +165,58 @@ class AttachedByAdministratorTests(LeaseTestCase):
                 self.assertEqual(self.refused(revoke(77), caller), NO_WRITE)
             self.forget_authors()
 
-    def test_later_change_of_owner(self) -> None:
-        """While the history names the administrator, the roles of the owner do not matter."""
-        self.do(put(b"prod/k", b"", lease=77), CONTROL)
+    def test_after_compaction(self) -> None:
+        """Neither the history, nor later changes of the owner, the administrator or the value matter."""
+        root = self.user("root", cluster=("admin",))
+        self.do(put(b"prod/a", b"1", lease=77), root)
+        self.do(transaction([], [transaction([], [put(b"prod/b", b"", lease=77)])]), CONTROL)
+        self.do(increment(b"prod/a", 1), self.bob)
+        self.do(set_user("root", roles=[]))
+        self.forget_authors()
         self.do(keepalive(77), self.ci)
         self.take_prod()
         self.do(keepalive(77), self.bob)
 
+    def test_attached_again_by_owner(self) -> None:
+        """The key needs the right once the owner has attached it too, but not after a transaction that failed."""
+        own = put(b"prod/k", b"", lease=77)
+        self.do(own, CONTROL)
+        self.refused(transaction([], [own, put(b"ci/k", b"", lease=78)]), self.bob)
+        self.do(keepalive(77), self.ci)
+        self.do(own, self.bob)
+        self.assertEqual(self.refused(keepalive(77), self.ci), NO_WRITE)
+
+    def test_records_end_with_keys(self) -> None:
+        """The store remembers such a key only as long as it is on the lease."""
+        keys = [b"prod/%d" % number for number in range(100)]
+        self.do(transaction([], [put(key, b"", lease=77) for key in keys]))
+        for command in (delete(keys[0]), put(keys[1], b""), put(keys[2], b"", ttl_ms=1000), delete_range(b"prod/9", b"q")):
+            self.do(command)
+        self.store = restore(snapshot(self.store))
+        remembered = [key for key in keys if self.store.is_attached_by_administrator(key)]
+        self.assertEqual((len(remembered), sorted(remembered)), (86, self.store.lease_keys(77, limit=100)))
+        self.do(revoke(77))
+        self.assertFalse(any(map(self.store.is_attached_by_administrator, keys)))
+
+    def test_attached_at_older_node(self) -> None:
+        """Without a record, the history or the owner's unchanged lack of the right shows who has attached a key."""
+        self.patch(LeasesAndLocks, "note_attached", lambda *given: None)
+        self.do(put(b"admin/k", b"", lease=77))
+        self.do(put(b"prod/k", b"", lease=77))
+        self.do(keepalive(77), self.ci)
+        self.do(delete(b"prod/k"))
+        self.forget_authors()
+        self.do(keepalive(77), self.ci)
+
     def test_unreadable_engine(self) -> None:
-        """If the leader cannot read such a key, the renewal waits instead of being refused."""
+        """If the leader cannot read a key that may be such a one, the renewal waits instead of being refused."""
 
         def get(key: bytes) -> None:
             raise BaseUnreadable()
 
-        self.do(put(b"admin/k", b"", lease=77))
+        self.do(put(b"prod/k", b"", lease=77), self.bob)
         self.patch(Store, "get", staticmethod(get))
-        renewal = pending(keepalive(77), self.bob)
+        renewal = pending(keepalive(77), self.ci)
         self.assertEqual(self.authorization.decide([renewal]), ([], [], [renewal]))
 
     def test_own_key_beside_it(self) -> None:
