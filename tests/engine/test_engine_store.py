@@ -24,6 +24,7 @@ from tests.kvstore import (
     accounts_test_case,
     test_feature_level_1,
     test_history,
+    test_lease_rights,
     test_leases,
     test_locks,
     test_namespaces,
@@ -135,6 +136,7 @@ PastTests = on_engine(test_history, test_history.PastTests)
 EventTests = on_engine(test_history, test_history.EventTests)
 BoundedTests = on_engine(test_history, test_history.BoundedTests)
 LeaseTests = on_engine(test_leases, test_leases.LeaseTests)
+AttachedKeyTests = on_engine(test_lease_rights, test_lease_rights.AttachedByAdministratorTests)
 LockTests = on_engine(test_locks, test_locks.LockTests)
 ElectionTests = on_engine(test_locks, test_locks.ElectionTests)
 TransactionTests = on_engine(test_transactions, test_transactions.TransactionTests)

@@ -42,3 +42,28 @@ class MixedTests(MixedClusterTestCase):
         subprocess.run(command, cwd=self.folder, env=environment(), capture_output=True, check=True)
         self.restart_with(old, NEWEST_RELEASE)
         self.assert_same_state(nodes)
+
+    def test_key_of_administrator(self) -> None:
+        """The record of such a key needs no higher level, survives a restart, and the release reads its snapshot."""
+        old, new, other = nodes = self.make_mixed_cluster()
+        self.make_leader(new)
+        grants = [{"prefix": "app/", "rights": ["write"]}]
+        new.control("PUT", "/v1/auth/roles/app", {"grants": grants})
+        new.control("PUT", "/v1/auth/users/ann", {"roles": ["all"]})
+        token = new.control("POST", "/v1/auth/tokens", {"user": "ann"}).json["token"]
+        as_ann = {"Authorization": f"Bearer {token}"}
+        lease = new.request("POST", "/v1/leases", {"ttl": 600}, headers=as_ann).json["lease"]
+        self.assertEqual(new.control("PUT", f"/v1/kv/admin/k?lease={lease}", b"v").status, 200)
+        self.assertEqual(new.control("PUT", "/v1/auth/users/ann", {"roles": ["app"]}).status, 200)
+        revision = new.request("PUT", "/v1/kv/later", b"v").json["revision"]
+        self.assertEqual(new.control("POST", "/v1/compact", {"revision": revision}).status, 200)
+        self.assert_same_state(nodes)
+        for node, program in ((new, None), (other, NEWEST_RELEASE)):
+            self.assertEqual(node.control("POST", "/v1/snapshots").status, 200)
+            self.restart_with(node, program)
+        for leader in (old, new):
+            self.make_leader(leader)
+            self.assertEqual(leader.request("POST", f"/v1/leases/{lease}/keepalive", headers=as_ann).status, 200)
+        self.assertEqual(new.request("DELETE", f"/v1/leases/{lease}", headers=as_ann).status, 403)
+        self.assertEqual(new.status()["feature_level"], 2)
+        self.assert_same_state(nodes)

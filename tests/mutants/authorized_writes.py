@@ -85,6 +85,20 @@ MUTANTS = (
         hints=LEASE_TESTS,
     ),
     Mutant(
+        name="administrators-key-forgotten",
+        rule="A snapshot has the keys that administrators have attached to the leases of others.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/store.py", "leases_and_locks.leases.foreign_keys.copy()", "{}"),),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
+        name="own-key-excused",
+        rule="A key that the owner has attached again is its own.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/lease_commands.py", "elif leases.foreign_keys:", "elif False:"),),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
         name="release-deletes-any-key",
         rule="Releasing a lock needs the right to the keys that end with it.",
         reference="our design",
