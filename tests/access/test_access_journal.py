@@ -32,6 +32,24 @@ class JournalTests(ServedClusterTestCase):
             self.assertEqual([(each["action"], each["result"]) for each in records], expected[:count])
             self.assertEqual((records[0]["user"], records[0]["needs"]), ("ann", [{"right": "write", "key": "b"}]))
 
+    def test_compacted_history(self) -> None:
+        """Authors of keys that leave the history stay in the audit file, and changes of the accounts in the trail."""
+        ann, bob = self.user("ann"), self.user("bob")
+        self.node.configure(audit_file="audit", audit_level="writes")
+        self.expect(200, "DELETE /v1/kv/app/none", ann)
+        self.expect(200, "PUT /v1/kv/app/a", ann, body=b"")
+        for _ in range(20):
+            revision = self.expect(200, "PUT /v1/kv/app/b", bob, body=b"")["revision"]
+        self.expect(403, "POST /v1/compact", bob, body={"revision": revision})
+        self.control("POST /v1/compact", {"revision": revision})
+        self.advance(2)
+        trail = self.control("GET /v1/audit")
+        self.assertEqual(trail["since_revision"], revision)
+        self.assertIn(("set_user", "ann"), [(each["action"], each.get("name")) for each in trail["entries"]])
+        lines = [json.loads(line) for line in self.node.audit.splitlines()]
+        allowed = [(each["user"], each["needs"][0]["key"]) for each in lines[:22]]
+        self.assertEqual(allowed, [("ann", "app/none"), ("ann", "app/a"), *[("bob", "app/b")] * 20])
+
     def test_size_of_a_line(self) -> None:
         """The line for a large request is shortened, says so, and still has the caller and the first keys."""
         self.node.configure(audit_file="audit")
