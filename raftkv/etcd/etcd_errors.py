@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv import errors
+from raftkv.config import Limits
+from raftkv.etcd.etcd_messages import EtcdMethod
 
 CANCELLED: Final = 1
 UNKNOWN: Final = 2
@@ -26,12 +28,14 @@ class EtcdError(Exception):
 
     :ivar code: gRPC status code.
     :ivar message: the whole text that the client receives.
+    :ivar limit: names the limit that has refused the call, if the text must be etcd's and so cannot.
     """
 
-    def __init__(self, code: int, message: str) -> None:
+    def __init__(self, code: int, message: str, limit: str = "") -> None:
         super().__init__(code, message)
         self.code = code
         self.message = message
+        self.limit = limit
 
     def __str__(self) -> str:
         return self.message
@@ -63,14 +67,31 @@ _TRANSLATIONS: Final[tuple[tuple[type[errors.RaftKVError], int, str], ...]] = (
 )
 
 
-def server_error(code: int, text: str) -> EtcdError:
+def server_error(code: int, text: str, limit: str = "") -> EtcdError:
     """Return an error with the prefix by which clients recognise the errors of etcd's server."""
-    return EtcdError(code, f"etcdserver: {text}")
+    return EtcdError(code, f"etcdserver: {text}", limit)
+
+
+def request_too_large(method: EtcdMethod, limits: Limits) -> EtcdError:
+    """Return the error for a request that is larger than any valid one of its method."""
+    max_bytes = method.max_request_bytes(limits)
+    by_parts = "limits.maxKeyBytes, limits.maxValueBytes and limits.maxTransactionBytes allow"
+    reason = "limits.maxBodyBytes allows" if max_bytes == limits.max_body_bytes else by_parts
+    return etcd_error(errors.TooLarge(f"request: more than the {max_bytes} bytes that {reason} for this call"))
 
 
 def etcd_error(error: errors.RaftKVError) -> EtcdError:
-    """Return the error that etcd reports in the same situation."""
+    """Return the error that etcd reports in the same situation.
+
+    etcd has neither rates nor quotas of namespaces, so their texts name the limit. They end with etcd's nearest text,
+    for the programs that search for it.
+    """
     for kind, code, text in _TRANSLATIONS:
-        if isinstance(error, kind):
-            return server_error(code, text or str(error))
+        if not isinstance(error, kind):
+            continue
+        if not text:
+            return server_error(code, str(error))
+        if kind is errors.QuotaExceeded or (isinstance(error, errors.Overloaded) and error.is_rate):
+            return EtcdError(code, f"{error}: {server_error(code, text)}")
+        return server_error(code, text, str(error) if kind in (errors.TooLarge, errors.Overloaded) else "")
     return server_error(UNKNOWN, str(error))

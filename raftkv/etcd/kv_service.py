@@ -112,7 +112,8 @@ async def compact(call: EtcdCall, request: Request) -> Response:
 
 async def grant(call: EtcdCall, request: Request) -> Response:
     if call.member.limits.max_lease_ttl_seconds < request.TTL:
-        raise server_error(OUT_OF_RANGE, "too large lease TTL")
+        limit = f"limits.maxLeaseTTL is {call.member.limits.max_lease_ttl_seconds:.0f} s"
+        raise server_error(OUT_OF_RANGE, "too large lease TTL", limit)
     if request.ID < 0:
         raise BadRequest(f"lease ID: expected a number from 1 to 2**63 - 1, got {request.ID}")
     lease, ttl_seconds = await grant_lease(call, request.TTL, request.ID)

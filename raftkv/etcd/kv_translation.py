@@ -11,6 +11,7 @@ from typing import Final
 
 from raftkv.errors import BadRequest, LeaseNotFound
 from raftkv.etcd.etcd_calls import Request, Response
+from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, server_error
 from raftkv.etcd.etcd_messages import SortOrder
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore import commands
@@ -141,7 +142,8 @@ class TranslatedTransaction:
             self._operations_left -= len(success) + len(failure)
             if min(self._compares_left, self._operations_left) >= 0:
                 return commands.transaction(compares, success, failure)
-        raise BadRequest("too many operations in txn request")
+        limit = f"limits.maxTransactionOperations, or more than {MAX_DEPTH} nested transactions"
+        raise server_error(INVALID_ARGUMENT, "too many operations in txn request", limit)
 
     def _compare(self, compare: Request) -> commands.Compare:
         if not 0 <= compare.target < len(_COMPARED_FIELDS) or not 0 <= compare.result < len(_OPERATORS):

@@ -142,7 +142,7 @@ class ResponseMemory:
 
     async def _wait_in_queue(self, reservation: Reservation, request_bytes: int) -> None:
         if self._queued_bytes + request_bytes > self._limits.max_buffered_body_bytes:
-            raise Overloaded()
+            raise Overloaded("the waiting requests exceed limits.maxBufferedBodyBytes")
         connection = id(reservation.call.context.peer)
 
         def enter(resume: _Resume) -> None:

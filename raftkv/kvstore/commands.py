@@ -555,7 +555,7 @@ def _error_of_level_2(result: Result) -> errors.RaftKVError:
         return errors.NotFound(f"there is no namespace {result[1]!r}")
     if status == RATE_EXCEEDED:
         error = errors.Overloaded(f"the {result[1]} is over its limit of {result[2]:g} (requests_per_second)")
-        error.retry_after_seconds = float(result[3])
+        error.retry_after_seconds, error.is_rate = float(result[3]), True
         return error
     if status == QUOTA_EXCEEDED:
         return quota_error(*details)

@@ -147,7 +147,7 @@ class EtcdGateway:
         if len(body) > SMALL_REQUEST_BYTES:
             max_bytes = method.max_request_bytes(self._limits)
             if any(each.ByteSize() > max_bytes for each in requests):
-                raise etcd_error(TooLarge())
+                raise etcd_errors.request_too_large(method, self._limits)
         return requests or [method.request.create()]
 
     def _respond(self, exchange: Exchange, method: EtcdMethod, outcome: Response | EtcdError) -> None:
@@ -177,6 +177,8 @@ class EtcdGateway:
 def gateway_error(error: EtcdError) -> HttpResponse:
     """Return the response of a failed unary call."""
     document = {"error": error.message, "message": error.message, "code": error.code}
+    if error.limit:
+        document["limit"] = error.limit
     return json_response(document, HTTP_STATUSES.get(error.code, 500))
 
 
@@ -314,6 +316,8 @@ class _JsonLines(BodySource):
         if error is not None:
             status = HTTPStatus(HTTP_STATUSES.get(error.code, 500))
             fields = {"grpc_code": error.code, "http_code": status.value, "message": error.message}
+            if error.limit:
+                fields["limit"] = error.limit
             document = {"error": {**fields, "http_status": status.phrase}}
             if self._exchange.is_answered:
                 self._write(document)

@@ -190,7 +190,12 @@ class AttachedByAdministratorTests(LeaseTestCase):
         """The store remembers such a key only as long as it is on the lease."""
         keys = [b"prod/%d" % number for number in range(100)]
         self.do(transaction([], [put(key, b"", lease=77) for key in keys]))
-        for command in (delete(keys[0]), put(keys[1], b""), put(keys[2], b"", ttl_ms=1000), delete_range(b"prod/9", b"q")):
+        for command in (
+            delete(keys[0]),
+            put(keys[1], b""),
+            put(keys[2], b"", ttl_ms=1000),
+            delete_range(b"prod/9", b"q"),
+        ):
             self.do(command)
         self.store = restore(snapshot(self.store))
         remembered = [key for key in keys if self.store.is_attached_by_administrator(key)]

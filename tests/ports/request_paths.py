@@ -243,7 +243,8 @@ class EtcdBatch(DirectRoute):
 
         def poll():
             self.client.exchange()
-            self.messages += [stream.status[1]] if stream.status and stream.status[0] else []
+            if stream.status and stream.status[0]:
+                self.messages.append(stream.status[1] + stream.headers.get("raftkv-limit", ""))
             return stream.status and _etcd_outcome(*stream.status)
 
         return poll

@@ -56,6 +56,8 @@ def _quota(field):
 
 OVERLOADED, TOO_LARGE, INVALID = errors.Overloaded(), errors.TooLarge(), errors.BadRequest()
 AT_LIMIT, OVER_SHARE = errors.LimitReached(), errors.ShareExceeded()
+OVER_RATE = commands.error_of_result((), (commands.RATE_EXCEEDED, "user", 1, 1))
+RATE = "requests_per_second"
 CASES = {
     # limits
     "leases": Case(grant(), AT_LIMIT, limits={"max_leases": 1}, before=grant(), names="limits.maxLeases"),
@@ -83,12 +85,24 @@ CASES = {
     ),
     "pending_bytes": Case(put("app/b", bytes(5000)), AT_LIMIT, limits={"max_pending_bytes": 4096}),
     "pending_bytes_of_leader": Case(put("app/b", bytes(5000)), AT_LIMIT, leader_limits={"max_pending_bytes": 4096}),
-    "pending_writes": Case(put("app/b"), OVERLOADED, limits={"max_pending_writes": 1}, admits_one=True),
-    "scanned_keys": Case(transaction(["app/b"], compared="app/"), INVALID, limits={"max_transaction_scan_keys": 2}),
+    "pending_writes": Case(
+        put("app/b"), OVERLOADED, limits={"max_pending_writes": 1}, admits_one=True, names="limits.maxPendingWrites"
+    ),
+    "scanned_keys": Case(
+        transaction(["app/b"], compared="app/"),
+        INVALID,
+        limits={"max_transaction_scan_keys": 2},
+        names="limits.maxTransactionScanKeys",
+    ),
     # quotas and rates
-    "quota_of_keys": Case(put("app/new"), errors.QuotaExceeded(), account=("/v1/namespaces/default", {"max_keys": 3})),
+    "quota_of_keys": Case(
+        put("app/new"), errors.QuotaExceeded(), account=("/v1/namespaces/default", {"max_keys": 3}), names="max_keys"
+    ),
     "quota_of_bytes": Case(
-        put("app/b", bytes(200)), errors.QuotaExceeded(), account=("/v1/namespaces/default", {"max_bytes": 100})
+        put("app/b", bytes(200)),
+        errors.QuotaExceeded(),
+        account=("/v1/namespaces/default", {"max_bytes": 100}),
+        names="max_bytes",
     ),
     "quota_of_leases": Case(grant(), OVER_SHARE, before=grant(), account=_quota("max_leases"), names="max_leases"),
     "quota_of_sessions": Case(
@@ -103,8 +117,8 @@ CASES = {
         lock("app/new"), OVER_SHARE, before=lock("app/old"), account=_quota("max_locks"), names="max_locks"
     ),
     "quota_of_lock_names": Case(lock("app/new"), OVER_SHARE, account=_quota("max_lock_bytes"), names="max_lock_bytes"),
-    "rate_of_user": Case(put("app/b"), OVERLOADED, account=USER_RATE, admits_one=True),
-    "rate_of_namespace": Case(put("app/b"), OVERLOADED, account=NAMESPACE_RATE, admits_one=True),
+    "rate_of_user": Case(put("app/b"), OVER_RATE, account=USER_RATE, admits_one=True, names=RATE),
+    "rate_of_namespace": Case(put("app/b"), OVER_RATE, account=NAMESPACE_RATE, admits_one=True, names=RATE),
     "leases_within_rate": Case(
         put_with_ttl("app/b"),
         OVERLOADED,
@@ -112,16 +126,23 @@ CASES = {
         before=grant(),
         account=(USER_RATE[0], {"requests_per_second": 2}),
     ),
-    "rate_of_reads": Case(get("app/b"), OVERLOADED, get("app/a"), account=USER_RATE, admits_one=True),
+    "rate_of_reads": Case(get("app/b"), OVER_RATE, get("app/a"), account=USER_RATE, admits_one=True, names=RATE),
     # rights
     "right_to_write": Case(put("other"), MISSING_RIGHT),
     "right_to_read": Case(get("other"), MISSING_RIGHT, get("app/a")),
     "missing_lease": Case(put("app/b", lease=7), errors.LeaseNotFound(7)),
     # sizes
-    "key_size": Case(put("app/" + "k" * 100), TOO_LARGE, limits={"max_key_bytes": 100}),
-    "value_size": Case(put("app/b", bytes(101)), TOO_LARGE, limits={"max_value_bytes": 100}),
-    "transaction_size": Case(transaction(["app/b"], "v" * 200), TOO_LARGE, limits={"max_transaction_bytes": 100}),
-    "operations": Case(transaction(["app/b", "app/c", "app/d"]), INVALID, limits={"max_transaction_operations": 2}),
+    "key_size": Case(put("app/" + "k" * 100), TOO_LARGE, limits={"max_key_bytes": 100}, names="100"),
+    "value_size": Case(put("app/b", bytes(101)), TOO_LARGE, limits={"max_value_bytes": 100}, names="100"),
+    "transaction_size": Case(
+        transaction(["app/b"], "v" * 200), TOO_LARGE, limits={"max_transaction_bytes": 100}, names="100"
+    ),
+    "operations": Case(
+        transaction(["app/b", "app/c", "app/d"]),
+        INVALID,
+        limits={"max_transaction_operations": 2},
+        names="limits.maxTransactionOperations",
+    ),
     "full_disk": Case(put("app/b"), errors.DiskFull(), delete("app/none"), is_disk_full=True),
 }
 

@@ -99,6 +99,7 @@ class GatewayTests(WatchApiTestCase):
         """A watch cannot keep more memory than the longest keys need."""
         response = self.post("watch", b'{"create_request":{"key":"%b"}}' % (b"a" * 100_000))
         self.assertEqual((response.status, response.json()["error"]), (400, "etcdserver: request is too large"))
+        self.assertIn("limits.maxKeyBytes", response.json()["limit"])
 
     def test_errors(self) -> None:
         """Errors of the store have etcd's status, code and text; in streams as an object."""

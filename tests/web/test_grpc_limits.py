@@ -196,6 +196,7 @@ class ResourceTests(GrpcTestCase):
         announced = [self.client.send(self.client.open(path), (1025).to_bytes(5)) for path in (PUT, WATCH)]
         for stream in (*announced, self.client.call(PUT, value=bytes(1024))):
             self.assertEqual(stream.status, (3, "etcdserver: request is too large"))
+            self.assertIn("1024 bytes that limits.maxBodyBytes", stream.headers["raftkv-limit"])
         self.assert_serves(self.client)
 
     def test_message_larger_than_any_valid_one(self) -> None:

@@ -156,7 +156,8 @@ class Reads:
             self.served_stale += 1
             done(None)
         elif self._pending >= self._limits.max_pending_writes:
-            done(Overloaded(f"{self._pending} reads are pending; the limit is {self._limits.max_pending_writes}"))
+            limit = self._limits.max_pending_writes
+            done(Overloaded(f"{self._pending} reads are pending; the limit is {limit} (limits.maxPendingWrites)"))
         elif is_unbounded:
             # A long entry is changing leases. The read waits only for that, and proves nothing about the age.
             self._pending += 1

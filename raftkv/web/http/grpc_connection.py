@@ -23,7 +23,7 @@ from raftkv.config import LIMIT_KEYS
 from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
-from raftkv.etcd.etcd_errors import EtcdError, server_error
+from raftkv.etcd.etcd_errors import EtcdError, request_too_large, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.response_memory import SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
@@ -63,8 +63,12 @@ _NOT_READ: Final = server_error(codes.UNAVAILABLE, "the responses of this call w
 
 
 def _trailers(error: EtcdError) -> bytes:
-    text = quote(error.message[:MAX_ERROR_CHARACTERS].strip(), safe=_UNESCAPED, errors="replace")
-    return encode_fields((b"grpc-status", b"%d" % error.code), (b"grpc-message", text.encode()))
+    fields = [(b"grpc-status", b"%d" % error.code), (b"grpc-message", _escaped(error.message))]
+    return encode_fields(*fields, *([(b"raftkv-limit", _escaped(error.limit))] if error.limit else ()))
+
+
+def _escaped(text: str) -> bytes:
+    return quote(text[:MAX_ERROR_CHARACTERS].strip(), safe=_UNESCAPED, errors="replace").encode()
 
 
 def _count_records(response: Response) -> int:
@@ -237,14 +241,14 @@ class GrpcCall(Http2Stream):
             raise EtcdError(codes.UNIMPLEMENTED, "compressed messages are not supported")
         size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
         if size_bytes > self._method.max_request_bytes(self._connection.limits):
-            raise server_error(codes.INVALID_ARGUMENT, "request is too large")
+            raise request_too_large(self._method, self._connection.limits)
         return _PREFIX_BYTES + size_bytes
 
     def _skip(self, size_bytes: int) -> None:
         """Refuse a request after its end: a proxy that is still sending it would cancel the call instead."""
         self._skipped_bytes -= size_bytes
         if self._skipped_bytes <= 0 or not self.is_receiving:
-            self.fail(server_error(codes.INVALID_ARGUMENT, "request is too large"))
+            self.fail(request_too_large(self._method, self._connection.limits))
 
     def _read_single(self, data: bytearray) -> None:
         size_bytes, limits = int.from_bytes(data[:_PREFIX_BYTES]), self._connection.limits
@@ -290,7 +294,8 @@ class GrpcCall(Http2Stream):
             if len(message) > SMALL_REQUEST_BYTES and self._method.request.exceeds_fields(
                 message, FIELDS_PER_OPERATION * self._connection.limits.max_transaction_operations
             ):
-                self.fail(server_error(codes.INVALID_ARGUMENT, "request is too large"))
+                limit = f"more fields than {LIMIT_KEYS['max_transaction_operations']} allows"
+                self.fail(server_error(codes.INVALID_ARGUMENT, "request is too large", limit))
                 return None
             return self._method.request.decode(message)
         except DecodeError:
@@ -716,13 +721,13 @@ class GrpcConnection(Protocol):
         if self._count_input():
             return
         limit = self.limits.max_buffered_body_bytes
+        reason = f"incomplete requests exceed {LIMIT_KEYS['max_buffered_body_bytes']} ({limit} bytes)"
         if self._counted_bytes > limit // 2 or not self.incomplete_bytes:
-            reason = f"incomplete requests exceed {LIMIT_KEYS['max_buffered_body_bytes']} ({limit} bytes)"
             raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, reason)
         # Others use most of the memory, so this client keeps its connection with its watches.
         for call in [*self._calls.values()]:
             if call.incomplete_since is not None or call.is_silent:
-                call.fail(server_error(codes.RESOURCE_EXHAUSTED, "too many requests"))
+                call.fail(server_error(codes.RESOURCE_EXHAUSTED, "too many requests", reason))
         self._count_input()
 
     def expire(self) -> None:
