@@ -14,8 +14,6 @@ from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
 
 # A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
 _GROUPS = (("addresses", "discover"), ("token", "user", "password"))
-# With one of these, the name of the lock may mean something else, or the right to it may be missing.
-_PLACE = ("addresses", "discover", "namespace", "token", "user", "cert")
 _FILES = ("ca", "cert", "key")
 
 
@@ -40,9 +38,9 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
     else:
         addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
         found["addresses"] = [node_url(address, scheme) for address in addresses]
-    if (lock := variables.get("RAFTKV_LOCK")) and given.keys().isdisjoint((*_PLACE, "lock")):
+    if given.get("lock") is True:
         try:
-            found["lock"] = parse_fence(lock)
+            given = {**given, "lock": parse_fence(variables.get("RAFTKV_LOCK", ""))}
         except ValueError as error:
             raise ValueError(f"RAFTKV_LOCK: {error}") from None
     replaced = {name for group in _GROUPS if not given.keys().isdisjoint(group) for name in group}

@@ -70,9 +70,15 @@ class ServerTests(green_node.GreenTestCase):
         self.lock.release()
         self.wait_until(lambda: self.client.get("count") == str(CALLS), "all calls to be counted")
 
-    def check_gunicorn(self, *options: str) -> None:
+    def check_gunicorn(self, worker: str, *options: str) -> None:
+        if worker == "eventlet":  # which the newest gunicorn lacks
+            folder = str(self.folder / "gunicorn")
+            subprocess.run(
+                [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "-t", folder, "gunicorn==23.*"], check=True
+            )
+            self.variables["PYTHONPATH"] = os.pathsep.join([folder, environment()["PYTHONPATH"]])
         port = free_port()
-        self.serve("gunicorn", "-k", "gevent", "-b", f"127.0.0.1:{port}", *options, APPLICATION)
+        self.serve("gunicorn", "-k", worker, "-b", f"127.0.0.1:{port}", *options, APPLICATION)
 
         def listens() -> bool:
             with socket.socket() as probe:
@@ -96,11 +102,19 @@ class ServerTests(green_node.GreenTestCase):
 
     def test_gunicorn(self) -> None:
         """A worker of gunicorn with gevent serves other requests while one waits."""
-        self.check_gunicorn()
+        self.check_gunicorn("gevent")
 
     def test_gunicorn_with_preload(self) -> None:
         """The same holds if the client was made before the fork and the patch."""
-        self.check_gunicorn("--preload")
+        self.check_gunicorn("gevent", "--preload")
+
+    def test_gunicorn_with_eventlet(self) -> None:
+        """The same holds with eventlet."""
+        self.check_gunicorn("eventlet")
+
+    def test_gunicorn_with_eventlet_and_preload(self) -> None:
+        """And with both."""
+        self.check_gunicorn("eventlet", "--preload")
 
     def test_celery_with_gevent(self) -> None:
         """A worker of Celery with gevent runs other tasks while one waits."""

@@ -45,11 +45,10 @@ class KeywordTests(SynchronousTestCase):
         self.assertEqual(keywords(given, addresses="b", token="rkv_a", ca="f"), given)
 
     def test_lock(self) -> None:
-        """The lock of the command counts only for its cluster and namespace, and can be turned off."""
-        self.assertEqual(keywords(lock="a=b=7")["lock"], Fence(name="a=b", token=7))
-        for given in ({"lock": None}, {"addresses": "b"}, {"discover": "dns:a.test"}, {"namespace": "other"}):
-            self.assertIsNone(keywords(given, lock="a=7").get("lock"))
-        self.assertIn("RAFTKV_LOCK", str(self.assertRaises(ValueError, keywords, lock="a")))
+        """The lock of the command counts only on request, and must then be there."""
+        self.assertNotIn("lock", keywords(lock="a"))
+        self.assertEqual(keywords({"lock": True}, lock="a=b=7")["lock"], Fence(name="a=b", token=7))
+        self.assertIn("RAFTKV_LOCK", str(self.assertRaises(ValueError, keywords, {"lock": True})))
 
     def test_invalid(self) -> None:
         """An invalid address is refused, without its password."""
@@ -96,7 +95,7 @@ class ClientTests(FlavouredTestCase):
         variables = {"RAFTKV_ADDRESSES": self.cluster.addresses[0], "RAFTKV_LOCK": f"job={lock.token}"}
         options = {"reactor": self.driver.reactor} if hasattr(self.driver, "reactor") else {}
         with mock.patch.dict(os.environ, variables, clear=True):
-            client = type(self.client).from_env(**options)
+            client = type(self.client).from_env(lock=True, **options)
         self.addCleanup(self.run_call, client.close)
         writes = (
             *(lambda: client.set("k", "1"), lambda: client.increment("k"), lambda: client.update("k", lambda _: "3")),
