@@ -381,8 +381,6 @@ class Store:
         :param from_revision: from 1; there is nothing after the current revision.
         :raises Compacted: that revision was compacted.
         """
-        if from_revision < self._state.compact_revision:
-            raise Compacted(self._state.compact_revision)
         stop = min(from_revision + limit, self._records.revision + 1)
         return [(revision, self.changes_of(revision, 0, None)) for revision in range(from_revision, stop)]
 

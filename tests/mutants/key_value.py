@@ -32,7 +32,7 @@ MUTANTS = (
         name="compacted-events-skipped",
         rule="Events that are compacted are refused, never skipped.",
         reference="B57",
-        edits=(Edit(READING, "        if from_revision < self._state.compact_revision:\n", "        if False:\n"),),
+        edits=(Edit(READING, "if revision < max(self._state.compact_revision, 1):", "if revision < 1:"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(
