@@ -307,6 +307,18 @@ class ResourceTests(GrpcTestCase):
         self.assertLess(self.server.site.unread.total_bytes, 10**6)
         self.assert_serves(self.client)
 
+    def test_unread_stream_beside_a_quiet_one(self) -> None:
+        """An unread stream ends alone, even if no other stream has shown that the client reads."""
+        self.client.set_window(1000)
+        self.client.opens_windows = False
+        unread, quiet = (self.client.call(WATCH) for _ in range(2))
+        self.calls[0].reply.send({"cancel_reason": "x" * 10**6})
+        self.client.exchange()
+        self.wait(80)
+        self.assertEqual((self.client.goaway, quiet.status), (None, None))
+        self.assertEqual(unread.status and unread.status[0], 14)
+        self.assert_serves(self.client)
+
     def test_unread_stream_at_the_limit(self) -> None:
         """Past ``limits.maxUnreadBytes``, an unread call ends first, then lagging watches; the connection stays."""
         self.configure(max_unread_bytes=2**20)
