@@ -11,7 +11,7 @@ from setuptools import find_packages, setup
 from setuptools.command.build_py import build_py
 
 ROOT = Path(__file__).resolve().parents[2]
-TOP_MODULES = {"__init__", "errors", "node_urls", "tls"}
+TOP_MODULES = {"__init__", "errors", "key_text", "node_urls", "tls"}
 
 settings = ConfigParser()
 settings.read(ROOT / "setup.cfg", encoding="utf-8")

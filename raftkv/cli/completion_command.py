@@ -62,7 +62,8 @@ def complete_key(context: click.Context, parameter: click.Parameter, typed: str)
     import json
     from urllib.parse import quote
 
-    target = f"/v1/kv?prefix={quote(typed, safe='')}&limit={_MAX_KEYS}&keys_only=true&consistency=stale"
+    prefix = quote(typed, safe="", errors="surrogateescape")
+    target = f"/v1/kv?prefix={prefix}&limit={_MAX_KEYS}&keys_only=true&consistency=stale"
     try:
         calls = take_calls({**context.params, "timeout": _SECONDS})
         response = calls.connect().request("GET", calls.settings.path_prefix + target, {}, timeout_seconds=_SECONDS)
@@ -70,4 +71,4 @@ def complete_key(context: click.Context, parameter: click.Parameter, typed: str)
         return []
     if response is None or response[0] != 200:
         return []
-    return [record["key"] for record in json.loads(response[1])["kvs"] if "key" in record]
+    return [record["key"] for record in json.loads(response[1])["kvs"] if "key_base64" not in record]

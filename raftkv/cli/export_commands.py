@@ -8,7 +8,6 @@ from typing import IO
 
 import click
 
-from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure, failure_of
@@ -22,7 +21,7 @@ _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults
 
 
 @click.command()
-@click.argument("prefix", default="", callback=check_text, shell_complete=complete_key)
+@click.argument("prefix", default="", shell_complete=complete_key)
 @click.option(
     "-o",
     "--output",

@@ -11,12 +11,11 @@ from typing import Any
 
 import click
 
-from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.child_program import check_program, exit_status, starting
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
-from raftkv.cli.printing import one_line, record_fields, value_of
+from raftkv.cli.printing import fields_of_key, one_line, record_fields, value_of
 from raftkv.client import Event, Record
 from raftkv.client.model import EventType
 from raftkv.client.sync import KVClient
@@ -24,7 +23,7 @@ from raftkv.errors import Compacted
 
 Change = Mapping[str, Any]  #: an event with the fields of the HTTP API
 
-_key = click.argument("key", callback=check_text, shell_complete=complete_key)
+_key = click.argument("key", shell_complete=complete_key)
 _prefix = click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
 _from_revision = click.option("--from-revision", type=click.IntRange(1), metavar="N", help="Begin with revision N.")
 
@@ -74,7 +73,7 @@ def watch(
             if program:
                 _run(program, event, calls.variables())
             else:
-                record = _fields(event.record) or {"key": event.key, "mod_revision": event.revision}
+                record = _fields(event.record) or {**fields_of_key(event.key), "mod_revision": event.revision}
                 _show(calls, {"type": event.type, "kv": record, "prev_kv": _fields(event.previous)})
 
 

@@ -28,7 +28,10 @@ _DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{\s*"header"|\{[ \t]*\r?\n)')
 _OTHER_FORMATS: Final = (  # recognised by the first line, if the input is malformed
     (rb'\s*\{.*"flags"\s*:', "records of consul kv export, whose values are base64; import its output unchanged"),
     (rb'\s*\{.*"kvs"\s*:', "a page of the HTTP API; use raftkv export"),
-    (rb'\s*\{(?!.*"key"\s*:).*\}\s*$', 'a plain JSON map; write a line {"key": …, "value": …} for each entry'),
+    (
+        rb'\s*\{(?!.*"key(_base64)?"\s*:).*\}\s*$',
+        'a plain JSON map; write a line {"key": …, "value": …} for each entry',
+    ),
     (rb'\s*\{(?!.*"value(_base64)?"\s*:).*\}\s*$', "a list of keys without values"),
     (rb"\s*(#|(export +)?[\w.]+ *=)", f"a .env file; {_EXPECTED}"),
 )
@@ -121,8 +124,6 @@ class Dump:
                 return self._of_consul(document)
             if "header" in document and _ETCD_FIELDS.issuperset(document):
                 return self._of_etcd(document, allow_empty)
-        except UnicodeDecodeError as error:
-            raise BadRequest(f"{error.object[:80]!r} is not UTF-8 text") from None
         except (ValueError, LookupError, TypeError, AttributeError):
             raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
         raise BadRequest(f"the input is a plain JSON map; {_EXPECTED}")
@@ -140,7 +141,7 @@ class Dump:
             self.warnings.append(f"the input has only {len(records):,} of {count:,} keys, as from etcdctl get --limit")
         return [
             {
-                "key": base64.b64decode(each["key"], validate=True).decode(),
+                "key_base64": each["key"],
                 "value_base64": each.get("value", ""),
                 "lease": each.get("lease", 0),
             }

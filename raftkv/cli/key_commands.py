@@ -13,11 +13,12 @@ from urllib.parse import quote
 
 import click
 
-from raftkv.cli.argument_parsing import DashedArguments, Duration, check_text
+from raftkv.cli.argument_parsing import DashedArguments, Duration
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
-from raftkv.cli.printing import counted, json_line, one_line, record_fields
+from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, record_fields
+from raftkv.key_text import encode_key
 
 if TYPE_CHECKING:
     from raftkv.client import Fence, Page, Record
@@ -37,7 +38,7 @@ def _condition_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @click.command()
-@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.argument("key", shell_complete=complete_key)
 @click.option("--prefix", is_flag=True, help="Print all keys that begin with KEY, each with a tab and its value.")
 @click.option("--revision", type=click.IntRange(1), metavar="N", help="Print the value as of revision N.")
 @click.option(
@@ -77,7 +78,7 @@ def _read(
     given = {"revision": revision, "consistency": consistency, "max_stale": max_stale}
     query = "&".join(f"{name}={value}" for name, value in given.items() if value is not None)
     accept = "application/json" if calls.as_json else "application/octet-stream"
-    path = "/v1/kv/" + quote(key, safe="").replace(".", "%2E")  # no proxy may take ".." for a relative path
+    path = "/v1/kv/" + quote(encode_key(key), safe="").replace(".", "%2E")  # no proxy may take ".." for a relative path
     node = calls.connect()
     response = node.request(
         "GET",
@@ -106,7 +107,7 @@ def _read_patiently(
 
 
 @click.command("set", cls=DashedArguments)
-@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.argument("key", shell_complete=complete_key)
 @click.argument("value", required=False)
 @click.option("--file", type=click.Path(dir_okay=False), help="Read the value from this file.")
 @click.option(
@@ -148,7 +149,7 @@ def set_(
             if_mod_revision=if_revision,
             lock=lock,
         )
-    document = {"key": key, "revision": written.revision}
+    document = {**fields_of_key(key), "revision": written.revision}
     if written.lease is not None:
         document["lease"] = written.lease
     calls.show(document, f"revision {written.revision}")
@@ -171,7 +172,7 @@ def _value(value: str | None, file: str | None) -> bytes:
 
 
 @click.command(cls=DashedArguments)
-@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.argument("key", shell_complete=complete_key)
 @click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, in one revision.")
 @click.option("--yes", is_flag=True, help="With --prefix and an empty KEY: delete all keys without a question.")
 @_condition_options
@@ -198,7 +199,7 @@ def delete(
     with calls.client() as client:
         result = client.delete(key, if_exists=if_exists, if_mod_revision=if_revision, lock=lock)
     calls.show(
-        {"key": key, "deleted": result.deleted, "revision": result.revision},
+        {**fields_of_key(key), "deleted": result.deleted, "revision": result.revision},
         f"{'deleted' if result.deleted else 'not there'}, revision {result.revision}",
     )
 
@@ -219,7 +220,7 @@ def _delete_prefix(calls: ClusterCalls, prefix: str, yes: bool, lock: Fence | No
 
 
 @click.command(cls=DashedArguments)
-@click.argument("key", callback=check_text, shell_complete=complete_key)
+@click.argument("key", shell_complete=complete_key)
 @click.argument("by", type=int, default=1)
 @click.option("--ttl", type=Duration(), metavar="TIME", help="If this creates the key: delete it after this time.")
 @lock_option
@@ -228,11 +229,11 @@ def incr(calls: ClusterCalls, key: str, by: int, ttl: float | None, lock: Fence 
     """Add BY, or 1, to the number in KEY, and print the sum. BY can be negative. A missing key counts as 0."""
     with calls.client() as client:
         counter = client.increment(key, by, ttl=ttl, lock=lock)
-    calls.show({"key": key, "value": counter.value, "revision": counter.revision}, str(counter.value))
+    calls.show({**fields_of_key(key), "value": counter.value, "revision": counter.revision}, str(counter.value))
 
 
 @click.command()
-@click.argument("folder", callback=check_text, shell_complete=complete_key, default="")
+@click.argument("folder", shell_complete=complete_key, default="")
 @click.option("-r", "--recursive", is_flag=True, help="List all keys below, not only one level.")
 @click.option("--prefix", is_flag=True, help="List all names that begin with FOLDER, which need not end at a slash.")
 @click.option("-l", "--long", is_flag=True, help="Show the revision and version of each key, and its lease.")
@@ -310,7 +311,7 @@ class _Listing:
             names = list(entries)
             if page.folders:
                 entries |= dict.fromkeys(page.folders)
-                names = sorted(entries, reverse=self._is_reverse)
+                names = sorted(entries, key=encode_key, reverse=self._is_reverse)
             if names and self.is_empty:
                 self.is_empty = False
                 if self._is_long and not self._as_json and sys.stdout.isatty():
@@ -323,7 +324,9 @@ class _Listing:
 
     def _line(self, name: str, record: Record | None) -> bytes:
         if self._as_json:
-            return json_line({"folder": name} if record is None else record_fields(record, with_value=self._has_values))
+            return json_line(
+                fields_of_key(name, "folder") if record is None else record_fields(record, with_value=self._has_values)
+            )
         line = one_line(name)
         if record is not None and self._has_values:
             line += "\t" + one_line(record.value)

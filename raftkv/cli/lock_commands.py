@@ -21,6 +21,7 @@ from raftkv.client import Leader, LeaseInfo
 from raftkv.client.handles import LockHandle
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL
 from raftkv.errors import RaftKVError, RequestTimeout
+from raftkv.key_text import encode_key, key_list_fields
 
 _GRACE_SHARE = 0.25  # of a lock's time to live: a program gets so long to end before the lock can have another holder
 
@@ -81,7 +82,8 @@ def show(calls: ClusterCalls, lease_id: int) -> None:
     with calls.client() as client:
         info = client.lease_info(lease_id)
     summary = f"lease {info.id}: {info.remaining:.1f} of {info.ttl:.10g} s left, {counted(info.count, 'key')}"
-    calls.show({**_lease_fields(info), "keys": info.keys}, "\n".join([summary, *map(one_line, info.keys)]))
+    keys = key_list_fields(list(map(encode_key, info.keys)))
+    calls.show({**_lease_fields(info), **keys}, "\n".join([summary, *map(one_line, info.keys)]))
 
 
 @lease.command("list")

@@ -19,6 +19,7 @@ from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import json_option, node_urls
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, one_line
+from raftkv.key_text import key_fields
 from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.mirror.key_mirror import Mirror
 from raftkv.mirror.mirrored_range import MAX_DIFFERENCES, MirroredRange, MirrorError, prefix_bounds, quoted_key
@@ -191,9 +192,7 @@ def _check(mirrored: MirroredRange, output: _Output) -> None:
         keys=result.keys,
         source_revision=result.source_revision,
         destination_revision=result.destination_revision,
-        differences=[
-            {"key": key.decode(errors="backslashreplace"), "reason": reason} for key, reason in result.differences
-        ],
+        differences=[{**key_fields(key), "reason": reason} for key, reason in result.differences],
     )
     if count:
         raise click.exceptions.Exit(1)

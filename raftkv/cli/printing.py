@@ -13,13 +13,15 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from raftkv.key_text import encode_key, escaped_key, key_fields
+
 if TYPE_CHECKING:
     from raftkv.client import Record
 
 
 def record_fields(record: Record, *, with_value: bool = True) -> dict[str, Any]:
     """Return the fields of a record. A value that is not UTF-8 is in ``value_base64``."""
-    fields: dict[str, Any] = {"key": record.key}
+    fields = key_fields(record.key_bytes)
     if with_value:
         fields |= value_fields(record.value)
     fields |= {
@@ -28,6 +30,11 @@ def record_fields(record: Record, *, with_value: bool = True) -> dict[str, Any]:
         "version": record.version,
     }
     return fields | ({"lease": record.lease} if record.lease else {})
+
+
+def fields_of_key(key: str, name: str = "key") -> dict[str, Any]:
+    """Return the fields for a key of the client library or of the command line."""
+    return key_fields(encode_key(key), name)
 
 
 def value_fields(value: bytes) -> dict[str, str]:
@@ -57,12 +64,15 @@ def json_line(document: object) -> bytes:
 
 def one_line(text: str | bytes) -> str:
     """Return a key or value as one line: control characters and bytes that are not UTF-8 are escaped."""
-    shown = text if isinstance(text, str) else text.decode("utf-8", "backslashreplace")
+    shown = text if isinstance(text, str) else escaped_key(text)
     if shown.isprintable():
         return shown
-    return "".join(
-        character if character.isprintable() else character.encode("unicode_escape").decode() for character in shown
-    )
+    return "".join(character if character.isprintable() else _escape(character) for character in shown)
+
+
+def _escape(character: str) -> str:
+    is_byte = "\udc80" <= character <= "\udcff"  # of a binary key
+    return escaped_key(encode_key(character)) if is_byte else character.encode("unicode_escape").decode()
 
 
 def cell_text(value: object) -> str:

@@ -36,7 +36,7 @@ from raftkv.client.results import (
     Record,
     Status,
     Written,
-    key_bytes,
+    name_bytes,
 )
 from raftkv.client.retry import RetryPolicy
 from raftkv.client.runtime import Flag, Runtime, seconds_or_forever
@@ -222,7 +222,7 @@ class Calls(KeyCalls):
                 name, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
             ),
             give_back=lambda token: operations.unlock(name, token=token),
-            lock_name=key_bytes(name, "name").decode("utf-8"),
+            lock_name=name_bytes(name).decode("utf-8"),
             wait_seconds=seconds_or_forever(wait),
             ttl=ttl,
             lease=lease,

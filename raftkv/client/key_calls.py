@@ -64,6 +64,7 @@ from raftkv.client.validation import (
     seconds_number,
 )
 from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, RequestTimeout
+from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 
@@ -257,7 +258,7 @@ class KeyCalls:
         started, conflicts = runtime.now(), 0
         while True:
             old = await self.get_record(key, timeout=timeout)
-            old = old or Record(key=key_bytes(key).decode(), value=b"", create_revision=0, mod_revision=0, version=0)
+            old = old or Record(key=decode_key(key_bytes(key)), value=b"", create_revision=0, mod_revision=0, version=0)
             text = old.text if old.version else None
             value = value_bytes(await runtime.interruptible(partial(function, text), Flag()))
             try:

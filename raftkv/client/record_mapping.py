@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
-from raftkv.client.results import Record, text_bytes
+from raftkv.client.results import Record
+from raftkv.key_text import decode_key, encode_key
 
 
 def text_key(key: str | bytes) -> str:
     """Return a key as text."""
-    return key if isinstance(key, str) else text_bytes(key, "key").decode("utf-8")
+    if isinstance(key, str):
+        return key
+    if not isinstance(key, bytes):
+        raise TypeError(f"key must be str or bytes, not {type(key).__name__}")
+    return decode_key(key)
+
+
+def _in_order(keys: Iterable[str]) -> list[str]:
+    """Return keys in the order of their bytes, which differs from that of strings if some are binary."""
+    ordered = sorted(keys)
+    return ordered if all(map(str.isascii, ordered)) else sorted(ordered, key=encode_key)
 
 
 class RecordMapping(Mapping[str, str]):
@@ -53,11 +64,11 @@ class CacheSnapshot(RecordMapping):
 
     def records(self) -> list[Record]:
         """Return all records, in the order of their keys."""
-        return [self._records[key] for key in sorted(self._records)]
+        return [self._records[key] for key in _in_order(self._records)]
 
     def __iter__(self) -> Iterator[str]:
         omitted = len(self.prefix)
-        return (key[omitted:] for key in sorted(self._records))
+        return (key[omitted:] for key in _in_order(self._records))
 
     def __len__(self) -> int:
         return len(self._records)

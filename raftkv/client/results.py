@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from raftkv.errors import BadRequest, Outcome, OutcomeUnknown, RaftKVError
+from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, encode_key
 
 Consistency = Literal["linearizable", "lease", "stale"]
 MAX_STALE_SECONDS = 31_536_000  #: the longest ``max_stale`` that a node takes: a year
@@ -106,6 +107,7 @@ class UnexpectedWriteAnswer(UnexpectedAnswer, OutcomeUnknown):
 class Record:
     """A key with its value and revisions.
 
+    :ivar key: bytes that are not UTF-8 are surrogates in it, as in the name of a file; see :attr:`key_bytes`.
     :ivar create_revision: the revision at which the key was created.
     :ivar mod_revision: the revision of the last write, which a conditional write compares.
     :ivar version: 1 when the key is created, incremented by each write.
@@ -121,6 +123,11 @@ class Record:
     version: int
     lease: int = 0
     staleness: float | None = field(default=None, compare=False)
+
+    @property
+    def key_bytes(self) -> bytes:
+        """The key as it is stored."""
+        return encode_key(self.key)
 
     @property
     def text(self) -> str:
@@ -244,19 +251,41 @@ def key_bytes(key: str | bytes, label: str = "key") -> bytes:
     An empty key is refused here, because the path ``/v1/kv/`` would address the whole range.
 
     :param label: the name of the argument, for messages.
-    :raises BadRequest: it is empty, or not UTF-8.
+    :raises BadRequest: it is empty, or begins with 0xFF.
     :raises TypeError: it is neither ``str`` nor ``bytes``.
     """
     if type(key) is bytes and key and key.isascii():
         return key  # a fast path for most keys
-    encoded = text_bytes(key, label)
+    encoded = edge_bytes(key, label)
     if not encoded:
         raise BadRequest(f"{label}: must not be empty")
     return encoded
 
 
+def edge_bytes(edge: str | bytes, label: str) -> bytes:
+    """Check a prefix or a bound, which is like a key but may be empty, and return its bytes."""
+    if isinstance(edge, str):
+        try:
+            return edge.encode()  # never begins with 0xFF
+        except UnicodeEncodeError:
+            try:
+                edge = encode_key(edge)
+            except UnicodeEncodeError:
+                raise BadRequest(f"{label}: contains a lone surrogate, which cannot be encoded as UTF-8") from None
+    if not isinstance(edge, bytes):
+        raise TypeError(f"{label} must be str or bytes, not {type(edge).__name__}")
+    if edge >= NAMESPACE_MARK:
+        raise BadRequest(f"{label}: {MARK_IS_RESERVED}")
+    return edge
+
+
+def name_bytes(name: str | bytes, label: str = "name") -> bytes:
+    """Check the name of a lock or an election, which is a key in UTF-8, and return its bytes."""
+    return key_bytes(text_bytes(name, label), label)
+
+
 def text_bytes(text: str | bytes, label: str) -> bytes:
-    """Check a text that may be empty, such as a prefix, and return its bytes.
+    """Check a text that may be empty, and return its bytes.
 
     :raises BadRequest: it is not UTF-8.
     :raises TypeError: it is neither ``str`` nor ``bytes``.

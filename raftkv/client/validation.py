@@ -26,7 +26,14 @@ from raftkv.client.requests import (
     Transaction,
     TransactionOperation,
 )
-from raftkv.client.results import Consistency, check_consistency, key_bytes, text_bytes, value_bytes
+from raftkv.client.results import (
+    Consistency,
+    check_consistency,
+    edge_bytes,
+    key_bytes,
+    name_bytes,
+    value_bytes,
+)
 from raftkv.discovery.source_model import split_address
 from raftkv.errors import BadRequest
 
@@ -172,12 +179,12 @@ def _revision(revision: int | None) -> int | None:
 def range_edges(prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None) -> dict[str, bytes]:
     """Return the edges of a range that were given, by name.
 
-    :raises BadRequest: ``prefix`` was combined with another one, or one is not UTF-8.
+    :raises BadRequest: ``prefix`` was combined with another one, or one begins with 0xFF.
     """
     if prefix is not None and (start is not None or end is not None):
         raise BadRequest("prefix: give either prefix, or start and end")
     given: dict[str, Any] = {"prefix": prefix, "start": start, "end": end}
-    return {name: text_bytes(found, name) for name, found in given.items() if found is not None}
+    return {name: edge_bytes(found, name) for name, found in given.items() if found is not None}
 
 
 def deleted_edges(label: str, prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None) -> Edges:
@@ -212,7 +219,7 @@ def checked_fence(lock: FenceLike | None) -> CheckedFence:
     if lock is None:
         return None
     fence = lock.fence
-    return key_bytes(fence.name, "lock"), positive("token", fence.token)
+    return name_bytes(fence.name, "lock"), positive("token", fence.token)
 
 
 def checked_keys(keys: Iterable[str | bytes]) -> Iterator[bytes]:

@@ -27,8 +27,8 @@
 ``overlay``           recent changes over the records of a storage engine; ``commit_chunks`` has its commits
 ===================== ==============================================================================================
 
-The package imports only the standard library (without clocks, randomness and I/O), msgpack, ``raftkv.checksums`` and
-``raftkv.errors``.
+The package imports only the standard library (without clocks, randomness and I/O), msgpack, ``raftkv.checksums``,
+``raftkv.errors`` and ``raftkv.key_text``.
 """
 
 from raftkv.kvstore.ordered_keys import prefix_end

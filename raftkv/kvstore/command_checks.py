@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.errors import BadRequest, TooLarge, brief
+from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_table import READ_CODES, SIMPLE_WRITE_CODES
 from raftkv.kvstore.commands import ANY, DELETE, DELETE_RANGE, EXISTS, INCREMENT, TXN, Command, Operation
@@ -80,21 +81,25 @@ class CommandChecker:
         return check(command)
 
     def check_key(self, key: Any, field: str = "key") -> int:
-        """Check a key or name, and return its size in bytes.
+        """Check a key, and return its size in bytes.
 
-        :raises BadRequest: it is empty, not ``bin``, or not UTF-8.
+        :raises BadRequest: it is empty, not ``bin``, or begins with 0xFF.
         :raises TooLarge: it is too long.
         """
         if type(key) is not bytes or not key:
             raise BadRequest(f"{field}: must be bin of at least one byte")
         if len(key) > self.limits.max_key_bytes:
             raise TooLarge(f"{field}: {len(key)} bytes, at most {self.limits.max_key_bytes} are allowed")
-        if not key.isascii():
-            try:
-                key.decode("utf-8")
-            except UnicodeDecodeError:
-                raise BadRequest(f"{field}: must be UTF-8") from None
+        if key >= NAMESPACE_MARK:
+            raise BadRequest(f"{field}: {MARK_IS_RESERVED}")
         return len(key)
+
+    def _check_name(self, name: Any, field: str = "name") -> int:
+        """Check the name of a lock or the key of an election, which is a key in UTF-8."""
+        size = self.check_key(name, field)
+        if not is_text(name):
+            raise BadRequest(f"{field}: must be UTF-8")
+        return size
 
     # -- single commands -----------------------------------------------------------------------------------------
 
@@ -154,7 +159,7 @@ class CommandChecker:
         if len(command) == 7:
             raise BadRequest("lock: a key needs a value")
         _, _, name, lease, ttl_ms, wait_ms, key, value = _filled(command, 6, (b"", b""))
-        size = self.check_key(name, "name") + self._check_value(value)
+        size = self._check_name(name) + self._check_value(value)
         check_number(lease, "lease", lowest=commands.NO_LEASE)
         check_number(wait_ms, "wait", lowest=0)
         if wait_ms > self.limits.max_lock_wait_seconds * 1000:
@@ -165,20 +170,20 @@ class CommandChecker:
                 raise BadRequest("ttl: cannot be combined with lease; expected only one of them")
         else:
             self._check_ttl(ttl_ms)
-        return size + (self.check_key(key) if len(command) > 6 else 0)
+        return size + (self._check_name(key, "key") if len(command) > 6 else 0)
 
     def _unlock(self, command: Command) -> int:
         _, _, name, token, ticket = _filled(command, 5, ())
         check_number(token, "token", lowest=0)
         check_number(ticket, "ticket", lowest=0)
-        return self.check_key(name, "name")
+        return self._check_name(name)
 
     def _fenced(self, command: Command) -> int:
         _, _, name, token, inner = _filled(command, 5, ())
         check_number(token, "token", lowest=1)
         if type(inner) is tuple and inner[:1] == (commands.FENCED,):
             raise BadRequest("a write can be fenced by only one lock")
-        return self.check_key(name, "name") + self.check(inner)
+        return self._check_name(name) + self.check(inner)
 
     # -- transactions --------------------------------------------------------------------------------------------
 
@@ -345,10 +350,8 @@ def check_label(label: Any) -> int:
         raise BadRequest("label: must be bin of at least one byte")
     if len(label) > commands.MAX_LABEL_BYTES:
         raise TooLarge(f"label: {len(label)} bytes, at most {commands.MAX_LABEL_BYTES} are allowed")
-    try:
-        label.decode("utf-8")
-    except UnicodeDecodeError:
-        raise BadRequest("label: must be UTF-8") from None
+    if not is_text(label):
+        raise BadRequest("label: must be UTF-8")
     return len(label)
 
 

@@ -345,7 +345,7 @@ class EntryExecution:
             return self._write(command)
         self._digest_before = self._digest(self._digest_before)  # the sums lack what these commands change
         if code == SET_FEATURE_LEVEL:
-            return self._set_feature_level(command)
+            return _first_step(self._set_feature_level(command))
         return self._set_alarm(command) if code == SET_ALARM else self._change_accounts(command)
 
     def _write(self, command: Command) -> Result:
@@ -457,7 +457,7 @@ class EntryExecution:
     ) -> Steps[Result]:
         return self._remember(session, sequence, fingerprint, (yield from steps))
 
-    def _set_feature_level(self, command: Command) -> Result:
+    def _set_feature_level(self, command: Command) -> Steps[Result]:
         _, level = command
         if type(level) is not int or not 0 <= level <= HIGHEST_LEVEL:
             raise ValueError(f"this program implements feature levels up to {HIGHEST_LEVEL}, not {level!r}")
@@ -470,6 +470,10 @@ class EntryExecution:
             return (FEATURES_IN_USE, ("common names in the certificates of users",))
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
+        if level < TENANCY_LEVEL <= self.feature_level and (
+            yield from self._records.has_binary_key(self.compact_revision, self._leases_and_locks.budget)
+        ):
+            return (FEATURES_IN_USE, ("binary keys (delete them, then compact the history)",))
         if level >= ACCOUNTS_LEVEL:
             self._records.count_usage()
         elif self.feature_level >= ACCOUNTS_LEVEL:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from raftkv.kvstore.command_table import ROWS
+from raftkv.kvstore.command_table import ROWS, SINGLE_KEY_CODES
 from raftkv.kvstore.commands import (
     ANY,
     COMPLETE,
@@ -27,7 +27,7 @@ from raftkv.kvstore.commands import (
     Command,
     Operation,
 )
-from raftkv.kvstore.namespaces import SHARE_FIELDS
+from raftkv.kvstore.namespaces import SHARE_FIELDS, is_binary_key
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
@@ -44,12 +44,17 @@ def level_of(command: Command) -> int:
     code = command[0]
     if code in (SESSION, FENCED):
         return level_of(command[4])
+    if code in SINGLE_KEY_CODES and not command[2].isascii() and is_binary_key(command[2]):
+        return TENANCY_LEVEL  # also to read or delete it: an older leader would refuse the whole forwarded write
     row = ROWS[code]
     level = row.level
     for place, field_level in row.field_levels:
         if place < len(command) and field_level > level:
             level = field_level
     if code == TXN:
+        for _, _, key, end, _ in command[2]:
+            if end is None and not key.isascii() and is_binary_key(key):
+                return TENANCY_LEVEL
         return max((level, *map(_level_of_operation, (*command[3], *command[4]))))
     if code == PUT and command[3] is None:
         return max(level, 1)
@@ -68,7 +73,7 @@ def has_common_name(certificates: Iterable[str]) -> bool:
 def _level_of_operation(operation: Operation) -> int:
     code = operation[0]
     if code == PUT:
-        if len(operation) == 4 and operation[3] is not None:  # without options, as in bulk loads
+        if len(operation) == 4 and operation[3] is not None and operation[2].isascii():  # as in bulk loads
             return 0
         needs_level_1 = len(operation) > 4 and operation[4] != ANY
     else:

@@ -1,8 +1,8 @@
 """Namespaces: how their keys are stored, and how much they hold.
 
 A key or lock name of namespace n > 0 is stored as ``0xFF``, n in four bytes, and the name. Those of ``default`` are
-stored as they are, and sort before all others, since UTF-8 has no ``0xFF``. The leader translates commands before it
-proposes them, and their results before it answers.
+stored as they are, and sort before all others, since none begins with ``0xFF``. The leader translates commands before
+it proposes them, and their results before it answers.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from raftkv.key_text import NAMESPACE_MARK, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE_USER
 from raftkv.kvstore.command_table import ROWS, SINGLE_KEY_CODES
 from raftkv.kvstore.commands import DELETE_RANGE, FENCED, OK, RANGE, SESSION, TXN, Command, Compare, Result
 
-_MARK: Final = b"\xff"
 PREFIX_BYTES: Final = 5
 #: Begins the stored id of a session with an owner. It is long, since client ids may be random bytes.
 OWNED_SESSION: Final = b"\xffowner\xff"
@@ -44,12 +44,12 @@ class Namespace(NamedTuple):
 
     def key(self, key: bytes) -> bytes:
         """Return a key or the name of a lock as it is stored. Even an invalid one stays outside other namespaces."""
-        return _prefix(self.number) + key if self.number or key >= _MARK else key
+        return _prefix(self.number) + key if self.number or key >= NAMESPACE_MARK else key
 
     def range(self, start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
         """Return the stored range with the keys of this namespace between any two bounds. It has an upper end."""
         prefix = self.prefix
-        return prefix + min(start, _MARK), prefix + min(end or _MARK, _MARK)
+        return prefix + min(start, NAMESPACE_MARK), prefix + min(end or NAMESPACE_MARK, NAMESPACE_MARK)
 
     def strip(self, stored: bytes) -> bytes:
         """Return a stored key or bound as clients know it."""
@@ -85,12 +85,17 @@ USAGE_FIELDS: Final = ("keys", "bytes", *(field.removeprefix("max_") for field i
 
 @lru_cache(maxsize=4096)
 def _prefix(number: int) -> bytes:
-    return _MARK + number.to_bytes(4)
+    return NAMESPACE_MARK + number.to_bytes(4)
 
 
 def number_of(stored: bytes) -> int:
     """Return the number of the namespace of a stored key."""
-    return 0 if stored < _MARK else int.from_bytes(stored[1:PREFIX_BYTES])
+    return 0 if stored < NAMESPACE_MARK else int.from_bytes(stored[1:PREFIX_BYTES])
+
+
+def is_binary_key(key: bytes) -> bool:
+    """Return whether a key, which may be a stored one, is not UTF-8 for its clients."""
+    return not is_text(key if key < NAMESPACE_MARK else key[PREFIX_BYTES:])
 
 
 # -- translation ---------------------------------------------------------------------------------------------------
@@ -205,7 +210,7 @@ class NamespaceUsage:
 
     def change(self, key: bytes, old: tuple[Any, ...] | None, new: tuple[Any, ...] | None) -> None:
         """Count the change of a stored key from one record to another; ``None`` for a missing key."""
-        prefix = b"" if key < _MARK else key[:PREFIX_BYTES]
+        prefix = b"" if key < NAMESPACE_MARK else key[:PREFIX_BYTES]
         sums = self._by_prefix.get(prefix) or self._by_prefix.setdefault(prefix, [0, 0])
         if old is not None and new is not None:
             sums[1] += len(new[0]) - len(old[0])

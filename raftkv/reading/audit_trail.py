@@ -14,6 +14,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.errors import BadRequest, Compacted
+from raftkv.key_text import key_fields
 from raftkv.kvstore.namespaces import Namespace, number_of
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ class AuditEntry(NamedTuple):
             "address": self.address or None,
             "action": self.action,
             "namespace": self.namespace or None,
-            "key": self.key.decode("utf-8", "backslashreplace") or None,
+            **(key_fields(self.key) if self.key else {"key": None}),
             **({"name": self.name} if self.name else {}),
         }
 

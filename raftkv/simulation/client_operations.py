@@ -111,12 +111,14 @@ class SharedKnowledge:
     """What all clients of a run know together.
 
     :ivar revision: the latest revision that a client has seen.
+    :ivar keys: those that the operations use, besides the counters.
     :ivar leases: some recent leases.
     :ivar numbers: how many unique numbers were used.
     :ivar past_stays_right: whether no state is corrupted on purpose, so that transactions can read past revisions.
     """
 
     revision: int = 0
+    keys: tuple[bytes, ...] = KEYS
     leases: deque[int] = field(default_factory=lambda: deque(maxlen=6))
     numbers: int = 0
     past_stays_right: bool = True
@@ -210,7 +212,7 @@ class Operations:
     def put(self) -> None:
         """Set a key, sometimes with a condition, a lease or a time to live."""
         rng, value = self._rng, self._client.draw_value()
-        key = rng.choice(KEYS)
+        key = rng.choice(self._known.keys)
         match rng.choice(("plain", "plain", "if", "ttl", "keep", "number")):
             case "if":
                 self._write(put(key, value, rng.choice((ABSENT, EXISTS, self._past_revision()))))
@@ -228,14 +230,14 @@ class Operations:
         rng = self._rng
         if rng.random() < 0.6:
             expect = rng.choice((-1, -1, EXISTS, self._past_revision()))
-            self._write(delete(rng.choice(KEYS + COUNTERS), expect))
+            self._write(delete(rng.choice(self._known.keys + COUNTERS), expect))
         else:
             self._write(delete_range(*rng.choice(_DELETABLE)))
 
     def count(self) -> None:
         """Increment a number; sometimes the value is not a number, or the result out of range."""
         rng, by = self._rng, self._number() * self._rng.choice((1, -1))
-        key = rng.choice(COUNTERS) if rng.random() < 0.9 else rng.choice(KEYS)
+        key = rng.choice(COUNTERS) if rng.random() < 0.9 else rng.choice(self._known.keys)
         self._write(increment(key, by if rng.random() < 0.95 else 2**63 - 1 - abs(by)))
 
     def transact(self) -> None:
@@ -253,7 +255,7 @@ class Operations:
 
     def _compare(self) -> Compare:
         rng = self._rng
-        key, end = (rng.choice(KEYS + COUNTERS), None) if rng.random() < 0.7 else rng.choice(_READABLE)
+        key, end = (rng.choice(self._known.keys + COUNTERS), None) if rng.random() < 0.7 else rng.choice(_READABLE)
         target = rng.randrange(5)
         operand: bytes | int | None = rng.choice((0, 1, 2, self._past_revision(), *self._known.leases))
         if target == 0:
@@ -262,7 +264,7 @@ class Operations:
 
     def _step(self, depth: int) -> Step:
         rng = self._rng
-        key = rng.choice(KEYS + COUNTERS)
+        key = rng.choice(self._known.keys + COUNTERS)
         match rng.choices(("put", "get", "delete", "range", "delete_range", "txn"), (40, 20, 8, 14, 3, 15))[0]:
             case "get":
                 return get(key, rng.choice((0, 0, 0, *self._past())))
@@ -305,7 +307,12 @@ class Operations:
     def _put_existing(self) -> Command:
         rng = self._rng
         value = None if rng.random() < 0.5 else self._client.draw_value()
-        return put(rng.choice(KEYS), value, EXISTS, lease=rng.choice((0, KEEP_LEASE, *list(self._known.leases)[-2:])))
+        return put(
+            rng.choice(self._known.keys),
+            value,
+            EXISTS,
+            lease=rng.choice((0, KEEP_LEASE, *list(self._known.leases)[-2:])),
+        )
 
     def _later_step(self) -> Step:
         rng = self._rng
@@ -346,7 +353,7 @@ class Operations:
         start, end = rng.choice(_READABLE)
         query: Query = rng.choice(
             (
-                GetQuery(key=rng.choice(KEYS + COUNTERS), revision=revision),
+                GetQuery(key=rng.choice(self._known.keys + COUNTERS), revision=revision),
                 PageQuery(start=start, end=end, limit=rng.choice((2, 100)), revision=revision),
                 Count(start=start, end=end, revision=revision),
                 Changes(from_revision=revision, limit=rng.choice((1, 4, 20))),
@@ -372,7 +379,7 @@ class Operations:
             case "keepalive":
                 self._write(keepalive(lease), lambda result: self._learn_end(lease, result))
             case "attach":
-                command = put(rng.choice(KEYS), self._client.draw_value(), lease=lease)
+                command = put(rng.choice(self._known.keys), self._client.draw_value(), lease=lease)
                 self._write(command, lambda result: self._learn_end(lease, result))
             case "look":
                 self._read(LeaseOf(lease=lease))

@@ -507,6 +507,11 @@ class ReferenceStore:
             names.append("alarms")
         if names and level == 0:
             return (commands.FEATURES_IN_USE, tuple(names))
+        if level < 4 <= self.feature_level:
+            readable = [rows for revision, rows in self.past.items() if revision >= self.compact_revision]
+            names_seen = {key[5:] if key[:1] == b"\xff" else key for rows in (self.records, *readable) for key in rows}
+            if any(key.decode("utf-8", "ignore").encode() != key for key in names_seen):
+                return (commands.FEATURES_IN_USE, ("binary keys (delete them, then compact the history)",))
         if level < 4:
             for queue in self.queues.values():
                 for ticket in queue:

@@ -22,6 +22,11 @@ _TEXT: Final[Schema] = {"type": "string"}
 _FLAG: Final[Schema] = {"type": "boolean"}
 _SECONDS: Final[Schema] = {"type": "number", "minimum": 0}
 _BASE64: Final[Schema] = {"type": "string", "contentEncoding": "base64", "pattern": "^([A-Za-z0-9+/]{4})*$"}
+_KEY_BASE64: Final[Schema] = {
+    "type": "string",
+    "contentEncoding": "base64",
+    "description": "for a key that is not UTF-8",
+}
 
 
 def _integer(lowest: int = 0, highest: int = LARGEST_INTEGER, **more: object) -> Schema:
@@ -41,6 +46,11 @@ def _either(schema: Schema) -> Schema:
 
 def _list(item: Schema) -> Schema:
     return {"type": "array", "items": item}
+
+
+def _one_of(name: str) -> Schema:
+    """Return the rule that a request has a field either as text or in Base64."""
+    return {"oneOf": [{"required": [name]}, {"required": [f"{name}_base64"]}]}
 
 
 def reference(name: str) -> Schema:
@@ -123,19 +133,23 @@ def document_schemas(limits: Limits) -> dict[str, Schema]:
 
 
 def _requests(limits: Limits) -> dict[str, Schema]:
-    key = {"type": "string", "minLength": 1, "maxLength": limits.max_key_bytes}
+    text = {"type": "string", "minLength": 1, "maxLength": limits.max_key_bytes}
+    key = {"key": text, "key_base64": _KEY_BASE64}
+    keys = {"keys": _list(text), "keys_base64": _list(_KEY_BASE64)}
     lease, ttl = _integer(), _ttl(limits)
     value = {"value": _TEXT, "value_base64": _BASE64}
-    one_value: Schema = {"oneOf": [{"required": ["value"]}, {"required": ["value_base64"]}]}
+    one_key, one_value = _one_of("key"), _one_of("value")
     one_lease: Schema = {"not": {"required": ["lease", "ttl"]}}
     lock = {"ttl": ttl, "lease": _integer(1), "wait": {**_SECONDS, "maximum": limits.max_lock_wait_seconds}}
     lock["label"] = {**_TEXT, "maxLength": MAX_LABEL_BYTES}
     member = {"id": MEMBER_ID, "raft_addr": _TEXT}
     details = {"rpc_addr": _TEXT, "http_addr": _TEXT, "role": {"enum": ["voter", "learner"]}}
     return {
-        "SetKey": _request({**value, "lease": lease, "ttl": ttl}, {"key": key}, one_value, one_lease),
-        "Increment": _request({"by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": ttl}, {"key": key}),
-        "GetKeys": _request({}, {"keys": {**_list(key), "maxItems": MAX_RANGE_RECORDS}}),
+        "SetKey": _request({**key, **value, "lease": lease, "ttl": ttl}, None, one_key, one_value, one_lease),
+        "Increment": _request({**key, "by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": ttl}, None, one_key),
+        "GetKeys": _request(
+            {name: {**each, "maxItems": MAX_RANGE_RECORDS} for name, each in keys.items()}, None, _one_of("keys")
+        ),
         "Compact": _request({}, {"revision": _integer(1)}),
         "GrantLease": _request({}, {"ttl": ttl}),
         "AcquireLock": _request(lock, None, one_lease),
@@ -161,13 +175,14 @@ def _requests(limits: Limits) -> dict[str, Schema]:
 def _transaction_requests(limits: Limits) -> dict[str, Schema]:
     """Return the schemas of a transaction, of its comparisons and of its operations."""
     text = {"type": "string", "maxLength": limits.max_key_bytes}
-    key = {**text, "minLength": 1}
+    key = {"key": {**text, "minLength": 1}, "key_base64": _KEY_BASE64}
     span = {"prefix": text, "start": text, "end": text}
+    span |= {f"{edge}_base64": _KEY_BASE64 for edge in span}
     value = {"value": _TEXT, "value_base64": _BASE64}
-    one_value: Schema = {"oneOf": [{"required": ["value"]}, {"required": ["value_base64"]}]}
+    one_key, one_value = _one_of("key"), _one_of("value")
     no_prefix: Schema = {"not": {"anyOf": [{"required": ["prefix", edge]} for edge in ("start", "end")]}}
     key_or_range: Schema = {
-        "oneOf": [{"required": ["key"]}, {"anyOf": [{"required": [edge]} for edge in span]}],
+        "oneOf": [one_key, {"anyOf": [{"required": [edge]} for edge in span]}],
         **no_prefix,
     }
     revision = {"revision": _integer(1)}
@@ -178,12 +193,13 @@ def _transaction_requests(limits: Limits) -> dict[str, Schema]:
         "failure": _list(reference("Operation")),
     }
     operations = {
-        "put": _request({**value, "lease": _integer()}, {"op": {"const": "put"}, "key": key}, one_value),
-        "get": _request(revision, {"op": {"const": "get"}, "key": key}),
-        "delete": _request({"key": key, **span}, {"op": {"const": "delete"}}, key_or_range),
+        "put": _request({**key, **value, "lease": _integer()}, {"op": {"const": "put"}}, one_key, one_value),
+        "get": _request({**key, **revision}, {"op": {"const": "get"}}, one_key),
+        "delete": _request({**key, **span}, {"op": {"const": "delete"}}, key_or_range),
         "increment": _request(
-            {"by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": _ttl(limits)},
-            {"op": {"const": "increment"}, "key": key},
+            {**key, "by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": _ttl(limits)},
+            {"op": {"const": "increment"}},
+            one_key,
         ),
         "range": _request(
             {**span, "limit": _integer(1, MAX_RANGE_RECORDS), **flags, **revision},
@@ -195,7 +211,7 @@ def _transaction_requests(limits: Limits) -> dict[str, Schema]:
     return {
         "Transaction": _request(steps),
         "Compare": _request(
-            {"key": key, **span, "value": {"type": ["string", "integer", "null"]}, "value_base64": _BASE64},
+            {**key, **span, "value": {"type": ["string", "integer", "null"]}, "value_base64": _BASE64},
             {"target": {"enum": list(TARGETS)}, "op": {"enum": list(OPERATORS)}},
             key_or_range,
         ),
@@ -207,20 +223,20 @@ def _key_responses() -> dict[str, Schema]:
     """Return the schemas of the responses about keys, leases, locks and elections."""
     count, revision, lease = _integer(), _integer(), _integer(1)
     value = {"value": _either(_TEXT), "value_base64": _BASE64}
-    written = {"key": _TEXT, "revision": revision}
+    written, binary = {"key": _TEXT, "revision": revision}, {"key_base64": _KEY_BASE64}
     revisions = {"create_revision": revision, "mod_revision": revision, "version": count}
     page = {"continue": _either(_TEXT)}
     lease_times = {"lease": lease, "ttl": _SECONDS}
     lock = {"name": _TEXT, "token": _either(count), "lease": _either(lease), "remaining": _either(_SECONDS)}
     leader = _response({"token": count, "lease": lease, "remaining": _SECONDS}, {**value, "label": _TEXT})
     return {
-        "Record": _response({"key": _TEXT, **revisions}, {**value, "lease": lease}),
-        "Written": _response(written, {"lease": lease}),
-        "Deleted": _response({**written, "deleted": _FLAG}),
-        "Counter": _response({**written, "value": {"type": "integer"}}, {"lease": lease}),
+        "Record": _response({"key": _TEXT, **revisions}, {**binary, **value, "lease": lease}),
+        "Written": _response(written, {**binary, "lease": lease}),
+        "Deleted": _response({**written, "deleted": _FLAG}, binary),
+        "Counter": _response({**written, "value": {"type": "integer"}}, {**binary, "lease": lease}),
         "Range": _response(
             {"count": count, "revision": revision},
-            {"kvs": _list(reference("Record")), "folders": _list(_TEXT), **page},
+            {"kvs": _list(reference("Record")), "folders": _list(_TEXT), "folders_base64": _list(_KEY_BASE64), **page},
         ),
         "DeletedRange": _response({"deleted": count, "revision": revision}),
         "TransactionResult": _response(
@@ -228,7 +244,10 @@ def _key_responses() -> dict[str, Schema]:
         ),
         "Records": _response({"kvs": _list(_either(reference("Record"))), "revision": _integer()}),
         "Compacted": _response({"compact_revision": revision, "revision": revision}),
-        "Lease": _response(lease_times, {"remaining": _SECONDS, "keys": _list(_TEXT), "count": count}),
+        "Lease": _response(
+            lease_times,
+            {"remaining": _SECONDS, "keys": _list(_TEXT), "keys_base64": _list(_KEY_BASE64), "count": count},
+        ),
         "Leases": _response({"leases": _list(reference("Lease")), "count": count, **page}),
         "RevokedLease": _response({"lease": lease, "deleted": count, "revision": revision}),
         "Lock": _response({**lock, "waiting": count}, {"label": _TEXT}),
@@ -308,7 +327,7 @@ def _account_responses() -> dict[str, Schema]:
     token = {"id": _TEXT, "user": _TEXT, "roles": _either(_list(_TEXT)), "created": time, "expires": time}
     caller = {"user": text, "how": _TEXT, "address": _TEXT, "requests": count, "refused": count, "last": time}
     entry = {"revision": count, "time": time, "user": _TEXT, "action": _TEXT}
-    details = dict.fromkeys(("token", "address", "namespace", "key", "name"), text)
+    details = dict.fromkeys(("token", "address", "namespace", "key", "key_base64", "name"), text)
     rights = {"roles": _list(_TEXT), "grants": fields["Role"]["grants"], "cluster": _list(_TEXT)}
     return {
         **{name: _response(each) for name, each in fields.items()},

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from raftkv.errors import Compacted, Forbidden, Overflow, RaftKVError, Unauthenticated
 from raftkv.interfaces import Record
+from raftkv.key_text import key_fields
 from raftkv.watches import IWatch, WatchEvent
 from raftkv.web.http.error_responses import fail, status_code
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers
@@ -258,15 +259,14 @@ def overflow_text(revision: int) -> bytes:
 
 
 def _document(event: WatchEvent, *, with_previous: bool) -> dict[str, object]:
-    raw_key, record, previous = event.change
-    key = raw_key.decode("utf-8", "backslashreplace")
+    key, record, previous = event.change
     document: dict[str, object] = {"type": "delete" if record is None else "put"}
-    document["kv"] = {"key": key, "mod_revision": event.revision} if record is None else _record(key, record)
+    document["kv"] = {**key_fields(key), "mod_revision": event.revision} if record is None else _record(key, record)
     if with_previous:
         document["prev_kv"] = None if previous is None else _record(key, previous)
     return document
 
 
-def _record(key: str, record: Record) -> dict[str, object]:
+def _record(key: bytes, record: Record) -> dict[str, object]:
     """Return a record with its lease, which is 0 for none."""
     return {**record_document(key, record), "lease": record[4]}

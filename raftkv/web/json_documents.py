@@ -17,7 +17,8 @@ import orjson
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Record
-from raftkv.web.request_parameters import LARGEST_INTEGER, TTL_SETTINGS, check_value
+from raftkv.key_text import key_fields
+from raftkv.web.request_parameters import LARGEST_INTEGER, TTL_SETTINGS, check_value, checked_key
 
 MAX_STRUCTURE_BYTES: Final = 256 * 1024  #: of a document, outside of its strings
 
@@ -130,21 +131,43 @@ def text_field(document: dict[str, Any], name: str, where: str = "") -> str:
     return value
 
 
-def value_field(document: dict[str, Any], max_value_bytes: int, where: str = "") -> bytes:
-    """Return the bytes of ``value`` or ``value_base64``.
+def bytes_field(document: dict[str, Any], name: str, where: str = "") -> bytes:
+    """Return the bytes of the field ``NAME``, which is text, or of ``NAME_base64``.
 
     :raises BadRequest: there is not exactly one of them, or it is malformed.
-    :raises TooLarge: the value is larger than ``max_value_bytes``.
     """
+    encoded = name + "_base64"
+    if encoded not in document:
+        return text_field(document, name, where).encode("utf-8")
+    if name in document:
+        raise BadRequest(f"{where}{name}: give either {name} or {encoded}, not both")
+    return from_base64(text_field(document, encoded, where), where + encoded)
+
+
+def from_base64(text: str, field: str) -> bytes:
+    """Decode Base64.
+
+    :raises BadRequest: it is malformed.
+    """
+    try:
+        return base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError) as error:
+        raise BadRequest(f"{field}: not Base64 (RFC 4648, section 4): {error}") from None
+
+
+def key_field(document: dict[str, Any], max_key_bytes: int, where: str = "") -> bytes:
+    """Return the checked bytes of ``key`` or ``key_base64``."""
+    if "key_base64" not in document:
+        return checked_key(text_field(document, "key", where).encode("utf-8"), max_key_bytes, where + "key")
+    return checked_key(bytes_field(document, "key", where), max_key_bytes, where + "key")
+
+
+def value_field(document: dict[str, Any], max_value_bytes: int, where: str = "") -> bytes:
+    """Return the checked bytes of ``value`` or ``value_base64``."""
     if "value_base64" not in document:
         value = text_field(document, "value", where).encode("utf-8")
-    elif "value" in document:
-        raise BadRequest(f"{where}value: give either value or value_base64, not both")
     else:
-        try:
-            value = base64.b64decode(text_field(document, "value_base64", where), validate=True)
-        except (binascii.Error, ValueError) as error:
-            raise BadRequest(f"{where}value_base64: not Base64 (RFC 4648, section 4): {error}") from None
+        value = bytes_field(document, "value", where)
     check_value(value, max_value_bytes, where)
     return value
 
@@ -253,13 +276,16 @@ def kind_of(value: object) -> str:
 # -- responses --------------------------------------------------------------------------------------------------------
 
 
-def record_document(key: str, record: Record, *, with_value: bool = True) -> dict[str, object]:
+def record_document(key: bytes, record: Record, *, with_value: bool = True) -> dict[str, object]:
     """Return the JSON object of a record.
 
     A value that is not UTF-8 is in ``value_base64`` instead of ``value``. ``lease`` is only there if the key has one.
     """
     value, create_revision, mod_revision, version, lease = record
-    document: dict[str, object] = {"key": key}
+    try:  # without a call for a text key, since a range may have millions
+        document: dict[str, object] = {"key": key.decode()}
+    except UnicodeDecodeError:
+        document = key_fields(key)
     if with_value:
         try:
             document["value"] = value.decode("utf-8")

@@ -10,6 +10,7 @@ import orjson
 
 from raftkv.errors import BadRequest, KeyNotFound, PreconditionFailed
 from raftkv.interfaces import Command, Record, Result
+from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
 from raftkv.web.conditional_requests import (
     Condition,
@@ -23,9 +24,9 @@ from raftkv.web.conditional_requests import (
 from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, Exchange, Headers, HttpResponse
 from raftkv.web.json_documents import (
     json_object,
+    key_field,
     number_field,
     record_document,
-    text_field,
     ttl_ms_field,
     value_field,
 )
@@ -54,8 +55,8 @@ _RAW: Final[Headers] = ((b"Content-Type", b"application/octet-stream"), (b"X-Con
 REVALIDATED: Final[Headers] = ((b"Vary", b"Accept"), (b"Cache-Control", b"no-cache"))
 _KEY: Final = frozenset({"key"})
 _REVISION: Final = frozenset({"revision"})
-_SET_FIELDS: Final = frozenset({"key", "value", "value_base64", "lease", "ttl"})
-_INCREMENT_FIELDS: Final = frozenset({"key", "by", "ttl"})
+_SET_FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "lease", "ttl"})
+_INCREMENT_FIELDS: Final = frozenset({"key", "key_base64", "by", "ttl"})
 _LOWEST_INTEGER: Final = -(2**63)
 
 
@@ -163,36 +164,34 @@ class KeyRoutes:
     # -- /get, /set, /delete, /v1/increment --------------------------------------------------------------------------
 
     def get(self, exchange: Exchange, parameters: Parameters) -> None:
-        key, text = self._key_parameter(parameters)
-        self._read(exchange, key, text, parameters, _plain_response)
+        key = self._key_parameter(parameters)
+        self._read(exchange, key, parameters, _plain_response)
 
     def set(self, exchange: Exchange, parameters: Parameters) -> None:
         headers = exchange.headers
         check_json_type(headers)
         refuse_conditions(headers)
         document = json_object(exchange.body, _SET_FIELDS)
-        text = text_field(document, "key")
-        key, _ = checked_key(text.encode("utf-8"), self._limits.max_key_bytes)
+        key = key_field(document, self._limits.max_key_bytes)
         value = value_field(document, self._limits.max_value_bytes)
         lease, ttl_ms = self._lease_of(document) if len(document) > 2 else (0, 0)
         command = commands.put(key, value, lease=lease, ttl_ms=ttl_ms)
-        self._store.write_checked(exchange, command, partial(_set_response, text))
+        self._store.write_checked(exchange, command, partial(_set_response, key))
 
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
         refuse_conditions(exchange.headers)
-        key, text = self._key_parameter(parameters)
-        self._store.write_checked(exchange, commands.delete(key), partial(_delete_response, text))
+        key = self._key_parameter(parameters)
+        self._store.write_checked(exchange, commands.delete(key), partial(_delete_response, key))
 
     def increment(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
         document = json_object(exchange.body, _INCREMENT_FIELDS)
-        text = text_field(document, "key")
-        key, _ = checked_key(text.encode("utf-8"), self._limits.max_key_bytes)
+        key = key_field(document, self._limits.max_key_bytes)
         by = number_field(document, "by", lowest=_LOWEST_INTEGER, default=1)
         ttl_ms = ttl_ms_field(document, self._store.limits) if "ttl" in document else 0
-        self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, text))
+        self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, key))
 
-    def _key_parameter(self, parameters: Parameters) -> tuple[bytes, str]:
+    def _key_parameter(self, parameters: Parameters) -> bytes:
         key = parameters.get("key")
         if key is None:
             raise BadRequest("key: missing; expected the query parameter key=K")
@@ -209,11 +208,11 @@ class KeyRoutes:
     # -- /v1/kv/{key} ------------------------------------------------------------------------------------------------
 
     def get_key(self, exchange: Exchange, parameters: Parameters) -> None:
-        key, text = self._key_of_path(exchange)
-        self._read(exchange, key, text, parameters, _tagged_response)
+        key = self._key_of_path(exchange)
+        self._read(exchange, key, parameters, _tagged_response)
 
     def put_key(self, exchange: Exchange, parameters: Parameters) -> None:
-        key, text = self._key_of_path(exchange)
+        key = self._key_of_path(exchange)
         check_encoding(exchange.headers)
         if b"content-range" in exchange.headers:  # curl -C sends only the rest of a file
             raise BadRequest("Content-Range: a value can only be set as a whole")
@@ -226,22 +225,22 @@ class KeyRoutes:
         condition = condition_of(exchange.headers)
         if condition is None:
             command = commands.put(key, exchange.body, lease=lease, ttl_ms=ttl_ms)
-            self._store.write_checked(exchange, command, partial(_set_response, text))
+            self._store.write_checked(exchange, command, partial(_set_response, key))
             return
         if ttl_ms and condition.expect is None and condition.revisions:
             raise BadRequest("ttl: cannot be combined with a condition on several tags; give one tag, or a lease")
         make = partial(commands.put, key, exchange.body, lease=lease, ttl_ms=ttl_ms)
-        self._write_if(condition, exchange, make, partial(_set_response, text))
+        self._write_if(condition, exchange, make, partial(_set_response, key))
 
     def delete_key(self, exchange: Exchange, parameters: Parameters) -> None:
-        key, text = self._key_of_path(exchange)
+        key = self._key_of_path(exchange)
         condition = condition_of(exchange.headers)
         if condition is None:
-            self._store.write_checked(exchange, commands.delete(key), partial(_delete_response, text))
+            self._store.write_checked(exchange, commands.delete(key), partial(_delete_response, key))
         else:
-            self._write_if(condition, exchange, partial(commands.delete, key), partial(_delete_response, text))
+            self._write_if(condition, exchange, partial(commands.delete, key), partial(_delete_response, key))
 
-    def _key_of_path(self, exchange: Exchange) -> tuple[bytes, str]:
+    def _key_of_path(self, exchange: Exchange) -> bytes:
         # From the raw path: routers merge slashes, and cannot distinguish a%2Fb from a/b.
         return checked_key(percent_decoded("key", exchange.path[len(KEY_PREFIX) :]), self._limits.max_key_bytes)
 
@@ -266,9 +265,8 @@ class KeyRoutes:
         self,
         exchange: Exchange,
         key: bytes,
-        text: str,
         parameters: Parameters,
-        render: Callable[[Exchange, str, Record], HttpResponse],
+        render: Callable[[Exchange, bytes, Record], HttpResponse],
     ) -> None:
         revision = number_of(parameters, "revision") if "revision" in parameters else 0
 
@@ -276,16 +274,16 @@ class KeyRoutes:
             record = state.get(key, revision)
             if record is None:
                 raise KeyNotFound(key)
-            return render(exchange, text, record)
+            return render(exchange, key, record)
 
         self._store.read(exchange, parameters, serve)
 
 
-def _plain_response(exchange: Exchange, text: str, record: Record) -> HttpResponse:
-    return HttpResponse(200, JSON, orjson.dumps(record_document(text, record), None, LINE))
+def _plain_response(exchange: Exchange, key: bytes, record: Record) -> HttpResponse:
+    return HttpResponse(200, JSON, orjson.dumps(record_document(key, record), None, LINE))
 
 
-def _tagged_response(exchange: Exchange, text: str, record: Record) -> HttpResponse:
+def _tagged_response(exchange: Exchange, key: bytes, record: Record) -> HttpResponse:
     """Return the value as JSON or as raw bytes, each with its own entity tag."""
     headers = exchange.headers
     is_raw = b"accept" in headers and wants_raw_bytes(headers)
@@ -299,23 +297,24 @@ def _tagged_response(exchange: Exchange, text: str, record: Record) -> HttpRespo
         return HttpResponse(304, validators, b"")
     if is_raw:
         return HttpResponse(200, _RAW + validators, record[0])
-    return HttpResponse(200, JSON_TYPE + validators, orjson.dumps(record_document(text, record), None, LINE))
+    return HttpResponse(200, JSON_TYPE + validators, orjson.dumps(record_document(key, record), None, LINE))
 
 
-def _set_response(text: str, result: Result) -> HttpResponse:
-    document = {"key": text, "revision": result[1]}
+def _set_response(key: bytes, result: Result) -> HttpResponse:
+    document = key_fields(key)
+    document["revision"] = result[1]
     if len(result) > 2:
         document["lease"] = result[2]  # created for this key, because of its ttl
     return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))
 
 
-def _delete_response(text: str, result: Result) -> HttpResponse:
-    document = {"key": text, "deleted": bool(result[2]), "revision": result[1]}
+def _delete_response(key: bytes, result: Result) -> HttpResponse:
+    document = {**key_fields(key), "deleted": bool(result[2]), "revision": result[1]}
     return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))
 
 
-def _increment_response(text: str, result: Result) -> HttpResponse:
-    document = {"key": text, "value": result[2], "revision": result[1]}
+def _increment_response(key: bytes, result: Result) -> HttpResponse:
+    document = {**key_fields(key), "value": result[2], "revision": result[1]}
     if len(result) > 3 and result[3]:
         document["lease"] = result[3]
     return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))

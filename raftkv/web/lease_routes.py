@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from raftkv.interfaces import Result
+from raftkv.key_text import key_list_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import LeaseView
 from raftkv.reading.continue_tokens import ContinueTokens
@@ -110,8 +111,8 @@ class LeaseRoutes:
 
         def serve(state: Store) -> HttpResponse:
             found = living_lease(state, lease)
-            keys = [key.decode("utf-8") for key in state.lease_keys(lease, limit=limit)]
-            return json_response({**_lease_document(found, state), "keys": keys, "count": found.keys})
+            keys = key_list_fields(state.lease_keys(lease, limit=limit))
+            return json_response({**_lease_document(found, state), **keys, "count": found.keys})
 
         self._store.read(exchange, parameters, serve)
 

@@ -30,7 +30,14 @@ from raftkv.web.json_documents import (
     value_field,
 )
 from raftkv.web.lease_routes import after_of, limit_of
-from raftkv.web.request_parameters import Parameters, check_json_type, checked_key, number_of, percent_decoded, range_of
+from raftkv.web.request_parameters import (
+    Parameters,
+    check_json_type,
+    checked_name,
+    number_of,
+    percent_decoded,
+    range_of,
+)
 from raftkv.web.routes import CONSISTENCY, PAGE, RANGE, TOKEN, HttpRoute, RouteMethod
 from raftkv.web.store_access import StoreAccess
 
@@ -134,7 +141,7 @@ class LockRoutes:
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         name = percent_decoded("name", exchange.path[len(_LOCKS_PATH) :])
-        return checked_key(name, self._store.limits.max_key_bytes, "name")
+        return checked_name(name, self._store.limits.max_key_bytes)
 
 
 def _lock_document(text: str, lock: LockView | None, state: Store) -> dict[str, object]:
@@ -234,7 +241,7 @@ class ElectionRoutes:
             leader: dict[str, object] | None = None
             if holder is not None:
                 has_value = record is not None and record[4] == holder[0].lease
-                found = record_document("", record) if record is not None and has_value else {"value": None}
+                found = record_document(b"", record) if record is not None and has_value else {"value": None}
                 leader = {field: found[field] for field in ("value", "value_base64") if field in found}
                 leader |= {"token": holder[0].token, "lease": holder[0].lease, "remaining": json_seconds(holder[1])}
                 leader |= {"held": json_seconds(state.age_ms(holder[0].token)), **_label_field(holder[0])}
@@ -246,7 +253,7 @@ class ElectionRoutes:
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         """Return the name of the lock, and that of the election."""
         name = percent_decoded("name", exchange.path[len(ELECTIONS_PATH) :])
-        _, text = checked_key(name, self._store.limits.max_key_bytes - len(ELECTION_PREFIX), "name")
+        _, text = checked_name(name, self._store.limits.max_key_bytes - len(ELECTION_PREFIX))
         return ELECTION_PREFIX + name, text
 
 

@@ -118,7 +118,7 @@ class PlainKeys:
         self._pending = None
 
     def _readable(self, request: _Request, access: Access, consistency: Consistency, error: RaftKVError | None) -> None:
-        api, (key, text, started) = self._api, request
+        api, (key, _, started) = self._api, request
         staleness: Headers = ()
         try:
             if error is not None:
@@ -128,7 +128,7 @@ class PlainKeys:
             record = access.state().get(key, 0)
             if record is None:
                 raise KeyNotFound(key)
-            body = orjson.dumps(record_document(text, record), None, LINE)
+            body = orjson.dumps(record_document(key, record), None, LINE)
             api.metrics.record(KEY_ROUTE, b"GET", 200, api.seconds() - started)
             if request is self._pending:
                 self._pending = None

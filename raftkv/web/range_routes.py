@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from raftkv.errors import BadRequest, RaftKVError
 from raftkv.interfaces import Result
+from raftkv.key_text import base64_text, escaped_key, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import RangePage
 from raftkv.reading.continue_tokens import ContinueTokens
@@ -185,7 +186,8 @@ class RangeDocument:
     """Creates the JSON of a range in pieces.
 
     The keys are counted first, unless the count is known. Then follow the records, and then, in a second pass, the
-    folders: collecting them during the first pass would need memory for all of them.
+    folders: collecting them during the first pass would need memory for all of them. If one is binary, a third pass
+    has them in Base64.
 
     :param limit: of records and folders together; 0 for all.
     :param seal: returns the ``continue`` token for a position.
@@ -196,6 +198,7 @@ class RangeDocument:
         self._steps = steps
         self._limit = limit
         self._seal = seal
+        self._has_binary_folder = False
         self.is_done = False
 
     def pieces(self) -> Iterator[bytes]:
@@ -208,7 +211,10 @@ class RangeDocument:
         place = yield from self._list(_records, out)
         if self._steps.request.delimiter:
             out.append(b'],"folders":[')
-            yield from self._list(_folders, out)
+            yield from self._list(self._folders, out)
+            if self._has_binary_folder:
+                out.append(b'],"folders_base64":[')
+                yield from self._list(_folders_in_base64, out)
         token = None if place is None else self._seal(RangePosition(self._steps.revision, count, place))
         ending = orjson.dumps({"count": count, "continue": token, "revision": self._steps.revision}, None, LINE)
         out += (b"],", ending[1:])
@@ -243,18 +249,20 @@ class RangeDocument:
             yield b"".join(out)
             out.clear()
 
+    def _folders(self, page: RangePage, request: RangeRequest) -> bytes:
+        """Return the folders of a page as the elements of a JSON list."""
+        self._has_binary_folder |= not is_text(b"/".join(page.folders))
+        return orjson.dumps(list(map(escaped_key, page.folders)))[1:-1]
+
 
 _Render = Callable[[RangePage, RangeRequest], bytes]
 
 
 def _records(page: RangePage, request: RangeRequest) -> bytes:
     """Return the records of a page as the elements of a JSON list."""
-    documents = [
-        record_document(key.decode("utf-8"), record, with_value=not request.keys_only) for key, record in page.items
-    ]
+    documents = [record_document(key, record, with_value=not request.keys_only) for key, record in page.items]
     return orjson.dumps(documents)[1:-1]
 
 
-def _folders(page: RangePage, request: RangeRequest) -> bytes:
-    """Return the folders of a page as the elements of a JSON list."""
-    return orjson.dumps([folder.decode("utf-8") for folder in page.folders])[1:-1]
+def _folders_in_base64(page: RangePage, request: RangeRequest) -> bytes:
+    return orjson.dumps(list(map(base64_text, page.folders)))[1:-1]

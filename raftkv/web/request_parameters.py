@@ -13,6 +13,7 @@ from urllib.parse import unquote_to_bytes
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import BadRequest, Forbidden, TooLarge, UnsupportedMediaType
 from raftkv.interfaces import Consistency
+from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK
 from raftkv.kvstore.command_checks import named_range
 from raftkv.web.http.request_parser import shown
 
@@ -53,21 +54,31 @@ def percent_decoded(field: str, raw: bytes) -> bytes:
     return unquote_to_bytes(raw)
 
 
-def checked_key(key: bytes, max_key_bytes: int, field: str = "key") -> tuple[bytes, str]:
-    """Return a key or name as bytes, for the store, and as text, for JSON.
+def checked_key(key: bytes, max_key_bytes: int, field: str = "key") -> bytes:
+    """Check a key, and return it.
 
     :param field: its name, for the message.
-    :raises BadRequest: it is empty or not UTF-8.
+    :raises BadRequest: it is empty, or begins with 0xFF.
     :raises TooLarge: it is longer than ``max_key_bytes``.
     """
     if not key:
         raise BadRequest(f"{field}: must not be empty")
     if len(key) > max_key_bytes:
         raise TooLarge(f"{field}: {len(key)} bytes; {LIMIT_KEYS['max_key_bytes']} allows {max_key_bytes}")
+    if key >= NAMESPACE_MARK:
+        raise BadRequest(f"{field}: {MARK_IS_RESERVED}: {shown(key)}")
+    return key
+
+
+def checked_name(name: bytes, max_key_bytes: int, field: str = "name") -> tuple[bytes, str]:
+    """Return the name of a lock or an election as bytes, for the store, and as text, for JSON.
+
+    :raises BadRequest: it is not UTF-8; see also :func:`checked_key`.
+    """
     try:
-        return key, key.decode("utf-8")
+        return checked_key(name, max_key_bytes, field), name.decode("utf-8")
     except UnicodeDecodeError as error:
-        raise BadRequest(f"{field}: not valid UTF-8 at byte {error.start}: {shown(key)}") from None
+        raise BadRequest(f"{field}: not valid UTF-8 at byte {error.start}: {shown(name)}") from None
 
 
 def check_value(value: bytes, max_value_bytes: int, where: str = "") -> None:
@@ -82,10 +93,10 @@ def check_value(value: bytes, max_value_bytes: int, where: str = "") -> None:
 def checked_edge(field: str, raw: bytes, max_key_bytes: int) -> bytes:
     """Return a prefix or the bound of a range, which is like a key but may be empty.
 
-    :raises BadRequest: it is not UTF-8.
+    :raises BadRequest: it begins with 0xFF.
     :raises TooLarge: it is longer than ``max_key_bytes``.
     """
-    return checked_key(raw, max_key_bytes, field)[0] if raw else raw
+    return checked_key(raw, max_key_bytes, field) if raw else raw
 
 
 # -- query parameters -------------------------------------------------------------------------------------------------
@@ -341,7 +352,7 @@ def lock_of(headers: Mapping[bytes, bytes], max_key_bytes: int) -> tuple[bytes, 
     found = _LOCK.fullmatch(lock)
     if found is None or not 0 < int(found[2]) <= LARGEST_INTEGER:
         raise BadRequest(f"X-Lock: expected name=token, the name percent-encoded, found {shown(lock)}")
-    return checked_key(percent_decoded("X-Lock", found[1]), max_key_bytes, "X-Lock")[0], int(found[2])
+    return checked_name(percent_decoded("X-Lock", found[1]), max_key_bytes, "X-Lock")[0], int(found[2])
 
 
 def refuse_lock(headers: Mapping[bytes, bytes]) -> None:

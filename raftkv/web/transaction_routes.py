@@ -13,14 +13,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Command, Result
+from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import (
+    bytes_field,
     flag_field,
+    from_base64,
     json_object,
+    key_field,
     number_field,
     objects_field,
     record_document,
@@ -41,13 +45,15 @@ _Fields = dict[str, Any]
 _COMPACT_FIELDS: Final = frozenset({"revision"})
 _BRANCHES: Final = frozenset({"compare", "success", "failure"})
 _VALUE: Final = frozenset({"value", "value_base64"})
-_COMPARE_FIELDS: Final = frozenset({"key", "target", "op"}) | RANGE | _VALUE
+_KEY: Final = frozenset({"key", "key_base64"})
+_RANGE: Final = RANGE | {f"{name}_base64" for name in RANGE}
+_COMPARE_FIELDS: Final = frozenset({"target", "op"}) | _KEY | _RANGE | _VALUE
 _OPERATION_FIELDS: Final = {
-    "put": frozenset({"op", "key", "lease"}) | _VALUE,
-    "get": frozenset({"op", "key", "revision"}),
-    "delete": frozenset({"op", "key"}) | RANGE,
-    "increment": frozenset({"op", "key", "by", "ttl"}),
-    "range": frozenset({"op", "limit", "reverse", "keys_only", "count_only", "revision"}) | RANGE,
+    "put": frozenset({"op", "lease"}) | _KEY | _VALUE,
+    "get": frozenset({"op", "revision"}) | _KEY,
+    "delete": frozenset({"op"}) | _KEY | _RANGE,
+    "increment": frozenset({"op", "by", "ttl"}) | _KEY,
+    "range": frozenset({"op", "limit", "reverse", "keys_only", "count_only", "revision"}) | _RANGE,
     "txn": frozenset({"op"}) | _BRANCHES,
 }
 
@@ -101,16 +107,21 @@ class TransactionRoutes:
 
     def get_keys(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
-        names = json_object(exchange.body, ("keys",)).get("keys")
+        document = json_object(exchange.body, ("keys", "keys_base64"))
+        if len(document) > 1:
+            raise BadRequest("keys: give either keys or keys_base64, not both")
+        field = next(iter(document), "keys")
+        names = document.get(field)
         if type(names) is not list or len(names) > MAX_RANGE_RECORDS or not set(map(type, names)) <= {str}:
-            raise BadRequest(f"keys: expected a list of at most {MAX_RANGE_RECORDS} strings")
-        keys = [checked_key(name.encode("utf-8"), self._limits.max_key_bytes, "keys")[0] for name in names]
+            raise BadRequest(f"{field}: expected a list of at most {MAX_RANGE_RECORDS} strings")
+        given = map(str.encode, names) if field == "keys" else [from_base64(name, field) for name in names]
+        keys = [checked_key(key, self._limits.max_key_bytes, field) for key in given]
 
         def serve(state: Store) -> HttpResponse:
             records = [state.get(key) for key in keys]
             if sum([len(record[0]) for record in records if record]) > commands.MAX_READ_BYTES:
                 raise TooLarge(f"keys: the values have more than {commands.MAX_READ_BYTES} bytes; read fewer at once")
-            listed = [record and record_document(name, record) for name, record in zip(names, records, strict=True)]
+            listed = [record and record_document(key, record) for key, record in zip(keys, records, strict=True)]
             return json_response({"kvs": listed, "revision": state.revision})
 
         self._store.read(exchange, parameters, serve)
@@ -219,23 +230,23 @@ class TransactionRoutes:
         return commands.range_of(start, end, limit, flags, revision)
 
     def _key(self, fields: _Fields, where: str) -> bytes:
-        return checked_key(text_field(fields, "key", where).encode("utf-8"), self._limits.max_key_bytes, f"{where}key")[
-            0
-        ]
+        return key_field(fields, self._limits.max_key_bytes, where)
 
     def _key_or_range(self, fields: _Fields, where: str) -> tuple[bytes, bytes | None]:
         """Return a key and ``None``, or the start and end of a range."""
         edges = self._edges(fields, where)
         if edges is None:
             return self._key(fields, where), None
-        if "key" in fields:
+        if not _KEY.isdisjoint(fields):
             raise BadRequest(f"{where}key: cannot be combined with prefix, start or end")
         return edges
 
     def _edges(self, fields: _Fields, where: str) -> tuple[bytes, bytes] | None:
+        if _RANGE.isdisjoint(fields):
+            return None
         prefix, start, end = (
-            checked_edge(f"{where}{name}", text_field(fields, name, where).encode("utf-8"), self._limits.max_key_bytes)
-            if name in fields
+            checked_edge(f"{where}{name}", bytes_field(fields, name, where), self._limits.max_key_bytes)
+            if name in fields or f"{name}_base64" in fields
             else None
             for name in ("prefix", "start", "end")
         )
@@ -262,20 +273,21 @@ class TransactionRoutes:
         code = result[0]
         if code == commands.GET:
             record = result[1]
-            return None if record is None else record_document(operation[2].decode("utf-8"), record)
+            return None if record is None else record_document(operation[2], record)
         if code == commands.RANGE:
             return self._listed(operation, result, revision)
         if code == commands.TXN:
             return self._outcome(operation, revision, result[1], result[2])
         if code == commands.DELETE_RANGE:
             return {"deleted": result[1], "revision": revision}
-        key = operation[2].decode("utf-8")
+        document = key_fields(operation[2])
         if code == commands.DELETE:
-            return {"key": key, "deleted": bool(result[1]), "revision": revision}
+            return {**document, "deleted": bool(result[1]), "revision": revision}
         if code == commands.INCREMENT:
             lease = {"lease": result[2]} if len(result) > 2 and result[2] else {}
-            return {"key": key, "value": result[1], "revision": revision, **lease}
-        return {"key": key, "revision": revision}
+            return {**document, "value": result[1], "revision": revision, **lease}
+        document["revision"] = revision
+        return document
 
     def _listed(self, operation: commands.Operation, result: Result, revision: int) -> dict[str, object]:
         _, _, start, end, _, flags, *of_past = operation
@@ -286,7 +298,7 @@ class TransactionRoutes:
         request = RangeRequest(start=start, end=end, reverse=bool(flags & commands.REVERSE), keys_only=keys_only)
         position = RangePosition(of_past[0] if of_past else revision, count, place)
         token = None if place is None else self._tokens.seal(request.identity(), position)
-        listed = [record_document(key.decode("utf-8"), record, with_value=not keys_only) for key, record in found]
+        listed = [record_document(key, record, with_value=not keys_only) for key, record in found]
         return {"kvs": listed, "count": count, "continue": token, "revision": revision}
 
 

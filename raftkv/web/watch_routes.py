@@ -28,6 +28,7 @@ from raftkv.web.request_parameters import (
     LARGEST_INTEGER,
     Parameters,
     checked_key,
+    checked_name,
     number,
     number_of,
     percent_decoded,
@@ -94,8 +95,8 @@ class WatchRoutes:
     def observe(self, exchange: Exchange, parameters: Parameters) -> None:
         """Watch the key that holds the value of the leader."""
         raw = exchange.path[len(ELECTIONS_PATH) : -len(_OBSERVE)]
-        name, _ = checked_key(percent_decoded("name", raw), self._limits.max_key_bytes, "name")
-        key, _ = checked_key(ELECTION_PREFIX + name, self._limits.max_key_bytes)
+        name, _ = checked_name(percent_decoded("name", raw), self._limits.max_key_bytes)
+        key = checked_key(ELECTION_PREFIX + name, self._limits.max_key_bytes)
         self._serve(exchange, parameters, key, key + b"\0")
 
     def _serve(self, exchange: Exchange, parameters: Parameters, start: bytes, end: bytes) -> None:
@@ -159,7 +160,7 @@ class WatchRoutes:
         if (key is not None) + (prefix is not None) + (start is not None or end is not None) > 1:
             raise BadRequest("key, prefix, start: give one of key, prefix, or start and end")
         if key is not None:
-            found, _ = checked_key(key, self._limits.max_key_bytes)
+            found = checked_key(key, self._limits.max_key_bytes)
             return found, found + b"\0"
         if prefix is not None:
             return prefix_range(prefix)

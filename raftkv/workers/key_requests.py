@@ -111,12 +111,11 @@ class KeyRequestParser(KeyRoutes):
         self,
         exchange: Exchange,
         key: bytes,
-        text: str,
         parameters: Parameters,
-        render: Callable[[Exchange, str, Record], HttpResponse],
+        render: Callable[[Exchange, bytes, Record], HttpResponse],
     ) -> None:
         def respond(record: Record | None) -> HttpResponse:
-            return render(exchange, text, record) if record else error_response(KeyNotFound(key), is_write=False)
+            return render(exchange, key, record) if record else error_response(KeyNotFound(key), is_write=False)
 
         request = cast(KeyRequest, exchange)
         request.operation = key, number_of(parameters, "revision") if "revision" in parameters else 0

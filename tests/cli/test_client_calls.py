@@ -33,9 +33,6 @@ class NameTests(SynchronousTestCase):
         data_dir = self.mktemp()
         Path(data_dir).mkdir()
         for arguments, name in (
-            (["get", "\udce9"], "KEY"),
-            (["set", "\udce9", "v"], "KEY"),
-            (["delete", "\udce9"], "KEY"),
             (["member", "add", "\udce9", "h:1"], "NODE_ID"),
             (["member", "add", "n", "\udce9:1"], "RAFT_ADDRESS"),
             (["member", "remove", "n", "\udce9"], "[NODE_IDS]..."),

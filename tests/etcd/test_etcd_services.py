@@ -55,7 +55,7 @@ class KeyTests(EtcdTestCase):
         """Invalid requests have etcd's codes and texts."""
         for method in ("Range", "Put", "DeleteRange", "Unlock"):
             self.assert_fails(3, "etcdserver: key is not provided", method)
-            self.assert_fails(3, "must be UTF-8", method, key=b"\xff\0\0\0\1k")
+            self.assert_fails(3, "0xFF, which is reserved", method, key=b"\xff\0\0\0\1k")
             self.assert_fails(3, "etcdserver: request is too large", method, key=b"k" * 4097)
         self.assert_fails(3, "value is provided", "Put", key=b"k", value=b"v", ignore_value=True)
         self.assert_fails(3, "lease is provided", "Put", key=b"k", lease=1, ignore_lease=True)

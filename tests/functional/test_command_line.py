@@ -79,7 +79,7 @@ class CommandTests(CommandTestCase):
         self.assertRegex(done.stderr, r"^Error: no node answers at .* give the HTTP address of a node with -a\n$")
 
     def test_bytes(self) -> None:
-        """field-B10: a value is stored as the bytes that the shell passes; a name that is not UTF-8 is refused."""
+        """field-B10: keys and values are stored as the bytes that the shell passes."""
         node = self.make_node()
         node.start()
         self.wait_ready(node)
@@ -87,8 +87,8 @@ class CommandTests(CommandTestCase):
         done = self.raftkv("set", "café", b"caf\xe9", variables=variables)
         self.assertEqual(done.stdout, "revision 1\n", done.stderr)
         self.assertEqual(self.raftkv("get", "café", variables=variables).stdout, "caf\udce9")
-        done = self.raftkv("get", b"caf\xe9", variables=variables)
-        self.assertEqual((done.returncode, done.stderr), (1, "Error: 'KEY': b'caf\\xe9' is not UTF-8 text\n"))
+        self.raftkv("set", b"caf\xe9", "binary", variables=variables)
+        self.assertEqual(self.raftkv("get", b"caf\xe9", variables=variables).stdout, "binary")
         done = self.raftkv("snapshot", "save", b"\xe9", variables={**variables, "LC_ALL": "C.UTF-8"})
         self.assertEqual((done.returncode, done.stderr), (0, ""))
 

@@ -81,7 +81,7 @@ class CheckingTests(SynchronousTestCase):
             ((1, 1, b"k", b"v"), "namespace"),
             ((1, 0, b"k", b"v", -1, 0, 1, 1), "malformed"),
             (put(b"", b""), "key"),
-            (put(b"\xff", b""), "UTF-8"),
+            (put(b"\xff", b""), "0xFF"),
             ((1, 0, b"k", b"v", -1, -2), "lease"),
             ((1, 0, b"k", b"v", -1, 1, 1), "lease"),
             (put(b"k", b"", ttl_ms=5001), "ttl"),

@@ -53,7 +53,7 @@ MUTANTS = (
         name="range-leaves-its-namespace",
         rule="Every range is clipped to its namespace.",
         reference="B97",
-        edits=(Edit(NAMESPACES, "min(end or _MARK, _MARK)", "(end or _MARK)"),),
+        edits=(Edit(NAMESPACES, "min(end or NAMESPACE_MARK, NAMESPACE_MARK)", "(end or NAMESPACE_MARK)"),),
         hints=STORE_TESTS,
     ),
     Mutant(

@@ -182,4 +182,35 @@ MUTANTS = (
         edits=(Edit(JOINING, "        if type(level) is not int or level < required_level:\n", "        if False:\n"),),
         hints=("tests.membership.test_cluster",),
     ),
+    Mutant(
+        name="binary-put-at-any-level",
+        rule="A put of a binary key needs level 4.",
+        reference="B106",
+        edits=(Edit("raftkv/server/requests/write_batches.py", "if not inner[2].isascii():", "if False:"),),
+        hints=("tests.ports.test_binary_keys",),
+    ),
+    Mutant(
+        name="level-lowered-with-past-binary-key",
+        rule="The level stays while a readable revision has a binary key.",
+        reference="B106",
+        edits=(
+            Edit(
+                "raftkv/kvstore/records.py",
+                'chain(self.keys(b"", None, reverse=False), changed)',
+                'self.keys(b"", None, reverse=False)',
+            ),
+        ),
+        hints=("tests.ports.test_binary_keys",),
+    ),
+    Mutant(
+        name="binary-key-for-old-client",
+        rule="A native client below level 4 gets only UTF-8 keys.",
+        reference="B106",
+        edits=(
+            Edit(
+                "raftkv/protocols/rpc_port/rpc_connection.py", "hello.identity.feature_level < TENANCY_LEVEL", "False"
+            ),
+        ),
+        hints=("tests.ports.test_binary_keys",),
+    ),
 )

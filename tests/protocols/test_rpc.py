@@ -371,7 +371,7 @@ class ValidationTests(RpcTestCase):
             ((1, 0, b"k", b"v", None), "expect"),
             ((1, 0, b"k", b"v", True), "expect"),
             ((1, 0, b"", b"v"), "key"),
-            ((1, 0, b"\xff", b"v"), "UTF-8"),
+            ((1, 0, b"\xff", b"v"), "0xFF"),
             ((1, 0, b"k" * 17, b"v"), "17 bytes"),
             ((1, 0, b"k", b"v" * 5001), "5001 bytes"),
             ((1, 0, b"k", b"v", -3), "expect"),

@@ -500,7 +500,7 @@ class BadRangeTests(RangeTestCase):
             ("count_only=2", "count_only"),
             ("delimiter=", "delimiter"),
             ("delimiter=%ff", "delimiter"),
-            ("prefix=%c3", "prefix"),
+            ("prefix=%ff", "prefix"),
             ("start=%ff", "start"),
             ("end=%ff", "end"),
             ("end=", "end"),

@@ -22,6 +22,7 @@ from raftkv.client.model import (
 )
 from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written, text_of
 from raftkv.errors import AnswerNotKept, InvariantViolation, RaftKVError
+from raftkv.key_text import decode_key
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Command, Operation, error_of_result
 from raftkv.reading.continue_tokens import ContinueTokens
@@ -198,7 +199,7 @@ def record(key: bytes, found: Any, staleness: float | None) -> Record | None:
         return None
     value, create_revision, mod_revision, version, lease = _checked_record(found)
     return Record(
-        key=key.decode(),
+        key=key.decode() if key.isascii() else decode_key(key),
         value=value,
         create_revision=create_revision,
         mod_revision=mod_revision,
@@ -215,7 +216,7 @@ def value(key: bytes, found: Any, _: float | None) -> bytes | None:
 
 def text(key: bytes, found: Any, _: float | None) -> str | None:
     """Decode only the value of a record, as text."""
-    return None if found is None else text_of(key.decode(), _checked_record(found)[0])
+    return None if found is None else text_of(decode_key(key), _checked_record(found)[0])
 
 
 def _checked_record(found: Any) -> tuple[bytes, int, int, int, int]:
@@ -258,12 +259,12 @@ class ResponseMap:
         items: tuple[Any, ...] = self._of_type(name, tuple)
         return items
 
-    def texts(self, name: str) -> tuple[str, ...]:
-        """Return an array of UTF-8 texts."""
+    def keys(self, name: str) -> tuple[str, ...]:
+        """Return an array of keys."""
         items = self.array(name)
         if not all(type(item) is bytes for item in items):
             raise self._wrong(name)
-        return tuple(item.decode("utf-8", "replace") for item in items)
+        return tuple(map(decode_key, items))
 
     def token(self) -> str | None:
         """Return the token of the next page; ``None`` on the last."""
@@ -296,7 +297,7 @@ def page(answer: Any) -> Page:
     response = ResponseMap(answer)
     return Page(
         records=records(response.array("items")),
-        folders=response.texts("folders"),
+        folders=response.keys("folders"),
         count=response.integer("count"),
         revision=response.integer("revision"),
         next=response.token(),
@@ -313,7 +314,7 @@ def lease_info(number: int, answer: Any) -> LeaseInfo:
     response = ResponseMap(answer)
     ttl, remaining = response.integer("ttl_ms") / 1000, response.integer("remaining_ms") / 1000
     return LeaseInfo(
-        id=number, ttl=ttl, remaining=remaining, count=response.integer("count"), keys=response.texts("keys")
+        id=number, ttl=ttl, remaining=remaining, count=response.integer("count"), keys=response.keys("keys")
     )
 
 

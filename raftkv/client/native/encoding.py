@@ -29,6 +29,7 @@ from raftkv.client.requests import Range, Transaction
 from raftkv.client.results import Deleted, Record, Written
 from raftkv.client.validation import EXISTS, CheckedFence, Condition, Edges, Pair, Reading, encode_transaction
 from raftkv.errors import BadRequest, TooLarge
+from raftkv.key_text import encode_key
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS, named_range, size_of
 from raftkv.kvstore.commands import Command, Compare, Operation
@@ -247,7 +248,7 @@ def lease_info(lease: int, limit: int | None) -> Request[LeaseInfo]:
     async def read_parts(dispatcher: Dispatcher, timeout: float | None) -> LeaseInfo:
         keys: list[str] = []
         while True:
-            arguments = {"lease": lease, "limit": wanted - len(keys), "after": keys[-1].encode() if keys else None}
+            arguments = {"lease": lease, "limit": wanted - len(keys), "after": encode_key(keys[-1]) if keys else None}
             info = await dispatcher.read("lease", arguments, partial(decoding.lease_info, lease), timeout)
             keys += info.keys
             if len(keys) >= min(wanted, info.count) or not info.keys:

@@ -19,6 +19,7 @@ from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, NotReached
 from raftkv.client.retry import Refusals, RetryPolicy, Route, worth_retrying
 from raftkv.errors import RaftKVError, Unauthenticated
+from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -146,7 +147,7 @@ class LeaderConnector:
 
     def _build(self, address: str) -> RpcClientProtocol:
         connection = RpcClientProtocol(
-            identity=client_identity(),
+            identity=replace(client_identity(), feature_level=TENANCY_LEVEL),  # it can decode binary keys
             purpose=Purpose.CLIENT,
             ready=lambda connection: self._handshake_done(connection, address),
             clock=self._reactor,

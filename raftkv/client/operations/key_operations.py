@@ -18,11 +18,13 @@ from raftkv.client.operations.operation import (
     json_body,
     path_segment,
     query_string,
+    read_key,
+    read_keys,
     read_query,
     read_record,
     read_staleness,
     seconds_text,
-    texts,
+    value_fields,
 )
 from raftkv.client.results import (
     Deleted,
@@ -114,7 +116,7 @@ def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Op
 
 def increment_fields(key: bytes, by: int, ttl: float | None) -> dict[str, object]:
     """Return the JSON of an increment."""
-    return {"key": key.decode("utf-8"), "by": by, **({} if ttl is None else {"ttl": ttl})}
+    return {**value_fields(key, "key"), "by": by, **({} if ttl is None else {"ttl": ttl})}
 
 
 def compact(revision: int) -> Operation[int]:
@@ -231,12 +233,9 @@ def delete_range(edges: Edges, fence: CheckedFence) -> Operation[DeletedRange]:
 
 def read_page(body: Fields, *, with_values: bool = True) -> Page:
     """Read a page, from a response or from the results of a transaction."""
-    folders = body.raw.get("folders") or ()
-    if not isinstance(folders, list | tuple):
-        raise body.wrong("folders", "a list of strings")
     return Page(
         records=tuple(read_record(record, with_value=with_values) for record in body.objects("kvs")),
-        folders=texts(folders, body, "folders"),
+        folders=read_keys(body, "folders"),
         count=body.integer("count"),
         next=body.text("continue") if body.has("continue") else None,
         revision=body.integer("revision"),
@@ -297,7 +296,7 @@ def read_event(body: Fields) -> Event:
         raise body.wrong("type", "put or delete")
     return Event(
         type="put" if kind == "put" else "delete",
-        key=changed.text("key"),
+        key=read_key(changed) if record is None else record.key,
         revision=changed.integer("mod_revision"),
         record=record,
         previous=read_record(body.object("prev_kv")) if body.has("prev_kv") else None,

@@ -30,11 +30,11 @@ from raftkv.client.operations.operation import (
     json_body,
     path_segment,
     query_string,
+    read_keys,
     read_value,
-    texts,
     value_fields,
 )
-from raftkv.client.results import key_bytes, text_bytes, value_bytes
+from raftkv.client.results import name_bytes, text_bytes, value_bytes
 from raftkv.client.validation import lease_number, positive, seconds_number
 
 ELECTIONS = "elections/"  #: the prefix of the locks and keys of all elections
@@ -125,15 +125,12 @@ def _read_revoked(answer: Answer) -> RevokedLease:
 
 
 def _read_info(body: Fields) -> LeaseInfo:
-    keys = body.raw.get("keys") or ()
-    if not isinstance(keys, list | tuple):
-        raise body.wrong("keys", "a list of strings")
     return LeaseInfo(
         id=body.integer("lease"),
         ttl=body.number("ttl"),
         remaining=body.number("remaining"),
         count=body.integer("count"),
-        keys=texts(keys, body, "keys"),
+        keys=read_keys(body, "keys"),
     )
 
 
@@ -169,7 +166,7 @@ def unlock(name: str | bytes, *, token: int | None = None) -> Operation[Unlocked
 
     :param token: the holder's token; ``None`` releases the lock regardless of its holder.
     """
-    encoded = key_bytes(name, "name")
+    encoded = name_bytes(name)
     query: Query = [] if token is None else [("token", str(positive("token", token)))]
     return Operation(
         method="DELETE",
@@ -184,7 +181,7 @@ def unlock(name: str | bytes, *, token: int | None = None) -> Operation[Unlocked
 
 def lock_info(name: str | bytes) -> Operation[LockInfo]:
     """Read the state of a lock."""
-    encoded = key_bytes(name, "name")
+    encoded = name_bytes(name)
     return Operation(
         method="GET",
         target="/v1/locks/" + path_segment(encoded),
@@ -218,7 +215,7 @@ def campaign(
 
 def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[int]:
     """Publish another value as the leader. The result is the revision."""
-    encoded = key_bytes(name, "name")
+    encoded = name_bytes(name)
     return Operation(
         method="PUT",
         target=f"/v1/elections/{path_segment(encoded)}?token={positive('token', token)}",
@@ -234,7 +231,7 @@ def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[
 
 def resign(name: str | bytes, *, token: int) -> Operation[Unlocked]:
     """Resign as the leader of an election."""
-    encoded = key_bytes(name, "name")
+    encoded = name_bytes(name)
     return Operation(
         method="DELETE",
         target=f"/v1/elections/{path_segment(encoded)}?token={positive('token', token)}",
@@ -248,7 +245,7 @@ def resign(name: str | bytes, *, token: int) -> Operation[Unlocked]:
 
 def election_info(name: str | bytes) -> Operation[ElectionInfo]:
     """Read the state of an election."""
-    encoded = key_bytes(name, "name")
+    encoded = name_bytes(name)
     return Operation(
         method="GET",
         target="/v1/elections/" + path_segment(encoded),
@@ -268,7 +265,7 @@ def _ask(
     wait: float,
     label: str | None,
 ) -> Operation[HeldLock]:
-    encoded = key_bytes(name, "name")
+    encoded = name_bytes(name)
     number = 0 if lease is None else lease_number(lease)
     if number:
         document["lease"] = number

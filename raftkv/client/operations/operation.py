@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeVar
 from urllib.parse import quote, urlencode
@@ -13,6 +13,7 @@ from urllib.parse import quote, urlencode
 from raftkv.client.answers import Answer, Fields, error_of
 from raftkv.client.results import Record, UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
+from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -97,7 +98,7 @@ def path_segment(text: bytes) -> str:
 
 def query_string(query: Query) -> str:
     """Return the query string to append to a path; empty without parameters."""
-    return "?" + urlencode(query, quote_via=quote, safe="") if query else ""
+    return "?" + urlencode(query, quote_via=quote, safe="", errors="surrogateescape") if query else ""
 
 
 def read_query(reading: Reading) -> Query:
@@ -117,7 +118,7 @@ def json_body(document: Mapping[str, Any]) -> bytes:
 
 
 def value_fields(value: bytes, name: str = "value") -> dict[str, str]:
-    """Return the JSON field for a value: text, or base64 if it is not UTF-8."""
+    """Return the JSON field for a value, or for a key in a request: text, or base64 if it is not UTF-8."""
     try:
         return {name: value.decode("utf-8")}
     except UnicodeDecodeError:
@@ -126,7 +127,7 @@ def value_fields(value: bytes, name: str = "value") -> dict[str, str]:
 
 def edge_fields(edges: Edges) -> dict[str, str]:
     """Return the fields of a range, given its edges."""
-    return {name: edge.decode("utf-8") for name, edge in edges.items()}
+    return {field: text for name, edge in edges.items() for field, text in value_fields(edge, name).items()}
 
 
 def fence_headers(fence: CheckedFence) -> dict[str, str]:
@@ -166,7 +167,7 @@ def read_record(body: Fields, *, staleness: float | None = None, with_value: boo
             staleness=staleness,
         )
     return Record(
-        key=body.text("key"),
+        key=read_key(body),
         value=read_value(body) if with_value else b"",
         create_revision=body.integer("create_revision"),
         mod_revision=body.integer("mod_revision"),
@@ -194,9 +195,22 @@ def read_value(body: Fields) -> bytes:
         raise body.wrong(name, "base64" if name == "value_base64" else "UTF-8 text") from None
 
 
-def texts(items: Iterable[object], body: Fields, name: str) -> tuple[str, ...]:
-    """Check a list of strings."""
-    found = tuple(items)
-    if not all(isinstance(item, str) for item in found):
-        raise body.wrong(name, "a list of strings")
-    return found  # type: ignore[return-value]  # checked in the line before
+def read_key(body: Fields) -> str:
+    """Read a key, which may be binary."""
+    return _decoded_key(body.text("key_base64"), body, "key_base64") if body.has("key_base64") else body.text("key")
+
+
+def read_keys(body: Fields, name: str) -> tuple[str, ...]:
+    """Read a list of keys, which may be binary; empty if it is missing."""
+    field = f"{name}_base64" if body.has(f"{name}_base64") else name
+    found = body.raw.get(field) or ()
+    if not isinstance(found, list | tuple) or not all(isinstance(item, str) for item in found):
+        raise body.wrong(field, "a list of strings")
+    return tuple(found if field == name else [_decoded_key(item, body, field) for item in found])
+
+
+def _decoded_key(text: str, body: Fields, name: str) -> str:
+    try:
+        return decode_key(base64.b64decode(text, validate=True))
+    except ValueError:
+        raise body.wrong(name, "base64") from None

@@ -26,6 +26,7 @@ from raftkv.client.operations.operation import (
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
 from raftkv.client.results import Deleted, Record, Written
 from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
+from raftkv.key_text import base64_text
 
 
 def transaction(whole: Transaction, fence: CheckedFence) -> Operation[TransactionResult]:
@@ -78,11 +79,15 @@ def get_many(keys: Sequence[bytes], reading: Reading) -> Operation[list[Record |
             raise body.wrong("kvs", f"{len(keys)} elements")
         return [None if record is None else read_record(record(), staleness=staleness) for record in found]
 
+    try:
+        document = {"keys": [key.decode("utf-8") for key in keys]}
+    except UnicodeDecodeError:
+        document = {"keys_base64": list(map(base64_text, keys))}
     return Operation(
         method="POST",
         target="/v1/get" + query_string(read_query(reading)),
         headers=JSON_HEADERS,
-        body=orjson.dumps({"keys": [key.decode("utf-8") for key in keys]}),
+        body=orjson.dumps(document),
         read=read,
         prefer_leader=reading.consistency != "stale",
     )
@@ -95,19 +100,19 @@ class _JSONEncoder:
     """Encodes a transaction as the JSON of ``POST /v1/txn``."""
 
     def compare(self, where: bytes | Edges, target: str, op: str, operand: bytes | int | None) -> dict[str, Any]:
-        place = {"key": where.decode("utf-8")} if isinstance(where, bytes) else edge_fields(where)
+        place = value_fields(where, "key") if isinstance(where, bytes) else edge_fields(where)
         value = value_fields(operand) if isinstance(operand, bytes) else {"value": operand}
         return {**place, "target": target, "op": op, **value}
 
     def put(self, key: bytes, value: bytes, lease: int | None) -> dict[str, Any]:
         tenure = {} if lease is None else {"lease": lease}
-        return {"op": "put", "key": key.decode("utf-8"), **value_fields(value), **tenure}
+        return {"op": "put", **value_fields(key, "key"), **value_fields(value), **tenure}
 
     def get(self, key: bytes, revision: int | None) -> dict[str, Any]:
-        return {"op": "get", "key": key.decode("utf-8"), **_revision(revision)}
+        return {"op": "get", **value_fields(key, "key"), **_revision(revision)}
 
     def delete(self, key: bytes) -> dict[str, Any]:
-        return {"op": "delete", "key": key.decode("utf-8")}
+        return {"op": "delete", **value_fields(key, "key")}
 
     def increment(self, key: bytes, by: int, ttl: float | None) -> dict[str, Any]:
         return {"op": "increment", **increment_fields(key, by, ttl)}

@@ -15,10 +15,11 @@ import orjson
 from raftkv.client.model import Page
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.programs.iteration import ItemIteration
-from raftkv.client.results import Record
+from raftkv.client.results import Record, key_bytes
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import Pair
 from raftkv.errors import BadRequest, RequestTimeout, TooLarge
+from raftkv.key_text import escaped_key, key_fields
 
 T = TypeVar("T")
 
@@ -32,7 +33,7 @@ _SMALLEST_PAGE: Final = 8  # records of an export; so many of the largest values
 _LARGEST_PAGE: Final = 2000
 _BYTES_PER_PAGE: Final = 2 * 1024 * 1024
 _RECORD_FIELDS: Final = frozenset(
-    {"key", "value", "value_base64", "create_revision", "mod_revision", "version", "lease"}
+    {"key", "key_base64", "value", "value_base64", "create_revision", "mod_revision", "version", "lease"}
 )
 
 
@@ -140,7 +141,7 @@ class BulkProgram(Generic[T]):
         except (BadRequest, TooLarge) as error:
             if len(pairs) == 1:
                 reason = str(error).removeprefix("success[0].")
-                raise type(error)(f"key {pairs[0][0].decode('utf-8')[:80]!r}: {reason}") from None
+                raise type(error)(f"key {escaped_key(pairs[0][0])[:80]!r}: {reason}") from None
         middle = len(pairs) // 2
         return await self._send_or_halve(pairs[:middle], stop) + await self._send_or_halve(pairs[middle:], stop)
 
@@ -206,24 +207,32 @@ def _parse_record(record: Any) -> Pair:
         raise BadRequest('expected an object such as {"key": "a", "value": "1"}')
     if not _RECORD_FIELDS.issuperset(record):
         raise BadRequest(f"unknown field {min(record.keys() - _RECORD_FIELDS)[:80]!r}; expected key and value")
-    key, value = record.get("key"), record.get("value")
-    if type(key) is not str or not key:
+    text, value = record.get("key"), record.get("value")
+    if "key_base64" in record:  # an export also has the field key, with escapes
+        key = key_bytes(_from_base64(record, "key_base64"))
+    elif type(text) is str and text:
+        key = text.encode("utf-8")
+    else:
         raise BadRequest("key: expected a string that is not empty")
     if "value_base64" not in record:
         if type(value) is not str:
             raise BadRequest("value: expected a string")
-        return key.encode("utf-8"), value.encode("utf-8")
+        return key, value.encode("utf-8")
     if "value" in record:
         raise BadRequest("value: give either value or value_base64, not both")
+    return key, _from_base64(record, "value_base64")
+
+
+def _from_base64(record: dict[str, Any], name: str) -> bytes:
     try:
-        return key.encode("utf-8"), base64.b64decode(record["value_base64"], validate=True)
+        return base64.b64decode(record[name], validate=True)
     except (TypeError, ValueError):
-        raise BadRequest("value_base64: expected a string in Base64") from None
+        raise BadRequest(f"{name}: expected a string in Base64") from None
 
 
 def _line_of(record: Record) -> str:
     document = {
-        "key": record.key,
+        **({"key": record.key} if record.key.isascii() else key_fields(record.key_bytes)),
         **value_fields(record.value),
         "create_revision": record.create_revision,
         "mod_revision": record.mod_revision,

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import codecs
 import math
 import time
 from collections.abc import Awaitable, Callable
@@ -26,7 +27,7 @@ from raftkv.client.process import Process, this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
-from raftkv.client.results import ClientClosed, Record, StaleCache, text_bytes
+from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes
 from raftkv.client.retry import check_timeout
 from raftkv.client.runtime import Flag
 from raftkv.errors import (
@@ -40,6 +41,7 @@ from raftkv.errors import (
     RequestTimeout,
     Unauthenticated,
 )
+from raftkv.key_text import decode_key, encode_key
 
 T = TypeVar("T")
 OnChange = Callable[[tuple[Event, ...]], object]
@@ -99,7 +101,10 @@ class CacheProgram:
     def __init__(
         self, engine: Engine, prefix: str | bytes, *, max_stale: float | None = None, timeout: float | None = None
     ) -> None:
-        self.prefix = text_bytes(prefix, "prefix").decode("utf-8")
+        encoded = edge_bytes(prefix, "prefix")
+        self.prefix = decode_key(encoded)
+        if codecs.utf_8_decode(encoded, "surrogateescape", False)[1] < len(encoded):
+            raise BadRequest(f"prefix: {encoded!r} ends within a character, so a cache cannot omit it from its keys")
         if timeout is not None:
             check_timeout(timeout)
         is_number = isinstance(max_stale, int | float) and not isinstance(max_stale, bool)
@@ -302,7 +307,7 @@ class CacheProgram:
         token: str | None = None
         while True:
             page = await self._engine.call(
-                operations.page({"prefix": self.prefix.encode()}, limit=_PAGE_RECORDS, continue_from=token),
+                operations.page({"prefix": encode_key(self.prefix)}, limit=_PAGE_RECORDS, continue_from=token),
                 timeout_seconds=self._timeout,
                 stop=stop,
             )

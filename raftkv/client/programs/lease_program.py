@@ -32,6 +32,7 @@ from raftkv.errors import (
     RequestTimeout,
     SequenceTooOld,
 )
+from raftkv.key_text import decode_key
 
 # asyncio.timeout() raises the last one.
 _OUTAGES: Final = (NoLeader, NotReached, OutcomeUnknown, RequestTimeout, TimeoutError)
@@ -379,7 +380,7 @@ class RegistrationProgram:
                     if isinstance(error, LeaseNotFound):
                         is_missing = False  # wait until the keeper notices it too; the next check gets a new lease
                     if not stop.is_set:
-                        what = f"the registration of {self._key.decode()!r}"
+                        what = f"the registration of {decode_key(self._key)!r}"
                         self._engine.reporter.failed(runtime.now(), what, error)
                         await runtime.wait(stop, _PAUSE_SECONDS)
         finally:

@@ -32,7 +32,7 @@ from raftkv.client.programs.grants import give_back, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
-from raftkv.client.results import Record, key_bytes
+from raftkv.client.results import Record, name_bytes
 from raftkv.client.retry import check_timeout
 from raftkv.client.runtime import Stopped, seconds_or_forever
 from raftkv.client.validation import lease_number, seconds_number
@@ -300,7 +300,7 @@ class ElectionProgram:
     def __init__(self, engine: Engine, name: str | bytes, label: str | None = None) -> None:
         self._label = label
         self._engine = engine
-        self._name = key_bytes(name, "name")
+        self._name = name_bytes(name)
 
     def campaign(
         self,

@@ -109,7 +109,7 @@ class CommandRules:
     def check_key(self, key: Any) -> None:
         """Check a key.
 
-        :raises BadRequest: it is empty, not ``bin``, or not UTF-8.
+        :raises BadRequest: it is empty, not ``bin``, or begins with 0xFF.
         :raises TooLarge: it is too long.
         """
         self._checker.check_key(key)

@@ -39,6 +39,7 @@ from raftkv.errors import (
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.command_table import only_renews
+from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -66,6 +67,8 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     PING,
     RESULT,
     WRITE,
+    escaped_items,
+    escaped_result,
     pack_result,
     pack_results,
     request_id_of,
@@ -131,6 +134,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._check_key = settings.rules.check_key
         self._max_group_bytes = settings.max_group_bytes
         self._from_node = False
+        self._expects_text_keys = False
         self._refuses_requests = False
         self._closes_when_idle = False
         self._outstanding = 0  # commands, keys and calls without a response
@@ -163,6 +167,7 @@ class RpcServerProtocol(HandshakeProtocol):
     def handshake_done(self, hello: Hello) -> None:
         """Note whether the other side is a client or a node."""
         self._from_node = hello.purpose is Purpose.NODE
+        self._expects_text_keys = not self._from_node and hello.identity.feature_level < TENANCY_LEVEL
         self._login = RpcLogin(
             self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
         )
@@ -327,6 +332,8 @@ class RpcServerProtocol(HandshakeProtocol):
         ready, max_bytes = self._ready_results, self._limits.max_message_bytes
         while ready and not self.output_paused and not self.closing:
             request_id, results, _ = ready.popleft()
+            if self._expects_text_keys:
+                results = list(map(escaped_result, results))
             yield pack_result(request_id, results, max_bytes), len(results)
 
     # -- reads of single keys ----------------------------------------------------------------------------------------
@@ -491,6 +498,8 @@ class RpcServerProtocol(HandshakeProtocol):
         self._is_starting_reads = False
 
     def _read(self, value: object, request_id: int) -> None:
+        if self._expects_text_keys and isinstance(value, dict) and "items" in value:
+            value = {**value, "items": escaped_items(value["items"])}
         frame = pack((RESULT, request_id, value))
         if len(frame) > self._limits.max_message_bytes:
             raise TooLarge(f"the response has {len(frame)} bytes, more than a message can hold; request less")

@@ -22,6 +22,9 @@ versions respond to an unknown CALL with ``not_found``. The arguments of a CALL 
 The call ``login`` takes ``token``, or ``user`` and ``password``, and optionally ``namespace`` -> ``user``. It applies
 to all later requests of the connection; with a password, to those after its response.
 
+A client whose hello has a feature level below 4 expects that keys are UTF-8. It gets the binary keys of ranges with
+escapes such as ``\\xfd``.
+
 Clients can also use the calls ``leader``, ``cluster``, ``status`` and, for a node that joins, ``join``. All other calls
 are for nodes, and ``forbidden`` to clients. Watches, elections and waiting for a lock are available over HTTP only.
 """
@@ -30,13 +33,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
 from raftkv.errors import OutcomeUnknown
 from raftkv.interfaces import Consistency, Result
-from raftkv.kvstore.commands import OK
+from raftkv.key_text import escaped_key
+from raftkv.kvstore.commands import OK, RANGE, TXN
 from raftkv.protocols.framing import MIB, FrameLimits, pack
 from raftkv.protocols.rpc_port.rpc_errors import encode_error
 
@@ -99,6 +103,23 @@ def pack_results(ids: Sequence[tuple[int, int]], results: Sequence[Result]) -> b
             for each, result in zip(ids, results, strict=True)
         ]
     )
+
+
+def escaped_items(items: Sequence[tuple[bytes, Any]]) -> Sequence[tuple[bytes, Any]]:
+    """Return keys with their records for a client that expects UTF-8."""
+    return [item if item[0].isascii() else (escaped_key(item[0]).encode(), item[1]) for item in items]
+
+
+def escaped_result(result: Result) -> Result:
+    """Do the same for the ranges in the result of a write."""
+    is_transaction = len(result) == 4 and result[0] == OK and type(result[2]) is bool
+    return (*result[:3], tuple(map(_escaped_operation, result[3]))) if is_transaction else result
+
+
+def _escaped_operation(result: Result) -> Result:
+    if result[0] == TXN:
+        return (TXN, result[1], tuple(map(_escaped_operation, result[2])))
+    return (RANGE, escaped_items(result[1]), *result[2:]) if result[0] == RANGE else result
 
 
 def request_id_of(head: bytes) -> int | None:

@@ -123,6 +123,8 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, int]:
         inner = command[4] if command[0] == SESSION else command
         if inner[0] == PUT and inner[3] is not None:
             size += len(inner[2]) + len(inner[3])
+            if not inner[2].isascii():
+                feature_level = max(feature_level, level_of(inner))
         elif inner[0] != KEEPALIVE:  # which has no bytes, no arrays, and level 0
             arrays = [inner]  # grows by the operations and comparisons of a transaction, at any depth
             for array in arrays:

@@ -6,6 +6,7 @@ import enum
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
+from raftkv.key_text import key_fields
 from raftkv.kvstore import prefix_end
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.namespaces import DEFAULT, number_of
@@ -44,8 +45,9 @@ class Span(NamedTuple):
         namespace = accounts.namespace_by_number(number_of(self.start)) or DEFAULT
         first, last = namespace.strip(self.start), namespace.strip(self.end).removeprefix(b"\xff")
         table = Span.of(WatchRequest(start=first, end=last)).table
-        start, end = first.decode("utf-8", "replace"), last.decode("utf-8", "replace")
-        keys = {KEY: {"key": start}, PREFIX: {"prefix": start}, RANGE: {"start": start, "end": end}}[table]
+        keys = key_fields(first, {KEY: "key", PREFIX: "prefix", RANGE: "start"}[table])
+        if table == RANGE:
+            keys |= key_fields(last, "end")
         where = {"namespace": namespace.name} if namespace.number else {}
         return {**where, **keys, "filter": {PUTS: "put", DELETES: "delete"}.get(self.kinds)}
 

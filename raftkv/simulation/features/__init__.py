@@ -13,6 +13,7 @@ from typing import Final
 from raftkv.simulation.features.account_changes import Accounts
 from raftkv.simulation.features.address_changes import Moves
 from raftkv.simulation.features.backup_faults import Backups
+from raftkv.simulation.features.binary_keys import BinaryKeys
 from raftkv.simulation.features.engine_faults import Engines
 from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.features.key_changes import Encryption
@@ -30,6 +31,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "engines": Engines,
     "ports": Ports,
     "locks": Locks,
+    "binary-keys": BinaryKeys,
     "long-commands": LongCommands,
     "encryption": Encryption,
     "backups": Backups,

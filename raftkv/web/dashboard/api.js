@@ -1,6 +1,7 @@
 // All requests to the node. The browser adds the cookie of a login.
 
 import { DEFAULT_NAMESPACE, place } from "./address.js";
+import { keyField, toUrl, withExactKeys } from "./binary_keys.js";
 
 const TIMEOUT_MS = 15_000;
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
@@ -20,12 +21,14 @@ export class ApiError extends Error {
 const readLargeLease = (name, value, parsed) => (name === "lease" && value > Number.MAX_SAFE_INTEGER ? (parsed?.source ?? value) : value);
 const writeLargeLease = (name, value) => (name === "lease" && typeof value === "string" ? JSON.rawJSON(value) : value);
 
+const queryText = (pairs) => pairs.map(([name, value]) => `${name}=${toUrl(String(value))}`).join("&");
+
 async function request(method, path, query = {}, body) {
   const given = Object.entries(query).filter(([, value]) => value !== null && value !== undefined);
   let response, text;
   try {
     // Relative, so that the page also works below a path of a proxy.
-    response = await fetch(given.length ? `${path}?${new URLSearchParams(given)}` : path, {
+    response = await fetch(given.length ? `${path}?${queryText(given)}` : path, {
       method,
       body: body && JSON.stringify(body, writeLargeLease),
       headers: { Accept: "application/json", ...(body && { "Content-Type": "application/json" }) },
@@ -38,7 +41,7 @@ async function request(method, path, query = {}, body) {
   if (response.ok && path === "metrics") return text;
   let document;
   try {
-    document = JSON.parse(text, readLargeLease);
+    document = JSON.parse(text, (name, value, parsed) => withExactKeys(name, readLargeLease(name, value, parsed)));
   } catch {
     throw new ApiError(`Unexpected response with status ${response.status}, perhaps of a proxy.`);
   }
@@ -135,9 +138,9 @@ export async function readKey(key, revision) {
  */
 async function changeKey(key, revision, operation) {
   const answer = await request("POST", scoped("v1/txn"), {}, {
-    compare: [{ key, target: "mod_revision", op: "=", value: revision }],
-    success: [{ key, ...operation }],
-    failure: [{ op: "get", key }],
+    compare: [{ ...keyField(key), target: "mod_revision", op: "=", value: revision }],
+    success: [{ ...keyField(key), ...operation }],
+    failure: [{ op: "get", ...keyField(key) }],
   });
   return answer.succeeded ? null : { found: answer.results[0] };
 }
@@ -164,9 +167,9 @@ export const releaseLock = (name, token) => request("DELETE", scoped(`v1/locks/$
 export function watch(query, onEvent) {
   let source;
   const open = () => {
-    source = new EventSource(scoped(`v1/watch?${new URLSearchParams(query)}`));
+    source = new EventSource(scoped(`v1/watch?${queryText(Object.entries(query))}`));
     for (const type of ["put", "delete", "progress", "compacted", "overflow"])
-      source.addEventListener(type, (event) => onEvent(type, JSON.parse(event.data)));
+      source.addEventListener(type, (event) => onEvent(type, JSON.parse(event.data, withExactKeys)));
     // The next events are gone, and the browser would not connect again.
     source.addEventListener("compacted", () => (source.close(), open()));
   };

@@ -1,18 +1,16 @@
 // What the user may do, so that the page offers nothing that would be refused. The node enforces the rights.
 // A range is `{ key }`, `{ prefix }` or `{ start, end }`, as in the API.
 
+import { rawOf } from "./binary_keys.js";
 import { Text } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
-const LAST_CHARACTER = "\u{10ffff}";
-
-/** Return a text that sorts as the store's keys do; JavaScript's own order differs above U+FFFF. */
-const sortable = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+const HIGHEST_BYTES = "\udcff".repeat(4);
 
 function boundsOf({ key, prefix, start, end }) {
-  if (key !== undefined) return [sortable(key), `${sortable(key)}\0`];
-  if (prefix !== undefined) return [sortable(prefix), `${sortable(prefix)}\xff`];
-  return [sortable(start), end ? sortable(end) : "\xff"];
+  if (key !== undefined) return [rawOf(key), `${rawOf(key)}\0`];
+  if (prefix !== undefined) return [rawOf(prefix), `${rawOf(prefix)}\u0100`];
+  return [rawOf(start), end ? rawOf(end) : "\u0100"];
 }
 
 function contains(outer, inner) {
@@ -24,7 +22,7 @@ function contains(outer, inner) {
 export function narrowed(range, prefix) {
   if (contains(range, { prefix })) return { prefix };
   if (contains({ prefix }, range)) return range;
-  if (range.start?.startsWith(prefix)) return { start: range.start, end: prefix + LAST_CHARACTER };
+  if (range.start?.startsWith(prefix)) return { start: range.start, end: prefix + HIGHEST_BYTES };
   return range.end?.startsWith(prefix) && range.end !== prefix ? { start: prefix, end: range.end } : null;
 }
 

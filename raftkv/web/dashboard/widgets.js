@@ -1,12 +1,14 @@
 // Small parts that several views share.
 
+import { byteOf } from "./binary_keys.js";
 import { html, render, useEffect, useRef } from "./vendor/preact.js";
 
-// Control characters, marks that change the direction of text, invisible spaces, and spaces at the ends.
-const HIDDEN = /([\u0000-\u001f\u007f-\u009f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]|^ | $)/;
+// Control characters, marks that change the direction of text, invisible spaces, bytes of binary keys, and spaces at the ends.
+const HIDDEN = /([\u0000-\u001f\u007f-\u009f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\udc80-\udcff]|^ | $)/u;
 const NAMES = { "\n": "↵", "\t": "⇥", " ": "␣" };
 
-const codePoint = (character) => `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
+const codePoint = (character) =>
+  byteOf(character) ? `\\x${byteOf(character).toString(16)}` : `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
 
 /** A user's text on one line. It cannot change what stands beside it, and invisible characters are shown. */
 export const Text = ({ value }) => html`
