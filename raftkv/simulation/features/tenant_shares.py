@@ -1,15 +1,16 @@
-"""Lets a greedy tenant use up the leases and locks of a cluster, beside a modest one and one with quotas.
+"""Lets a greedy tenant use up the limits of a cluster, beside a modest one, one with quotas and one with a rate.
 
-The modest tenant stays within its reserve, so no limit may refuse it. No state may exceed a quota, and the counts that
-reserves and quotas rely on must be those of the state, also after a restart or a snapshot.
+The modest tenant stays within its reserve, so no limit may refuse it. No rate may refuse a renewal or release. No state
+may exceed a quota, and the counts that reserves and quotas rely on must be those of the state, also after a restart.
 """
 
 from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from raftkv.config import NodeConfig
@@ -20,21 +21,46 @@ from raftkv.kvstore.callers import CONTROL_USER, Caller
 from raftkv.kvstore.leases import OF_LOCK
 from raftkv.kvstore.namespaces import Namespace, stored_client_id
 from raftkv.raft.messages import Entry
+from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
+from raftkv.watches import WatchEvent, WatchRequest
 
 _LIMIT: Final = 20  # of leases and of locks, with a reserve of 2
+_SESSION_LIMIT: Final = 300  # with a reserve of 30, since the other clients of a run need theirs
 _TTL_MS: Final = 1500
 _USER: Final = "sharer"
 _CLIENTS: Final = (b"c1", b"c2", b"c3")
 _QUOTAS: Final = {"max_sessions": 2, "max_leases": 2, "max_locks": 3, "max_lock_bytes": 8}
-_NAMESPACES: Final = {"greedy": {}, "modest": {}, "capped": _QUOTAS}
+_NAMESPACES: Final = {"greedy": {}, "modest": {}, "capped": _QUOTAS, "rated": {"requests_per_second": 3}}
+
+
+class _Receiver:
+    """Notes whether a limit has refused a watch, and ignores the rest."""
+
+    is_refused = False
+
+    def ended(self, error: RaftKVError) -> None:
+        self.is_refused = isinstance(error, LimitReached)
+
+    def begun(self, revision: int) -> None:
+        pass
+
+    def progress(self, revision: int) -> None:
+        pass
+
+    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        return True
+
+
+def _fail(message: str) -> None:
+    raise Violation("reserve", message)
 
 
 class TenantWorkload(ClusterObserver):
-    """The three tenants, each with a namespace. They are created as soon as the cluster accepts that.
+    """The four tenants, each with a namespace. They are created as soon as the cluster accepts that.
 
     :param counts: gets the number of refusals, and of writes that a reserve has admitted.
     """
@@ -53,7 +79,14 @@ class TenantWorkload(ClusterObserver):
 
         def with_limits(config: NodeConfig) -> NodeConfig:
             config = adapt(config)
-            return replace(config, limits=replace(config.limits, max_leases=_LIMIT, max_lock_waiters=_LIMIT))
+            limits = replace(
+                config.limits,
+                max_leases=_LIMIT,
+                max_lock_waiters=_LIMIT,
+                max_watchers=_LIMIT,
+                max_sessions=_SESSION_LIMIT,
+            )
+            return replace(config, limits=limits)
 
         self._cluster.adapt = with_limits
 
@@ -76,13 +109,54 @@ class TenantWorkload(ClusterObserver):
             creation = account_commands.set_user(_USER, roles=["all"], disabled=False)
             self._send(node, [creation, *missing], Caller(CONTROL_USER))
             return
-        modest = (commands.put(b"key", b"", ttl_ms=_TTL_MS), commands.lock(b"lock", ttl_ms=_TTL_MS))
+        modest = self._rng.choice((commands.put(b"key", b"", ttl_ms=_TTL_MS), commands.lock(b"lock", ttl_ms=_TTL_MS)))
         for namespace, sent in (
             ("greedy", [self._draw(100) for _ in range(12)]),
-            ("modest", [self._rng.choice(modest)]),
+            ("greedy", [self._in_session(commands.delete(b"none"), is_new=True) for _ in range(30)]),
+            ("modest", [self._in_session(modest) if store.session_count >= _SESSION_LIMIT else modest]),
             ("capped", [self._in_session(self._draw(4)) for _ in range(3)]),
         ):
             self._send(node, sent, Caller(user.number, namespace=namespace))
+        self._use_allowance(node, Caller(user.number, namespace="rated"))
+        run_in(self._cluster, node, partial(self._watch, store))
+
+    def _use_allowance(self, node: str, caller: Caller) -> None:
+        """Create a lease; then use up the rate, and renew and revoke the lease."""
+        clock = self._cluster.clock
+        alive_until = clock.seconds() + _TTL_MS / 3000  # with a margin for clocks that drift
+
+        def granted(outcome: Sequence[Result] | RaftKVError) -> None:
+            if not isinstance(outcome, RaftKVError) and outcome[0][0] == commands.OK:
+                lease = outcome[0][1]
+                sent = [*[commands.delete(b"none")] * 4, commands.keepalive(lease), commands.revoke(lease)]
+                self._write(node, sent, caller, judge)
+
+        def judge(outcome: Sequence[Result] | RaftKVError) -> None:
+            if isinstance(outcome, RaftKVError):
+                return
+            last_write, *upkeep = (result[0] for result in outcome[3:])
+            if commands.RATE_EXCEEDED in upkeep and clock.seconds() < alive_until:
+                raise Violation("allowance", f"a rate has refused a renewal or a revocation: {outcome}")
+            self._counts["renewals_over_rate"] += (last_write, upkeep[0]) == (commands.RATE_EXCEEDED, commands.OK)
+
+        self._write(node, [commands.grant(_TTL_MS)], caller, granted)
+
+    def _watch(self, store: Store, replica: Replica) -> None:
+        """Let the greedy tenant open more watches than a node allows, and then the modest one its reserve."""
+        greedy, modest = filter(None, map(store.accounts.namespace, ("greedy", "modest")))
+        receivers = [_Receiver() for _ in range(_LIMIT + 3)]
+        watches = []
+        for namespace, receiver in zip([greedy] * (_LIMIT + 1) + [modest] * 2, receivers, strict=True):
+            start, end = namespace.range(b"", b"")
+            watches.append(
+                replica.watch(WatchRequest(start=start, end=end, from_revision=store.revision + 1), receiver)
+            )
+            watches[-1].begin()
+        for watch in watches:
+            watch.cancel()
+        if any(each.is_refused for each in receivers[-2:]):
+            self._cluster.clock.callLater(0, _fail, "a watch of the modest tenant was refused")
+        self._counts["watches_in_reserve"] += receivers[_LIMIT].is_refused
 
     def stop(self) -> None:
         """Send no more requests."""
@@ -100,9 +174,10 @@ class TenantWorkload(ClusterObserver):
             )
         )
 
-    def _in_session(self, command: Command) -> Command:
+    def _in_session(self, command: Command, *, is_new: bool = False) -> Command:
         self._sequence += 1
-        return commands.in_session(self._rng.choice(_CLIENTS), self._sequence, command)
+        client = b"%d" % self._sequence if is_new else self._rng.choice(_CLIENTS)
+        return commands.in_session(client, self._sequence, command)
 
     def _send(self, node: str, sent: list[Command], caller: Caller) -> None:
         def judge(outcome: Sequence[Result] | RaftKVError) -> None:
@@ -115,7 +190,13 @@ class TenantWorkload(ClusterObserver):
                 store = self._store(node)
                 if caller.namespace == "modest" and outcome[0][0] == commands.OK and store is not None:
                     self._counts["writes_in_reserve"] += store.lease_count > _LIMIT
+                    self._counts["writes_at_session_limit"] += store.session_count >= _SESSION_LIMIT
 
+        self._write(node, sent, caller, judge)
+
+    def _write(
+        self, node: str, sent: list[Command], caller: Caller, judge: Callable[[Sequence[Result] | RaftKVError], None]
+    ) -> None:
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
             self._cluster.clock.callLater(0, judge, outcome)  # outside the node, which would catch a violation
 
@@ -129,7 +210,8 @@ class TenantWorkload(ClusterObserver):
         for namespace in filter(None, map(store.accounts.namespace, _NAMESPACES)):
             held, reported = _count(store, namespace), store.holdings.of(namespace)
             is_over = namespace.name == "capped" and any(map(int.__gt__, held, _QUOTAS.values()))
-            if is_over or held != reported:
+            first = int(namespace.name == "greedy")  # its sessions have other ids
+            if is_over or held[first:] != reported[first:]:
                 raise Violation("quota", f"{namespace.name} holds {held} on {name}, which reports {reported}")
 
     def _store(self, name: str) -> Store | None:
