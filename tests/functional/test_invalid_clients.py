@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import re
+import resource
 import socket
+from pathlib import Path
 from random import Random
 
+import grpc
 import msgpack
 
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, free_port
+from tests.functional.raw_connections import hello as hello_of
 
 
 def send_bytes(port: int, data: bytes, limit_seconds: float = 15) -> bytes:
@@ -107,6 +112,31 @@ class InvalidInputTests(FunctionalTestCase):
         self.assertEqual(node.request("POST", "/get").status, 405)
         self.assertEqual(node.set("k", "v").status, 200)
         self.assertNotIn("Traceback", node.log())
+
+    def test_capped_memory(self) -> None:
+        """Every port refuses input that would unpack to several times the memory that the node has left."""
+        if not hasattr(resource, "prlimit"):
+            self.skipTest("needs prlimit")
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        (used_kib,) = re.findall(r"VmData:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())
+        resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (int(used_kib) * 1024 + 160 * 2**20,) * 2)
+
+        body = b'{"key":"YQ==","x":[%b]}' % b",".join([b"[" * 250 + b"]" * 250] * 14_000)
+        for path in (b"/v1/txn", b"/set", b"/v1/auth/login", b"/v3/kv/range", b"/v3/watch", b"/v3/auth/authenticate"):
+            head = b"POST %b HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+            self.assertRegex(send_bytes(node.http_port, head % (path, len(body)) + body), b"too.large", path)
+        with grpc.insecure_channel(f"127.0.0.1:{node.http_port}", [("grpc.enable_http_proxy", 0)]) as channel:
+            for compares in (800_000, 3_500_000):
+                call = channel.unary_unary("/etcdserverpb.KV/Txn")
+                error = self.assertRaises(grpc.RpcError, call, b"\x0a\x00" * compares, timeout=60)
+                self.assertEqual(error.details(), "etcdserver: request is too large")
+        arrays = b"\x94\x02\x01\x9f" + (b"\xdc\x03\xe8" + (b"\x91" * 500 + b"\x90") * 1000) * 15
+        for port, first in ((node.raft_port, b""), (node.rpc_port, b""), (node.rpc_port, hello_of("client"))):
+            send_bytes(port, first + arrays + b"\x00\n", limit_seconds=1)
+        self.assertEqual(node.set("k", "v").status, 200)
+        self.assertNotRegex(node.log(), "Traceback|MemoryError")
 
     def test_node_of_another_cluster(self) -> None:
         """A node of another cluster at a member's address neither joins nor affects the cluster."""
