@@ -142,8 +142,8 @@ class TranslatedTransaction:
             self._operations_left -= len(success) + len(failure)
             if min(self._compares_left, self._operations_left) >= 0:
                 return commands.transaction(compares, success, failure)
-        limit = f"limits.maxTransactionOperations, or more than {MAX_DEPTH} nested transactions"
-        raise server_error(INVALID_ARGUMENT, "too many operations in txn request", limit)
+        exceeded = f"limits.maxTransactionOperations, or more than {MAX_DEPTH} nested transactions"
+        raise server_error(INVALID_ARGUMENT, "too many operations in txn request", exceeded)
 
     def _compare(self, compare: Request) -> commands.Compare:
         if not 0 <= compare.target < len(_COMPARED_FIELDS) or not 0 <= compare.result < len(_OPERATORS):
