@@ -49,6 +49,13 @@ class EtcdBackupTests(SynchronousTestCase):
         path = self.snapshot_file(name)
         return read_snapshot(StoredFile(disk=LocalDisk(path.parent), file=path.name), lambda *_: None)[1]
 
+    def test_binary_key(self):
+        """A key that is not UTF-8 is restored, with the feature level that it needs."""
+        self.database.put(b"a\xfd", b"v")
+        self.restore()
+        store = self.store()
+        self.assertEqual((store.get(b"a\xfd")[0], store.feature_level), (b"v", 4))
+
     def test_keys_and_leases(self):
         """Records and leases keep their numbers, and all nodes get the same cluster id."""
         self.database.grant(2**62, 60)

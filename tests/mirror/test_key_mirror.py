@@ -169,6 +169,13 @@ class MirrorTests(SynchronousTestCase):
             keys = [b"a/%03d" % number for number in range(first, min(first + 100, start + count))]
             self.source.call("Txn", success=[{"request_put": {"key": key, "value": b"\xff" + key}} for key in keys])
 
+    def test_binary_keys(self):
+        """Keys that are not UTF-8 are copied, and so are their changes."""
+        self.source.put(b"a/\xfd")
+        self.mirror(lambda: self.source.put(b"a/\xff\xff"))
+        self.assertEqual(len(self.source.content(b"a/")), 2)
+        self.assert_equal()
+
     def test_resume(self):
         """A second start copies only the later changes, and no key outside the prefix."""
         self.fill(200)

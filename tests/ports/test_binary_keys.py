@@ -136,6 +136,17 @@ class BinaryKeyTests(ServedClusterTestCase):
             self.control("POST /v1/compact", {"revision": revision})
             self.lower(200)
 
+    def test_lowering_in_steps(self):
+        """Lowering the level finds a binary key after more keys than one step visits."""
+        peer = RpcPeer(self)
+        for first in (0, 1000):
+            peer.ask(WRITE, tuple(commands.put(b"%d" % (first + number), b"") for number in range(1000)), 0)
+        self.put()
+        self.lower(409)
+        self.control("POST /v1/compact", {"revision": self.expect(200, "DELETE /v1/kv/a/%FD")["revision"]})
+        self.lower(200)
+        self.assertEqual(self.expect(200, "GET /v1/kv?count_only=true")["count"], 2000)
+
     def lower(self, status):
         return self.control("POST /v1/cluster/feature-level", {"level": 2}, status)
 
