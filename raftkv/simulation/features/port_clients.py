@@ -10,6 +10,7 @@ import json
 import random
 from base64 import b64decode
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 import msgpack
@@ -25,6 +26,7 @@ from raftkv.http2.header_compression import encode_fields
 from raftkv.interfaces import Command
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.protocols.framing import TERMINATOR, pack
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port import rpc_messages
@@ -180,7 +182,9 @@ def _rpc(operation: ClientOperation, command: Command) -> _Exchange:
                     return decode_error(*error)
         return _INCOMPLETE
 
-    hello = encode_hello(Hello(identity=client_identity(), purpose=Purpose.CLIENT))
+    hello = encode_hello(
+        Hello(identity=replace(client_identity(), feature_level=HIGHEST_LEVEL), purpose=Purpose.CLIENT)
+    )
     return b"".join(pack(message) + TERMINATOR for message in (hello, request)), parse
 
 
