@@ -70,6 +70,7 @@ T = TypeVar("T")
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
 _UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
+_MIN_REQUEST_SECONDS: Final = 0.1  # so that the outcome of a last attempt is known
 
 
 class KeyCalls:
@@ -251,13 +252,14 @@ class KeyCalls:
 
         :param function: gets the value, or ``None`` if the key does not exist. If it raises, nothing is written.
         :param lock: a lock that must still be held.
-        :param timeout: seconds for each request, and after which no further attempt starts; ``None``: the client's.
+        :param timeout: seconds for the whole call, except that a slow function may finish and be written.
         :raises raftkv.errors.RequestTimeout: with the outcome ``not_applied`` if other clients were always faster.
         """
         runtime, (policy, random) = self._runtime(), self._retrying()
-        started, conflicts = runtime.now(), 0
+        deadline, conflicts = runtime.now() + (timeout or policy.timeout_seconds), 0
         while True:
             old = await self.get_record(key, timeout=timeout)
+            timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
             old = old or Record(key=decode_key(key_bytes(key)), value=b"", create_revision=0, mod_revision=0, version=0)
             text = old.text if old.version else None
             value = value_bytes(await runtime.interruptible(partial(function, text), Flag()))
@@ -268,10 +270,11 @@ class KeyCalls:
             except (PreconditionFailed, LeaseNotFound) as error:  # the key ends with its lease
                 conflicts += 1
                 pause = _UPDATE_POLICY.backoff_seconds(conflicts, random)
-                if runtime.now() + pause >= started + (timeout or policy.timeout_seconds):
+                if runtime.now() + pause >= deadline:
                     message = f"update of {old.key!r}: another client wrote the key during all {conflicts} attempts"
                     raise RequestTimeout(message, "not_applied") from error
                 await runtime.wait(Flag(), pause)
+                timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
             else:
                 created = old.create_revision or written.revision
                 return replace(

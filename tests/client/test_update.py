@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from raftkv import errors
@@ -66,6 +67,19 @@ class BothPortsTests(native_cases.AgreementTestCase):
         error = self.failureResultOf(call, errors.RequestTimeout).value
         self.assertEqual((error.outcome, type(error.__cause__)), ("not_applied", errors.PreconditionFailed))
         self.assertGreater(attempts[-1] - attempts[-2], 4 * (attempts[1] - attempts[0]))
+
+    def test_one_time_limit(self) -> None:
+        """The write gets what the read has left of the time."""
+        barriers, barrier = [], self.node.barrier
+        self.patch(
+            self.node, "barrier", lambda *arguments, **more: barriers.append(partial(barrier, *arguments, **more))
+        )
+        self.patch(self.node, "write", lambda *arguments, **more: None)
+        call = self.client.update("n", plus_one, timeout=1)
+        self.clock.pump([0.01] * 60)
+        barriers.pop()()
+        self.clock.pump([0.01] * 50)
+        self.assertEqual(self.failureResultOf(call, errors.RaftKVError).value.outcome, "unknown")
 
     def test_same_checks(self) -> None:
         """Both refuse the same arguments."""
