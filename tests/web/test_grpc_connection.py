@@ -96,6 +96,17 @@ class CallTests(GrpcTestCase):
         self.assertEqual(self.calls, [])
         self.assert_serves(self.client)
 
+    def test_methods_with_a_fallback(self) -> None:
+        """They are refused after their request, since a proxy that is still sending would cancel the call instead.
+        Another unknown method is refused at once: its client may wait for a response before it ends the request."""
+        for path in ("/etcdserverpb.KV/RangeStream", "/grpc.health.v1.Health/Watch"):
+            stream = self.client.send(self.client.open(path), message(PUT, key=b"k"))
+            self.assertIsNone(stream.status)
+            self.assertEqual(self.client.send(stream, b"", ends=True).status[0], 12)
+            self.assertEqual(self.client.send(self.client.open(path), bytes(16 * 1024)).status[0], 12)
+        self.assertEqual(self.client.send(self.client.open("/other.Service/Chat"), b"\0").status[0], 12)
+        self.assertEqual(self.server.site._buffered_bytes, 0)
+
     def test_deadline(self) -> None:
         """When the client's deadline has passed, the call is cancelled and has status 4."""
         stream = self.client.call(PUT, {"grpc-timeout": "1500m"})

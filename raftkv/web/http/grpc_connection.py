@@ -51,6 +51,8 @@ _STEP_RECORDS: Final = 400
 _STEP_BYTES: Final = 1024 * 1024
 _PREFIX_BYTES: Final = 5  # of a message: whether it is compressed, and its length
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
+#: Unknown methods with one request, whose clients use another method if they get the status ``Unimplemented``.
+_WITH_FALLBACK: Final = frozenset({b"/etcdserverpb.KV/RangeStream", b"/grpc.health.v1.Health/Watch"})
 _CONTENT_TYPE: Final = b"application/grpc"
 _OTHER_CONTENT_TYPE: Final = re.compile(rb"application/grpc(\+proto)?\s*(;|$)", re.IGNORECASE)
 _TIMEOUT: Final = re.compile(rb"([0-9]+)([HMSmun])")
@@ -89,12 +91,13 @@ class GrpcCall(Http2Stream):
     __slots__ = (
         *("_abandon", "_connection", "_context", "_counted_bytes", "_encoded_bytes", "_input", "_is_full", "_is_over"),
         *("_method", "_requests", "_sent_bytes", "_started", "_timeout", "incomplete_since", "is_silent", "route"),
-        *("_progress", "_reserved_bytes", "_skipped_bytes"),
+        *("_progress", "_refusal", "_reserved_bytes", "_skipped_bytes"),
     )
 
     _log = Logger()
     _method: EtcdMethod
     _context: CallContext
+    _refusal: EtcdError  # of a request that is skipped
 
     def __init__(self, connection: GrpcConnection) -> None:
         self._connection = connection
@@ -103,7 +106,7 @@ class GrpcCall(Http2Stream):
         self.incomplete_since: float | None = None
         self.is_silent = self._is_over = self._is_full = False
         self._sent_bytes = self._counted_bytes = self._encoded_bytes = self._reserved_bytes = 0
-        self._skipped_bytes = 0  # that remain of a request that is too large
+        self._skipped_bytes = 0  # that remain of a refused request
         self._timeout = b""
         self._progress: tuple[float, int] | None = None  # when the queue last moved, and its total at that time
         self._input: bytearray | None = None
@@ -145,7 +148,12 @@ class GrpcCall(Http2Stream):
         path = headers.get(b":path", b"")
         method = _METHODS.get(path)
         if method is None:
-            self.end(EtcdError(codes.UNIMPLEMENTED, f"unknown method {path[:100].decode('latin-1')!a}"))
+            self._refusal = EtcdError(codes.UNIMPLEMENTED, f"unknown method {path[:100].decode('latin-1')!a}")
+            if path in _WITH_FALLBACK:
+                self._skipped_bytes, self.incomplete_since = SMALL_REQUEST_BYTES, self._started
+                self._count_input(CALL_BYTES)
+            else:
+                self.end(self._refusal)
             return
         self._method, self.route = method, method.path
         if b"origin" in headers:
@@ -248,11 +256,12 @@ class GrpcCall(Http2Stream):
         """Refuse a request after its end: a proxy that is still sending it would cancel the call instead."""
         self._skipped_bytes -= size_bytes
         if self._skipped_bytes <= 0 or not self.is_receiving:
-            self.fail(request_too_large(self._method, self._connection.limits))
+            self.fail(self._refusal)
 
     def _read_single(self, data: bytearray) -> None:
         size_bytes, limits = int.from_bytes(data[:_PREFIX_BYTES]), self._connection.limits
         if len(data) >= _PREFIX_BYTES and self._method.max_request_bytes(limits) < size_bytes <= limits.max_body_bytes:
+            self._refusal = request_too_large(self._method, limits)
             self._input, self._skipped_bytes = None, _PREFIX_BYTES + size_bytes + 1  # until the end of the stream
             self._skip(len(data))
             return
