@@ -63,6 +63,8 @@ acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, othe
 		$$python -V >/dev/null 2>&1 || test -x .components/$$python/bin/python || \
 		micromamba create -qy -p "$(CURDIR)/.components/$$python" -c conda-forge "python=$${python#python}"; \
 	done
+	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
+		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
 	@$(BIN)/python tests/run.py -j 1 --acceptance
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
