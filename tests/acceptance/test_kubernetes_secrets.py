@@ -1,0 +1,42 @@
+"""A real kube-apiserver beyond the default limits of responses and of the history."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from tests.functional.kubernetes import KubernetesTestCase, compactions, version_of
+
+SECRETS, EVENTS = (f"/api/v1/namespaces/default/{kind}" for kind in ("secrets", "events"))
+
+
+class LargeObjectTests(KubernetesTestCase):
+    timeout = 900
+
+    def test_large_secrets(self) -> None:
+        """280 MB of Secrets exceed both limits. Earlier Events can still be listed, and two apiservers that start
+        together become ready."""
+        node = self.make_node(electionTimeout=2, heartbeatInterval=0.2, logLevel="info")
+        node.start()
+        self.wait_ready(node)
+        first, second = self.start_apiserver([node], "--etcd-compaction-interval=1s"), self.make_apiserver("second")
+        self.wait_until(lambda: compactions(node) >= 2, "two compactions", 60)
+        first.kill()
+        first.start([node], "--etcd-compaction-interval=1h", "--watch-cache=false")
+        self.wait_until(first.is_ready, "kube-apiserver", 180)
+        event = {"metadata": {"name": "early"}, "involvedObject": {"namespace": "default"}}
+        version = version_of(first.call("POST", EVENTS, event))
+        with closing(first.connect()) as connection:
+            for number in range(2800):
+                secret = {"metadata": {"name": f"n{number:04}"}, "stringData": {"k": "v" * 100_000}}
+                self.assertEqual(first.request("POST", SECRETS, secret, over=connection).status, 201)
+        old = first.call("GET", f"{EVENTS}?resourceVersion={version}&resourceVersionMatch=Exact")
+        self.assertIn("early", [each["metadata"]["name"] for each in old["items"]])
+
+        first.kill()
+        for each in (first, second):
+            each.start([node], "--etcd-compaction-interval=1h")  # a compaction would restart their lists
+        for each in (first, second):
+            self.wait_until(each.is_ready, "kube-apiserver", 300)
+            self.assertEqual(each.call("GET", f"{SECRETS}?limit=1")["metadata"]["remainingItemCount"], 2799)
+        self.assertNotIn("compact failed", first.log() + second.log())
+        self.assertNotIn("unread responses", node.log())
