@@ -96,7 +96,13 @@ class LoginWorkload(ClusterObserver):
         self._is_calm = True
         self._in_use.clear()
         began_ms = self._now_ms
-        live.require(lambda: any(each.began_ms > began_ms for each in self._in_use), "a client logs in")
+
+        def has_new_login() -> bool:
+            # Earlier logins may be answered late, and would take the places of all clients.
+            self._in_use[:] = [each for each in self._in_use if each.began_ms > began_ms]
+            return bool(self._in_use)
+
+        live.require(has_new_login, "a client logs in")
         login = self._in_use[-1]
         self._cluster.clock.run_until(self._cluster.clock.seconds() + 1.5 * _TTL_MS / 1000)
         if login.refusals:
