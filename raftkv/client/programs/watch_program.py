@@ -233,6 +233,8 @@ class WatchProgram(Iteration[Event]):
         self._has_message = False
         self._waited_seconds = 0.0
         self._parser = MessageParser()
+        if self._stop.is_set:  # close() came when the response had arrived already, and found no stream
+            self._disconnect()
 
     async def _read(self, stream: Stream, limit_seconds: float) -> None:
         now = self._engine.runtime.now
