@@ -73,7 +73,7 @@ simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and 
 rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under checks (SEED=1-10 FLAGS="--jobs 3")
 	@$(BIN)/python -m tests.rehearsal --seed $(SEED) $(FLAGS)
 
-mutants: $(VENV)/.installed ## Check that the tests detect some 550 deliberate errors (takes hours; can be resumed)
+mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
 	@mkdir -p _trial_temp
 	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp/mutants.jsonl
 

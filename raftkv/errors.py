@@ -219,13 +219,9 @@ class UnsupportedMediaType(RaftKVError):
 
 
 class Overloaded(RaftKVError):
-    """A limit on pending requests was reached; retry later.
-
-    :ivar is_rate: whether it is a ``requests_per_second``; only known on the node that creates the error.
-    """
+    """A limit on pending requests was reached; retry later."""
 
     code = "overloaded"
-    is_rate = False
     retry_after_seconds = 1.0
 
 

@@ -83,15 +83,13 @@ def request_too_large(method: EtcdMethod, limits: Limits) -> EtcdError:
 def etcd_error(error: errors.RaftKVError) -> EtcdError:
     """Return the error that etcd reports in the same situation.
 
-    etcd has neither rates nor quotas of namespaces, so their texts name the limit. They end with etcd's nearest text,
-    for the programs that search for it.
+    etcd's clients compare whole texts, so the limit behind such an error is named beside its text.
     """
     for kind, code, text in _TRANSLATIONS:
         if not isinstance(error, kind):
             continue
         if not text:
             return server_error(code, str(error))
-        if kind is errors.QuotaExceeded or (isinstance(error, errors.Overloaded) and error.is_rate):
-            return EtcdError(code, f"{error}: {server_error(code, text)}")
-        return server_error(code, text, str(error) if kind in (errors.TooLarge, errors.Overloaded) else "")
+        is_limit = kind in (errors.TooLarge, errors.Overloaded, errors.QuotaExceeded)
+        return server_error(code, text, str(error) if is_limit else "")
     return server_error(UNKNOWN, str(error))

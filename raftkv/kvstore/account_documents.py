@@ -6,10 +6,12 @@ functions that return a command raise :exc:`~raftkv.errors.BadRequest` with the 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from base64 import b64decode
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from raftkv.errors import BadRequest
+from raftkv.key_text import escaped_key
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, USER_FIELDS, set_namespace, set_role, set_user
 from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -18,6 +20,8 @@ from raftkv.kvstore.commands import Command, range_fields
 from raftkv.kvstore.namespaces import SHARE_FIELDS, USAGE_FIELDS, Namespace
 from raftkv.kvstore.rights import AccessRole, Grant
 from raftkv.kvstore.store import Store
+
+_BOUNDS = ("key", "prefix", "start", "end")
 
 
 def role_document(role: AccessRole) -> dict[str, Any]:
@@ -98,8 +102,10 @@ def _list(value: Any, field: str) -> list[Any]:
 
 
 def _grant(document: Any, where: str) -> Grant:
-    fields = _fields(document, ("namespace", "key", "prefix", "start", "end", "rights"), (), f"{where}: ")
-    key, *bounds = (_bound(fields.get(field), f"{where}.{field}") for field in ("key", "prefix", "start", "end"))
+    fields = _fields(
+        document, ("namespace", *_BOUNDS, *(f"{name}_base64" for name in _BOUNDS), "rights"), (), f"{where}: "
+    )
+    key, *bounds = (_exact_bound(fields, name, where) for name in _BOUNDS)
     found = named_range(bounds[0], bounds[1], bounds[2], f"{where}.")
     if key and found is None:
         found = (key, key + b"\x00")
@@ -107,6 +113,18 @@ def _grant(document: Any, where: str) -> Grant:
         raise BadRequest(f'{where}: expected one of key, prefix, or start and end; the prefix "" has all keys')
     rights = tuple(_list(fields.get("rights"), f"{where}.rights"))
     return Grant(fields.get("namespace", DEFAULT_NAMESPACE), *found, rights)
+
+
+def _exact_bound(fields: Mapping[str, Any], name: str, where: str) -> bytes | None:
+    """Return a bound. If it has both forms and they differ, a client has edited the text that it knows."""
+    text, encoded = (_bound(fields.get(field), f"{where}.{field}") for field in (name, f"{name}_base64"))
+    if encoded is None:
+        return text
+    try:
+        exact = b64decode(encoded, validate=True)
+    except ValueError:
+        raise BadRequest(f"{where}.{name}_base64: expected Base64") from None
+    return exact if text in (None, escaped_key(exact).encode()) else text
 
 
 def _bound(text: Any, field: str) -> bytes | None:

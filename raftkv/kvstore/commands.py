@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgpack
 
 from raftkv import errors
+from raftkv.key_text import key_fields
 from raftkv.kvstore.callers import AuthorRuns
 from raftkv.kvstore.ordered_keys import prefix_end
 
@@ -555,7 +556,7 @@ def _error_of_level_2(result: Result) -> errors.RaftKVError:
         return errors.NotFound(f"there is no namespace {result[1]!r}")
     if status == RATE_EXCEEDED:
         error = errors.Overloaded(f"the {result[1]} is over its limit of {result[2]:g} (requests_per_second)")
-        error.retry_after_seconds, error.is_rate = float(result[3]), True
+        error.retry_after_seconds = float(result[3])
         return error
     if status == QUOTA_EXCEEDED:
         return quota_error(*details)
@@ -589,7 +590,7 @@ def range_fields(start: bytes, end: bytes) -> dict[str, str]:
         fields = {"prefix": start}
     else:
         fields = {"start": start, "end": end} if end else {"start": start}
-    return {name: bound.decode("utf-8", "backslashreplace") for name, bound in fields.items()}
+    return dict(field for name, bound in fields.items() for field in key_fields(bound, name).items())
 
 
 def range_text(start: bytes, end: bytes) -> str:
@@ -598,6 +599,7 @@ def range_text(start: bytes, end: bytes) -> str:
     parts = [
         f"{words[name]} {text if text and text.isprintable() else repr(text)}"
         for name, text in range_fields(start, end).items()
+        if name in words
     ]
     return " ".join(parts) if start or end else "all keys"
 

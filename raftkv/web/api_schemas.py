@@ -289,7 +289,8 @@ def _node_responses() -> dict[str, Schema]:
 def _account_fields() -> dict[str, Schema]:
     """Return the fields of a user, a role and a namespace. A document that was read can be written back."""
     rate, quota = _either({"type": "number", "minimum": 0, "maximum": 10**9}), _either(_integer())
-    bounds = dict.fromkeys(("namespace", "key", "prefix", "start", "end"), _TEXT)
+    names = [name + form for name in ("key", "prefix", "start", "end") for form in ("", "_base64")]
+    bounds = dict.fromkeys(("namespace", *names), _TEXT)
     grant = _request(bounds, {"rights": _list({"enum": list(RANGE_RIGHTS)})})
     lists = {"roles": _list(ACCOUNT_NAME), "certificates": _list({"type": "string", "pattern": "^(dns|uri|cn):."})}
     usage = {field: _integer(readOnly=True) for field in USAGE_FIELDS}

@@ -174,6 +174,15 @@ class ChangeTests(AccountTestCase):
             self.control("GET /v1/auth/roles/app"), {"name": "app", "grants": others, "cluster": ["backup"]}
         )
 
+    def test_binary_bounds(self):
+        """A role that is read and written back keeps bounds that are not UTF-8, unless their text was edited."""
+        self.control("PUT /v1/auth/roles/app", {})
+        self.grant("READ", b"a\xfd", b"b")
+        role = self.control("GET /v1/auth/roles/app")
+        for edit, start in (({}, b"a\xfd"), ({"start": None}, b"a\xfd"), ({"start": "a"}, b"a")):
+            self.control("PUT /v1/auth/roles/app", {"grants": [role["grants"][0] | edit]})
+            self.assertEqual(self.do("role/get", role="app")["perm"][0]["key"], span(start)["key"])
+
     def test_rights_of_a_user(self):
         """A user has its permissions, and may see itself, its role, the status and the alarms."""
         self.grant("READWRITE", b"app/", b"app0")

@@ -168,15 +168,15 @@ class RightsTests(EtcdTestCase):
         self.assertEqual(([*self.call("LeaseTimeToLive", ID=lease, keys=True).keys], len(pauses)), (keys, 3))
 
     def test_quotas(self) -> None:
-        """Quotas and rates apply. Their refusals name them, and end with a text of etcd."""
+        """Quotas and rates apply. Their refusals have a text of etcd, and name them beside it."""
         self.native(account_commands.set_namespace("default", max_keys=1, max_bytes=999))
         self.assertEqual(self.call("Status").dbSizeQuota, 999)
-        self.assert_fails(8, "default, which is 1: etcdserver: mvcc: database space exceeded", "Put", key=b"second")
+        self.assert_fails(8, "mvcc: database space exceeded", "Put", key=b"second")
         self.native(account_commands.set_user("root", requests_per_second=2))
         refused = [self.begin("Range", key=b"k") for _ in range(10)][-1]
         self.wait(lambda: refused)
-        text = "the user root is over its limit of 2 (requests_per_second): etcdserver: too many requests"
-        self.assertEqual(str(refused[0]), text)
+        self.assertEqual(str(refused[0]), "etcdserver: too many requests")
+        self.assertEqual(refused[0].limit, "the user root is over its limit of 2 (requests_per_second)")
 
     def test_accounts(self) -> None:
         """An administrator sees users and roles in etcd's terms."""

@@ -56,7 +56,6 @@ def _quota(field):
 
 OVERLOADED, TOO_LARGE, INVALID = errors.Overloaded(), errors.TooLarge(), errors.BadRequest()
 AT_LIMIT, OVER_SHARE = errors.LimitReached(), errors.ShareExceeded()
-OVER_RATE = commands.error_of_result((), (commands.RATE_EXCEEDED, "user", 1, 1))
 RATE = "requests_per_second"
 CASES = {
     # limits
@@ -117,8 +116,8 @@ CASES = {
         lock("app/new"), OVER_SHARE, before=lock("app/old"), account=_quota("max_locks"), names="max_locks"
     ),
     "quota_of_lock_names": Case(lock("app/new"), OVER_SHARE, account=_quota("max_lock_bytes"), names="max_lock_bytes"),
-    "rate_of_user": Case(put("app/b"), OVER_RATE, account=USER_RATE, admits_one=True, names=RATE),
-    "rate_of_namespace": Case(put("app/b"), OVER_RATE, account=NAMESPACE_RATE, admits_one=True, names=RATE),
+    "rate_of_user": Case(put("app/b"), OVERLOADED, account=USER_RATE, admits_one=True, names=RATE),
+    "rate_of_namespace": Case(put("app/b"), OVERLOADED, account=NAMESPACE_RATE, admits_one=True, names=RATE),
     "leases_within_rate": Case(
         put_with_ttl("app/b"),
         OVERLOADED,
@@ -126,7 +125,7 @@ CASES = {
         before=grant(),
         account=(USER_RATE[0], {"requests_per_second": 2}),
     ),
-    "rate_of_reads": Case(get("app/b"), OVER_RATE, get("app/a"), account=USER_RATE, admits_one=True, names=RATE),
+    "rate_of_reads": Case(get("app/b"), OVERLOADED, get("app/a"), account=USER_RATE, admits_one=True, names=RATE),
     # rights
     "right_to_write": Case(put("other"), MISSING_RIGHT),
     "right_to_read": Case(get("other"), MISSING_RIGHT, get("app/a")),

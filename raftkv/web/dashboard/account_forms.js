@@ -83,7 +83,7 @@ function Grant({ value, set, onRemove }) {
       ${form === "start" &&
       html`
         <${Field} label="Start" ...${field("start")} />
-        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(end) => field("end").set(end || undefined)} />
+        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(end) => set({ ...value, end: end || undefined, end_base64: undefined })} />
       `}
       <${Checks} label="Rights" names=${["read", "write", "lock"]} ...${field("rights")} />
       <button type="button" class="quiet" onClick=${onRemove}>Remove this grant</button>
