@@ -62,6 +62,13 @@ class EventTests(StreamTestCase):
             lines, ["event: put", "", "event: put", "", "event: put", "id: 1", "", "event: put", "id: 2", "", ""]
         )
 
+    def test_one_id_for_a_single_revision(self) -> None:
+        """B60: the same applies if a revision is sent without others."""
+        self.open("/v1/watch?prefix=")
+        self.write(transaction([], [put(b"a", b""), put(b"b", b"")], []))
+        lines = [line for line in self.told().split("\n") if not line.startswith("data")]
+        self.assertEqual(lines, ["event: put", "", "event: put", "id: 1", "", ""])
+
     def test_filters(self) -> None:
         """Only puts or only deletes; without the previous record, if the client does not want it."""
         self.open("/v1/watch?key=a&filter=delete&prev_kv=false")
