@@ -121,7 +121,7 @@ class ManualTests(SynchronousTestCase):
         tests = "".join(
             path.read_text()
             for path in (ROOT / "tests").rglob("*")
-            if path.suffix in (".py", ".txt") and "mutants" not in path.parts
+            if path.suffix in (".py", ".txt") and "mutants" not in path.relative_to(ROOT).parts
         )
         named = set(re.findall(r"(?<!field-)\bB([0-9]{1,3})\b", tests))
         self.assertEqual(set(numbers) - named, set())
