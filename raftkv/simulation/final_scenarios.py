@@ -198,9 +198,10 @@ class ClusterShrinkage:
         cluster.nodes[self._survivor].disk_recovers()
         self._survivor, survivor = "", self._survivor
         require(lambda: cluster.committed_configuration().members.keys() == {survivor}, f"{survivor} leads alone")
+        require(self._liveness.is_in_sync, f"{survivor} applies its whole log")  # it may have restarted just before
         self._liveness.check_every_node_answers()
         require(lambda: self._workload.is_idle, "the last reads return")
-        require(self._liveness.is_in_sync, f"{survivor} applies its whole log")  # it may have restarted just before
+        require(self._liveness.is_in_sync, f"{survivor} is idle")
 
     def _is_alone(self) -> bool:
         """Return whether the last node leads, and is the only voter."""
