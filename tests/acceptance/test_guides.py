@@ -13,26 +13,8 @@ from pathlib import Path
 from raftkv.cli.local_configs import local_configs
 from tests.functional.canaries import PASSWORD
 from tests.functional.commands import CommandTestCase
-from tests.functional.manual_commands import commands_of
-from tests.functional.processes import ROOT, environment, free_port
-
-PRELUDE = """
-set -e -o pipefail
-curl() { command curl --silent --show-error --max-time 20 "$@"; }
-raftkv() {
-    case "$*" in
-        "user add alice"* | login*) "$PYTHON" -m raftkv.cli "$@" <<< "$TYPED" ;;
-        *) "$PYTHON" -m raftkv.cli "$@" ;;
-    esac
-}
-"""
-
-
-def guide(page: str, *headings: str) -> list[str]:
-    """Return the commands in some sections of a page."""
-    text = (ROOT / "docs" / page).read_text()
-    sections = "".join(text.split(f"## {heading}\n")[1].partition("\n## ")[0] for heading in headings)
-    return [command.text for command in commands_of([line.strip() for line in sections.splitlines()])]
+from tests.functional.manual_commands import PRELUDE, guide
+from tests.functional.processes import environment, free_port
 
 
 class GuideTests(CommandTestCase):

@@ -21,7 +21,6 @@ from typing import Any
 
 import yaml
 
-from tests.acceptance.test_guides import PRELUDE, guide
 from tests.functional.kubernetes import (
     CONFIG_MAPS,
     Apiserver,
@@ -29,6 +28,7 @@ from tests.functional.kubernetes import (
     kubernetes_program,
     version_of,
 )
+from tests.functional.manual_commands import PRELUDE, guide
 from tests.functional.processes import RAFTKV, ROOT, Node, etcd_program, free_port
 
 PAGE = "kubernetes-store.md"

@@ -5,6 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from tests.functional.processes import ROOT
+
+#: Of a script with the commands of a guide.
+PRELUDE = """
+set -e -o pipefail
+curl() { command curl --silent --show-error --max-time 20 "$@"; }
+raftkv() {
+    case "$*" in
+        "user add alice"* | login*) "$PYTHON" -m raftkv.cli "$@" <<< "$TYPED" ;;
+        *) "$PYTHON" -m raftkv.cli "$@" ;;
+    esac
+}
+"""
+
 
 @dataclass
 class Command:
@@ -36,3 +50,10 @@ def commands_of(lines: list[str]) -> Iterator[Command]:
         elif command is not None:
             command.output.append(line)
         in_transcript = line == "```console" or (in_transcript and not ends)
+
+
+def guide(page: str, *headings: str) -> list[str]:
+    """Return the commands in some sections of a page."""
+    text = (ROOT / "docs" / page).read_text()
+    sections = "".join(text.split(f"## {heading}\n")[1].partition("\n## ")[0] for heading in headings)
+    return [command.text for command in commands_of([line.strip() for line in sections.splitlines()])]
