@@ -39,6 +39,6 @@ def _add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
 
 
 _add_tests(SeedTests, range(20))
-_add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 40))
+_add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 20))
 _add_tests(MoreSeedTests, range(20, 40))
-_add_tests(MoreSeedTests, range(FIRST_MIXED_SEED + 60, FIRST_MIXED_SEED + 100))
+_add_tests(MoreSeedTests, range(FIRST_MIXED_SEED + 20, FIRST_MIXED_SEED + 80))
