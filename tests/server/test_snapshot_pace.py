@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 
+from twisted.internet.defer import Deferred
 from twisted.logger import globalLogPublisher
 
 from raftkv.errors import SnapshotFailed
@@ -67,6 +68,20 @@ class OverdueTests(PaceTestCase):
             replica.state_machine.apply_seconds += more_seconds
             self.advance(0.5)
             self.assertEqual(replica.snapshotter.taken, taken)
+
+    def test_share_follows_replay(self):
+        """A snapshot gets more of the time as the replay after a crash grows, but never all of it."""
+        self.begin(snapshot_interval_seconds=600, snapshot_threshold_bytes=10**6)
+        replica, shares = self.replica(), []
+        self.patch(
+            replica.snapshotter.states, "write", lambda view, meta, revision, share: shares.append(share) or Deferred()
+        )
+        self.write(1)
+        replica.snapshotter.take()
+        self.until(lambda: shares)
+        for seconds, share in ((1, 0), (6, 1 / 2), (60, 2 / 3)):
+            replica.state_machine.apply_seconds = seconds
+            self.assertAlmostEqual(shares[0](), share)
 
 
 class FullOverlayTests(PaceTestCase):

@@ -29,6 +29,7 @@ from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_policy import (
+    MAX_REPLAY_SECONDS,
     compaction_index,
     max_held_bytes,
     snapshot_is_due,
@@ -44,6 +45,7 @@ _LAST_SNAPSHOT_SECONDS = 5.0  # maximum time for a snapshot during a stop: some 
 _RETRY_SECONDS = 5.0  # after an attempt that lacked space
 _OVERDUE_SHARE = 1 / 3  # of a busy reactor's time, for a snapshot that the log has outgrown
 _AWAITED_SHARE = 1 / 2  # for one that a caller waits for
+_MAX_SHARE = 2 / 3
 _MIN_TRAILING_BYTES = 1024 * 1024
 
 
@@ -255,9 +257,10 @@ class Snapshotter(Service):
         )
 
     def _share(self) -> float:
-        if self._exporting.locked:
-            return _AWAITED_SHARE
-        return _OVERDUE_SHARE if self._is_overdue() else 0.0
+        least = _AWAITED_SHARE if self._exporting.locked else _OVERDUE_SHARE if self._is_overdue() else 0.0
+        # With a fixed share, the replay after a crash would grow with the time that a snapshot takes.
+        replay_seconds = self._state_machine().apply_seconds - self._covered_apply_seconds
+        return least and max(least, min(_OVERDUE_SHARE * replay_seconds / MAX_REPLAY_SECONDS, _MAX_SHARE))
 
     def take_out_of_turn(self) -> None:
         """Take a snapshot now, unless one has just failed for lack of space."""
