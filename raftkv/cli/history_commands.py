@@ -19,7 +19,7 @@ from raftkv.cli.printing import fields_of_key, one_line, record_fields, value_of
 from raftkv.client import Event, Record
 from raftkv.client.model import EventType
 from raftkv.client.sync import KVClient
-from raftkv.errors import Compacted
+from raftkv.errors import Compacted, Forbidden
 
 Change = Mapping[str, Any]  #: an event with the fields of the HTTP API
 
@@ -141,6 +141,14 @@ def _show(calls: ClusterCalls, change: Change) -> None:
     calls.show(change, f"{record['mod_revision']}\t{change['type']}\t{key}{value}")
 
 
+def _last_revision(client: KVClient) -> int:
+    """Return the revision of the cluster. That in a node's status may be from before the user's last delete."""
+    try:
+        return client.transaction().revision
+    except Forbidden:  # compacting needs no rights to keys
+        return client.status().revision
+
+
 @click.command()
 @click.argument("revision", type=click.IntRange(1), required=False)
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="Instead of REVISION: keep the last N revisions.")
@@ -151,7 +159,7 @@ def compact(calls: ClusterCalls, revision: int | None, keep: int | None) -> None
         raise click.UsageError("Give either REVISION or --keep.")
     with calls.client() as client:
         if keep is not None:
-            revision = max(0, client.status().revision - keep + 1)
+            revision = max(0, _last_revision(client) - keep + 1)
         try:
             oldest = client.compact(revision) if revision else client.status().compact_revision
         except Compacted as error:

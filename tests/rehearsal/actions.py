@@ -181,8 +181,9 @@ def fill_disks(run: Rehearsal) -> None:
             while put(f"fill/{count}"):
                 count, value = count + 1, run.random.randbytes(len(value))
             run.journal.say(f"  full after {count * len(value) // MIB} MiB")
-            cluster.run("delete", "fill/", "--prefix", *_TIMEOUT)
-            compact(run)
+            deleted = cluster.run("delete", "fill/", "--prefix", "--json", *_TIMEOUT)
+            compacted = cluster.run("compact", "--keep", 1, "--json", *_TIMEOUT)
+            run.journal.say(f"  {(deleted + compacted).decode().replace(chr(10), ' ')}")
             run.journal.wait_until(lambda: put("filler"), "a write after delete and compact", _RELIEF_SECONDS)
         finally:
             for disk in cluster.disks.values():
