@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -11,6 +12,7 @@ from raftkv.errors import RaftKVError
 from raftkv.kvstore import history
 from raftkv.kvstore.commands import compact, delete_range, put
 from raftkv.raft import node as raft_node
+from raftkv.raft.disk_condition import DiskRoom
 from raftkv.server import disk_space
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.testing.cluster import ClusterSettings
@@ -85,6 +87,16 @@ class RemedyTests(SynchronousTestCase):
         """If it learns that late, the delete follows a write for which only the leader had space."""
         self.patch(raft_node, "report_room", lambda state: None)
         self.fill_and_free(7, 12, 14, 16)
+
+    def test_delete_before_the_next_check(self):
+        """While the log has no room until its disk is checked again, a delete gets an error that clients repeat."""
+        self.begin(0, (10, 10, 10))
+        self.patch(DiskRoom, "fits", lambda room, payload_bytes: False)
+        answers, life = [], self.cluster.nodes[self.cluster.leader()].life
+        for command in (delete_range(b"a", b"b"), put(b"a", b"")):
+            life.clock.run(partial(life.replica.write, [command], answers.append))
+        self.cluster.clock.advance(0.1)
+        self.assertEqual([answer.code for answer in answers], ["overloaded", "disk_full"])
 
     def test_follower_that_was_full_first(self):
         """A follower that gets no entries, and so no delete, gets the smaller state."""

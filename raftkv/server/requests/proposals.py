@@ -412,7 +412,9 @@ class Proposals:
             self._wait(batch)
         except (Overloaded, DiskFull) as error:
             for write in batch:
-                self._refuse(write, error)
+                # The refusal starts a check of the disk, which gives the log its part of the reserve back.
+                may_fit_soon = isinstance(error, DiskFull) and not needs_room(write.proposed)
+                self._refuse(write, Overloaded("the disk of the leader is full; try again") if may_fit_soon else error)
         else:
             self._forget_replaced(entry.index)
             self._proposed[entry.index] = _Proposed(entry.term, writes)
