@@ -120,5 +120,7 @@ class PageTests(DashboardTestCase):
         self.wait_until(lambda: node.request("GET", path).json["value"] == "after", "the new value")
         node.request("PUT", path, b"watched")
         self.see("watched")
-        self.click("Delete", "Delete")
+        self.click("Delete")
+        self.see("Delete this key?")
+        self.click("Delete")
         self.wait_until(lambda: node.request("GET", path).status == 404, "the deletion")
