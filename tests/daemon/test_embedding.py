@@ -6,6 +6,7 @@ import gc
 import signal
 import socket
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
-from twisted.trial.unittest import TestCase
+from twisted.trial.unittest import SkipTest, TestCase
 
 from raftkv.client import KVClient
 from raftkv.embedding import EmbeddedNode, embed_node
@@ -59,6 +60,8 @@ class EmbeddingTests(TestCase):
 
     def test_engine_without_children(self) -> None:
         """A node with an engine is refused at once if the application's program cannot run its jobs."""
+        if find_spec("lmdb") is None:
+            raise SkipTest("lmdb is not installed")
         self.patch(sys, "executable", "/bin/false")
         raft = {"nodeID": "n1", "dataDir": self.folder, "bindAddr": "127.0.0.1:0", "engine": "lmdb"}
         self.assertIn("/bin/false", str(self.assertRaises(ConfigurationError, self.make_node, raft=raft)))

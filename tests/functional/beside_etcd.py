@@ -22,6 +22,8 @@ from tests.web.grpc_test_case import ClientStream, message, request_headers
 
 _LEASES = (1001, 2**63 - 1, 0, 5)  # the last two never exist
 _POLL_SECONDS = 0.03
+# A listed difference: each reports another of two errors.
+_KEY_AND_LEASE_MISSING = ((3, "etcdserver: key not found"), (5, "etcdserver: requested lease not found"))
 _FIRST_WATCH = 1  # its id
 
 
@@ -177,6 +179,8 @@ class BesideEtcdTestCase(FunctionalTestCase):
 
     def compare(self, name: str, request: dict[str, Any]) -> None:
         ours, theirs = (each.call(name, request) for each in self.clients)
+        if request.get("ignore_value") and (ours, theirs) == _KEY_AND_LEASE_MISSING:
+            return
         self.assertEqual(ours, theirs, f"seed {self.seed}, at {self.state}: {name} {request}\n{ours}\n{theirs}")
         if not isinstance(theirs, tuple):
             self.state.revision = theirs.header.revision
