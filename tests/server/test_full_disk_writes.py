@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.errors import DiskFull
+from raftkv.errors import DiskFull, Overloaded
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import (
     compact,
@@ -105,11 +105,11 @@ class LeaderTests(ProposalsTestCase):
         self.assertEqual([self.answers[name] for name in "de"], [[(0, 0, False)], [(0, 0, False)]])
 
     def test_core_refuses(self) -> None:
-        """If the core refuses even a write that needs no space, the client gets that error."""
+        """If the core refuses even a write that needs no space, the client gets an error that it repeats."""
         self.node.refusal = DiskFull()
         self.submit("d", delete(b"d"))
         self.proposals.gather()
-        self.assertIsInstance(self.answers["d"], DiskFull)
+        self.assertIsInstance(self.answers["d"], Overloaded)
         self.proposals.checkpoint()
         self.assertEqual(self.node.log, [])
 
