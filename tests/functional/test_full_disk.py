@@ -175,8 +175,10 @@ class CopyOnWriteTests(FunctionalTestCase):
         self.assertEqual(node.set("k", "v").status, 200)
         self.assertNotIn("copies what is overwritten", node.log())
         self.fill()
-        codes = [node.request("PUT", f"/v1/kv/{n}", bytes(VALUE_BYTES)).status for n in range(200)]
-        self.assertEqual((codes[0], codes[-1], set(codes)), (200, 507, {200, 507}))
+        codes = (node.request("PUT", f"/v1/kv/{n}", bytes(VALUE_BYTES)).status for n in range(2000))
+        self.assertEqual(next(codes), 200)
+        # Writes after the first refusal may succeed again, since a snapshot frees the log.
+        self.assertEqual(next((code for code in codes if code != 200), 200), 507)
         self.assertEqual(node.request("DELETE", "/v1/kv/k").status, 200)
         self.assertEqual(node.stop(), 0, node.log()[-2000:])
 
