@@ -15,20 +15,23 @@ from twisted.application.service import IService
 from twisted.logger import LogLevel
 from twisted.python import usage
 
-from raftkv.config import Address, NodeConfig, load_config
-from raftkv.config.live_config import LiveConfig
-from raftkv.daemon.garbage_collector import freeze_long_lived
-from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose, set_level
-from raftkv.daemon.node_process import (
-    exclude_unused_libraries,
-    install_reactor,
-    tune_interpreter,
-    use_monotonic_clock,
-)
-from raftkv.daemon.service_user import ServiceUser
-from raftkv.errors import ConfigurationError, StorageError
-from raftkv.persistence.data_directory import load_joined, load_meta
-from raftkv.persistence.disk import LocalDisk
+from raftkv.quick_imports import quick_imports
+
+with quick_imports():
+    from raftkv.config import Address, NodeConfig, load_config
+    from raftkv.config.live_config import LiveConfig
+    from raftkv.daemon.garbage_collector import freeze_long_lived
+    from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose, set_level
+    from raftkv.daemon.node_process import (
+        exclude_unused_libraries,
+        install_reactor,
+        tune_interpreter,
+        use_monotonic_clock,
+    )
+    from raftkv.daemon.service_user import ServiceUser
+    from raftkv.errors import ConfigurationError, StorageError
+    from raftkv.persistence.data_directory import load_joined, load_meta
+    from raftkv.persistence.disk import LocalDisk
 
 _TWISTD_PIDFILE = "twistd.pid"
 _SINGLE_NODE_ID = "node1"
@@ -66,7 +69,8 @@ class Options(usage.Options):
         is_plain_twistd = self.parent is not None and self.parent.get("logger", "") is None
         if is_plain_twistd and "twisted.internet.reactor" not in sys.modules:  # no code of the user runs here
             exclude_unused_libraries()
-        install_reactor()
+        with quick_imports():
+            install_reactor()
         if self["config"] is None and self["data-dir"] is None:
             raise SystemExit(
                 "raftkv: --config is missing; expected: twistd -n raftkv --config node.yaml, "
@@ -129,10 +133,11 @@ def makeService(options: Options) -> IService:
 
     :raises SystemExit: the node cannot start; with one line that describes the reason.
     """
-    tune_interpreter()  # first, since it makes the imports faster
-    from twisted.internet import reactor
+    tune_interpreter()
+    with quick_imports():
+        from twisted.internet import reactor
 
-    from raftkv.composition import compose
+        from raftkv.composition import compose
 
     if options.user.uid is not None:  # the node's user may be unable to read Python's files
         import_module("raftkv.transport.tls_contexts")

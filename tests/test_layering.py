@@ -74,6 +74,7 @@ class LayeringTests(SynchronousTestCase):
         "checksums": set(),
         "key_text": set(),
         "node_urls": set(),
+        "quick_imports": set(),
         "tls": set(),
         "discovery": {"tls"},
         "config": {"errors", "discovery"},
@@ -140,11 +141,11 @@ class LayeringTests(SynchronousTestCase):
             "key_text",
             *("access", "discovery", "tls", "mirror", "node_urls", "reading"),
             *("errors", "alarms", "bench", "client", "config", "persistence", "offline", "__version__"),
-            "transport",
+            *("transport", "quick_imports"),
         },
         "workers": {
             *("errors", "interfaces", "config", "kvstore", "transport", "access"),
-            *("protocols", "web", "daemon", "__version__"),
+            *("protocols", "web", "daemon", "quick_imports", "__version__"),
         },
         "daemon": {"errors", "config", "interfaces"},
     }

@@ -6,6 +6,8 @@ starts quickly. ``client_calls`` has the options and the client that commands sh
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import io
 import os
@@ -17,6 +19,7 @@ import click
 
 from raftkv import __version__
 from raftkv.cli.failures import JSONFailure, failure_of
+from raftkv.quick_imports import lazy_dataclass_methods
 
 #: By section of the help and by name: the module of a command, and its summary.
 COMMANDS = {
@@ -74,10 +77,18 @@ _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in sect
 _AS_JSON = f"{__name__}.as_json"  # a key of the context's ``meta``
 #: Names that other stores use, with ours.
 _SYNONYMS = {"put": "set", "del": "delete", "rm": "delete", "list": "ls", "endpoint": "status"}
+_YOUNG_CONTAINERS = 50_000  # between two garbage collections; a short command creates fewer
 
 
 class LazyCommands(click.Group):
     """A group with the commands of ``COMMANDS``."""
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Run a command as the program of this process."""
+        gc.set_threshold(_YOUNG_CONTAINERS)
+        atexit.register(gc.freeze)  # or Python would search all modules for garbage before it exits
+        with lazy_dataclass_methods():
+            return self.main(*args, **kwargs)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in alphabetical order."""

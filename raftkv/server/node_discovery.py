@@ -15,7 +15,6 @@ from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.discovery import open_source
 from raftkv.discovery.source_model import NodeEntry, NodeRegistry, SourceAccess, SourceFailed, SourceName
-from raftkv.discovery.source_requests import read_credentials
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Identity, IPeerTransport
 from raftkv.membership.discovery_services import MemberSearch, NodeFinder, SourceRegistration
@@ -28,6 +27,8 @@ def _access_of(config: NodeConfig, name: SourceName) -> SourceAccess:
 
     :raises ConfigurationError: one of them cannot be used.
     """
+    from raftkv.discovery.source_requests import read_credentials  # with h11, which other nodes do not need
+
     try:
         read_credentials(config.discovery_token_file, name.kind)
     except SourceFailed as error:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gzip
 from dataclasses import dataclass
+from functools import cached_property
 from hashlib import blake2b
 from importlib.resources import files
 from typing import Final
@@ -46,7 +47,7 @@ _PROTECTION: Final[Headers] = (
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class _File:
     """A file of the dashboard, as it is sent.
 
@@ -55,8 +56,11 @@ class _File:
 
     content_type: bytes
     body: bytes
-    compressed: bytes
     tag: bytes
+
+    @cached_property
+    def compressed(self) -> bytes:
+        return gzip.compress(self.body, mtime=0)
 
 
 def _read_files() -> dict[str, _File]:
@@ -76,7 +80,6 @@ def _file(name: str, body: bytes) -> _File:
     return _File(
         content_type=_TYPES[_extension(name)],
         body=body,
-        compressed=gzip.compress(body, mtime=0),
         tag=blake2b(body, digest_size=12).hexdigest().encode("ascii"),
     )
 
