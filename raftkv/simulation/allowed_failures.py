@@ -46,9 +46,11 @@ class AllowedFailures:
 
     :ivar bits_may_flip: whether faults may flip bits at all. They may not if members change, since then it is unknown
         which disks the quorum can do without.
+    :ivar copies_may_vanish: whether nodes compact their logs although the settings keep all entries. Then the repair of
+        an entry needs a leader, like that of any other damage.
     :ivar counts: number of failures, by reason.
-    :ivar rotten: nodes with a flipped bit anywhere on the disk.
-    :ivar spoiled: nodes with a flipped bit in an entry that other nodes have; any number of nodes.
+    :ivar damaged: nodes with a flipped bit anywhere on the disk.
+    :ivar damaged_entries: nodes with a flipped bit in an entry that other nodes have.
     :ivar out_of_service: nodes that have refused to start because of damaged data.
     :ivar private_capacity: by node, the disk size up to which only the node itself uses the disk. It keeps space in
         reserve, and must not run out of it.
@@ -57,6 +59,7 @@ class AllowedFailures:
     def __init__(self, *, bits_may_flip: bool = True) -> None:
         self.counts = dict.fromkeys(_COUNTED, 0)
         self.bits_may_flip = bits_may_flip
+        self.copies_may_vanish = False
         self.damaged: set[str] = set()
         self.out_of_service: set[str] = set()
         self.damaged_entries: set[str] = set()
@@ -64,11 +67,14 @@ class AllowedFailures:
 
     def may_flip_bits(self, name: str, nodes: int) -> bool:
         """Return whether any bit of a node's disk may flip: a quorum has to stay intact."""
-        is_minority = len(self.damaged | {name}) <= (nodes - 1) // 2
+        need_leader = self.damaged | self.damaged_entries if self.copies_may_vanish else self.damaged
+        is_minority = len(need_leader | {name}) <= (nodes - 1) // 2
         return self.bits_may_flip and name not in self.out_of_service and is_minority
 
-    def may_damage_entry(self, name: str) -> bool:
-        """Return whether an entry that other nodes have may be damaged on a node; on any number of nodes."""
+    def may_damage_entry(self, name: str, nodes: int) -> bool:
+        """Return whether an entry that other nodes have may be damaged on a node; on all nodes if the copies stay."""
+        if self.copies_may_vanish:
+            return self.may_flip_bits(name, nodes)
         return self.bits_may_flip and name not in self.out_of_service
 
     def log_damaged(self, name: str, error: DamagedLog, *, disk_errors: int) -> None:

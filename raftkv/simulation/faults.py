@@ -404,7 +404,7 @@ class Faults(WeightedFaultSchedule, ClusterObserver):
             return
         if cluster.allowed_failures.may_flip_bits(name, cluster.settings.nodes):
             flip, what = flip_bits, "bits flipped"
-        elif keeps_all(cluster.settings) and cluster.allowed_failures.may_damage_entry(name):
+        elif keeps_all(cluster.settings) and cluster.allowed_failures.may_damage_entry(name, cluster.settings.nodes):
             flip, what = damage_entry, "entries damaged"
         else:
             return

@@ -61,6 +61,15 @@ class AllowedFailuresTests(SynchronousTestCase):
         self.assertFalse(self.allowed_failures.may_flip_bits("n1", 5))
         self.assertFalse(AllowedFailures(bits_may_flip=False).may_flip_bits("n2", 5))
 
+    def test_entries_without_copies(self) -> None:
+        """Entries may be damaged on all nodes, but only on a minority if the other nodes may discard their copies."""
+        allowed = AllowedFailures()
+        allowed.damaged_entries.add("n1")
+        self.assertEqual([allowed.may_damage_entry("n2", 3), allowed.may_flip_bits("n2", 3)], [True, True])
+        allowed.copies_may_vanish = True
+        self.assertEqual([allowed.may_damage_entry("n2", 3), allowed.may_flip_bits("n2", 3)], [False, False])
+        self.assertEqual([allowed.may_damage_entry("n1", 3), allowed.may_damage_entry("n2", 5)], [True, True])
+
     def test_sound_log(self) -> None:
         """A node that reports an intact log as damaged is wrong."""
         error = DamagedLog("log/1", 7, "bad")

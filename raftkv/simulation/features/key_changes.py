@@ -147,6 +147,7 @@ class Encryption(Feature):
     def prepare(self) -> None:
         self.simulation.is_downgraded = False
         self.simulation.corruption.end()  # a snapshot may have the past of a corrupted state, and would not load
+        self.cluster.allowed_failures.copies_may_vanish = True  # a rotation removes the segments with earlier keys
         self._changes.start()
 
     def recover(self) -> None:
