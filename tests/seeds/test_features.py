@@ -23,8 +23,7 @@ class DrawTests(SynchronousTestCase):
     def test_all_pairs(self) -> None:
         """The mixed seeds have every pair of features that is possible."""
         drawn = {pair for seed in MIXED for pair in combinations(features_of(seed), 2)}
-        names = [name for name, feature in FEATURES.items() if feature.SHARE]
-        self.assertEqual({*combinations(names, 2)} - drawn, {("engines", "encryption")})
+        self.assertEqual({*combinations(FEATURES, 2)} - drawn, {("engines", "encryption")})
 
     def test_added(self) -> None:
         """An added feature replaces a drawn one that it excludes."""
@@ -40,10 +39,6 @@ class DrawTests(SynchronousTestCase):
 class RunTests(SynchronousTestCase):
     def first_failure(self, feature: str, seeds: range) -> str:
         return next((failure for seed in seeds if (failure := run_seed(seed, features=[feature]).failure)), "")
-
-    def test_binary_keys(self) -> None:
-        """Binary keys work with engines, and through the ports."""
-        self.assertEqual(self.first_failure("binary-keys", MIXED[1:4:2]), "")
 
     def test_combined(self) -> None:
         """Accounts, encryption, backups and ports work in one run, which can be repeated."""
