@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, ClassVar, Final, NoReturn
 
 import msgpack
@@ -34,7 +35,7 @@ TRANSPORT_BUFFER_BYTES: Final = (
     256 * KIB
 )  #: size of a read, and of unsent data before the transport pauses its producer
 _UNPACKER_BUFFER_BYTES: Final = 16 * KIB  # msgpack's default is 1 MiB for each connection
-UNCOUNTED_BYTES: Final = _UNPACKER_BUFFER_BYTES  #: of a partial message, since every connection has this buffer anyway
+UNCOUNTED_BYTES: Final = _UNPACKER_BUFFER_BYTES  #: of a partial message, since its unpacker has this buffer anyway
 _FURTHER_READS: Final = 3  # in the same turn of the reactor, after a full one,
 _FEW_MESSAGES: Final = 32  # until there are so many messages
 _HEAD_BYTES: Final = 24  # enough for the header of an array and its first two numbers
@@ -109,6 +110,12 @@ def make_unpacker(limits: FrameLimits) -> Any:
     )
 
 
+@lru_cache(maxsize=4)
+def _spare_unpacker(limits: FrameLimits) -> list[Any]:
+    """Return the place for one unpacker without unread bytes, which the connections with these limits share."""
+    return []
+
+
 @implementer(IPushProducer)
 class MessageLineReceiver(Protocol):
     """A connection that carries line-delimited msgpack in both directions.
@@ -116,8 +123,8 @@ class MessageLineReceiver(Protocol):
     Subclasses override :meth:`message_received`, and the other hooks if needed. The connection is the producer of its
     own transport, and so knows whether the transport's buffer is full (``output_paused``).
 
-    :cvar releases_buffers: whether the buffer of a large message is released after the message. A port with many
-        connections needs this; a few busy connections would soon allocate it again.
+    :cvar releases_buffers: whether it has an unpacker (56 KiB or more) only during a read and a partial message. A port
+        with many connections needs this; a few busy connections would soon allocate a large buffer again.
     :ivar closing: nothing more is read or written, since the connection is closed or being closed.
     :ivar ended_by_peer: the other side has closed the connection; ``False`` after a timeout.
     :ivar reading_paused: nothing is read at the moment.
@@ -147,7 +154,8 @@ class MessageLineReceiver(Protocol):
         self._clock = clock
         self._limits = limits
         self._warnings = warnings
-        self._unpacker = make_unpacker(limits)
+        self._unpacker: Any = None
+        self._spare = _spare_unpacker(limits) if self.releases_buffers else []
         self._has_large_buffer = False  # in the unpacker, which never shrinks it
         self._ignores_input = False
         self._received_bytes = 0  # since the unpacker was created
@@ -383,6 +391,9 @@ class MessageLineReceiver(Protocol):
     def _unpack(self, data: bytes | memoryview, messages: list[Any]) -> str | None:
         """Append all complete messages; return why the stream is malformed, or ``None``."""
         unpacker = self._unpacker
+        if unpacker is None:
+            unpacker = self._unpacker = self._spare.pop() if self._spare else make_unpacker(self._limits)
+            self._received_bytes = self._complete_bytes = unpacker.tell()
         value = self._unterminated
         self._received_bytes += len(data)
         if self._received_bytes - self._complete_bytes > _UNPACKER_BUFFER_BYTES:
@@ -401,7 +412,11 @@ class MessageLineReceiver(Protocol):
         except Exception as error:  # msgpack raises anything from ValueError to RuntimeError
             return f"malformed msgpack: {type(error).__name__}: {error}"
         self._unterminated = value
-        if self._received_bytes - self._complete_bytes > self._limits.max_message_bytes:
+        if self.releases_buffers and self._received_bytes == self._complete_bytes:
+            self._unpacker = None
+            if not self._has_large_buffer and not self._spare:
+                self._spare.append(unpacker)
+        elif self._received_bytes - self._complete_bytes > self._limits.max_message_bytes:
             return f"a message of more than {self._limits.max_message_bytes} bytes"
         return None
 
@@ -446,9 +461,11 @@ class MessageLineReceiver(Protocol):
             self.partial_changed(size_bytes, object_bytes)
 
     def _reset_unpacker(self, partial: bytes | memoryview) -> None:
-        """Release the unpacker's buffer; the new unpacker starts with the bytes of the partial message."""
-        self._unpacker = make_unpacker(self._limits)
-        self._unpacker.feed(partial)
+        """Release the unpacker's buffer; a new unpacker starts with the bytes of a partial message."""
+        self._unpacker = None
+        if partial:
+            self._unpacker = make_unpacker(self._limits)
+            self._unpacker.feed(partial)
         self._received_bytes, self._complete_bytes = len(partial), 0
         self._unterminated = _NOTHING
 

@@ -95,6 +95,29 @@ class MessageTests(FramingTestCase):
             tracemalloc.stop()
             self.assertLess(kept_bytes, 10 * 80_000)
 
+    def connect(self) -> Recorder:
+        receiver = Recorder(clock=self.clock, limits=LIMITS, warnings=self.warnings)
+        receiver.makeConnection(StringTransport())
+        return receiver
+
+    def test_idle_connections_are_small(self) -> None:
+        """Between two messages, a connection has no unpacker."""
+        receivers = [self.connect() for _ in range(20)]
+        self.assertEqual([each._unpacker for each in receivers], [None] * 20)
+        for piece in (b"\x92\x01", b"\x02\n"):
+            for each in receivers:
+                each.dataReceived(piece)
+        self.assertEqual([(each.messages, each._unpacker) for each in receivers], [([(1, 2)], None)] * 20)
+
+    def test_connections_do_not_share_bytes(self) -> None:
+        """A partial or malformed message of one connection does not reach another one."""
+        for rest in (b"\x92\x01", b"\x07", b"\xc4\x05ab", b"\x92\xc1", b"\x01\x02\x03"):
+            first, second = self.connect(), self.connect()
+            first.dataReceived(b"\x01\n" + rest)
+            second.dataReceived(b"\x02\n")
+            second.dataReceived(b"\x03\n")
+            self.assertEqual((first.messages, second.messages, second.closing), ([1], [2, 3], False))
+
     def test_one_read(self) -> None:
         """``read_finished`` is called once for each read, after its messages."""
         self.receiver.dataReceived(pack(1) + b"\n" + pack(2) + b"\n" + pack(3))
