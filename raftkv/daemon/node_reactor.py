@@ -62,7 +62,7 @@ class NodeReactor(EPollReactor):
         self._soon.append(call)
 
     def call_after_events(self, call: Callable[[], object]) -> None:
-        """Call a function as if it were the last of the current events; only for their handlers.
+        """Call a function as if it were the last of the current events; outside of their handlers, of the next ones.
 
         The functions that it passes to :meth:`call_soon` still run before the next events.
         """
@@ -102,7 +102,7 @@ class NodeReactor(EPollReactor):
         selectables = self._selectables
         self._is_waiting = True
         try:
-            events = self._poller.poll(0 if self._soon else timeout, len(selectables) + 1)
+            events = self._poller.poll(0 if self._soon or self._after_events else timeout, len(selectables) + 1)
         except OSError as error:
             if error.errno == errno.EINTR:
                 return

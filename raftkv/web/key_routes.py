@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 KEY_PREFIX: Final = b"/v1/kv/"
 KEY_ROUTE: Final = KEY_PREFIX.decode() + "{key}"
 
-_RAW: Final[Headers] = ((b"Content-Type", b"application/octet-stream"), (b"X-Content-Type-Options", b"nosniff"))
+RAW_HEADERS: Final[Headers] = ((b"Content-Type", b"application/octet-stream"), (b"X-Content-Type-Options", b"nosniff"))
 # A cache keeps the two representations apart, and asks before each use whether its copy is current.
 REVALIDATED: Final[Headers] = ((b"Vary", b"Accept"), (b"Cache-Control", b"no-cache"))
 _KEY: Final = frozenset({"key"})
@@ -296,7 +296,7 @@ def _tagged_response(exchange: Exchange, key: bytes, record: Record) -> HttpResp
     if b"if-none-match" in headers and tag_is_listed(headers[b"if-none-match"], (tag,), weakly=True):
         return HttpResponse(304, validators, b"")
     if is_raw:
-        return HttpResponse(200, _RAW + validators, record[0])
+        return HttpResponse(200, RAW_HEADERS + validators, record[0])
     return HttpResponse(200, JSON_TYPE + validators, orjson.dumps(record_document(key, record), None, LINE))
 
 

@@ -1,4 +1,4 @@
-"""A short path for the two most frequent requests: GET and PUT of ``/v1/kv/{key}`` without any option.
+"""A short path for the two most frequent requests: GET and PUT of ``/v1/kv/{key}`` without any option but a session.
 
 It makes the same calls of the store as :mod:`raftkv.web.key_routes`, and sends the same bytes, but creates no exchange.
 That module serves requests that are invalid, have other headers than the usual ones, or come from a new caller.
@@ -16,19 +16,20 @@ import orjson
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
 from raftkv.errors import BadRequest, KeyNotFound, RaftKVError
-from raftkv.interfaces import Consistency, Result
+from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
-from raftkv.kvstore.commands import OK, plain_put
+from raftkv.kvstore.commands import OK, in_session, plain_put
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.host_check import is_from_browser
+from raftkv.web.http.connection_batch import BATCHED_BYTES
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, STATUS_LINES, Exchange, Headers, HttpResponse, header_lines
 from raftkv.web.http.response_body import StreamedResponse
 from raftkv.web.http_api import Api
 from raftkv.web.json_documents import record_document
-from raftkv.web.key_routes import KEY_ROUTE, REVALIDATED
+from raftkv.web.key_routes import KEY_ROUTE, RAW_HEADERS, REVALIDATED
 from raftkv.web.request_credentials import credentials_of
-from raftkv.web.request_parameters import CONSISTENCIES, percent_decoded, wants_raw_bytes
+from raftkv.web.request_parameters import CONSISTENCIES, percent_decoded, session_of, wants_raw_bytes
 from raftkv.web.store_access import raise_refusal, staleness_header
 
 _QUERIES: Final[Mapping[bytes, Consistency]] = {
@@ -40,16 +41,72 @@ _PLAIN_HEADERS: Final = frozenset(
     (
         *(b"host", b"user-agent", b"accept", b"accept-encoding", b"authorization", b"connection", b"content-length"),
         *(b"content-type", b"forwarded", b"x-forwarded-for", b"x-forwarded-proto", b"x-real-ip"),
+        *(b"x-client-id", b"x-request-seq"),
     )
 )
+_MAX_COMBINED_PUTS: Final = 256
 _PERCENT: Final = ord("%")
 _OK: Final = STATUS_LINES[200] + b"%b"
 _LENGTH: Final = b"Content-Length: %d\r\n"
 _READ_HEAD: Final = _OK + header_lines((*JSON_TYPE, (b"ETag", b'"%d"'), *REVALIDATED)) + b"%b" + _LENGTH
+_RAW_HEAD: Final = _OK + header_lines((*RAW_HEADERS, (b"ETag", b'"%d-raw"'), *REVALIDATED)) + b"%b" + _LENGTH
 _WRITTEN_HEAD: Final = _OK + header_lines(JSON) + _LENGTH
 
 
-_Request = tuple[bytes, str, float]  # the key as bytes and as text, and the time of arrival
+_Request = tuple["PlainKeys", bytes, str, float]  # its connection, the key as bytes and as text, the time of arrival
+
+
+class PlainPuts:
+    """Combines the small puts that one caller has sent in the same iteration of the reactor, on any connections.
+
+    :param after_events: calls a function after the events of this iteration; ``None``: each put is written at once.
+    """
+
+    def __init__(self, api: Api, after_events: Callable[[Callable[[], None]], object] | None) -> None:
+        self._api = api
+        self._after_events = after_events
+        self._waiting: dict[Access, list[tuple[_Request, Command]]] = {}
+
+    def add(self, access: Access, request: _Request, command: Command, size_bytes: int) -> None:
+        """Write a command, and respond to its request."""
+        if self._after_events is None or size_bytes > BATCHED_BYTES:
+            self._write(access, [(request, command)])
+        elif access in self._waiting:
+            self._waiting[access].append((request, command))
+        else:
+            self._waiting[access] = [(request, command)]
+            self._after_events(partial(self._write_waiting, access))
+
+    def _write_waiting(self, access: Access) -> None:
+        puts = self._waiting.pop(access)
+        for start in range(0, len(puts), _MAX_COMBINED_PUTS):
+            self._write(access, puts[start : start + _MAX_COMBINED_PUTS])
+
+    def _write(self, access: Access, puts: list[tuple[_Request, Command]]) -> None:
+        try:
+            access.write_each(puts, [command for _, command in puts], self._written)
+        except Exception as error:
+            self._written(puts, error)
+
+    def _written(self, puts: Sequence[tuple[_Request, Command]], outcome: Sequence[Result] | Exception) -> None:
+        if isinstance(outcome, Exception):
+            for request, _ in puts:
+                request[0].fail(request, b"PUT", outcome)
+            return
+        api = self._api
+        now, lines, record = api.seconds(), api.common_headers.lines(200), api.metrics.record
+        for (request, command), result in zip(puts, outcome, strict=True):
+            connection, _, text, started = request
+            try:
+                if result[0] != OK:
+                    raise_refusal(command, result)
+                body = orjson.dumps({"key": text, "revision": result[1]}, None, LINE)
+                record(KEY_ROUTE, b"PUT", 200, now - started)
+                if request is connection.pending:
+                    connection.pending = None
+                    connection.send_success(_WRITTEN_HEAD % (lines, len(body)), body)
+            except Exception as problem:
+                connection.fail(request, b"PUT", problem)
 
 
 class PlainKeys:
@@ -57,33 +114,39 @@ class PlainKeys:
 
     :param send_success: takes the head, without ``Connection`` and the empty line, and the body.
     :param respond: takes any other response.
+    :ivar pending: the present request, so that a late or second callback cannot answer the next one.
     """
 
-    __slots__ = ("_api", "_credentials", "_headers", "_match", "_peer", "_pending", "_respond", "_send_success")
+    __slots__ = (
+        *("_api", "_credentials", "_headers", "_is_raw", "_match", "_peer", "_puts", "_respond"),
+        *("pending", "send_success"),
+    )
 
     def __init__(
         self,
         api: Api,
+        puts: PlainPuts,
         peer: ConnectionFacts,
         send_success: Callable[[bytes, bytes], None],
         respond: Callable[[HttpResponse | StreamedResponse], None],
     ) -> None:
         self._api = api
+        self._puts = puts
         self._match = re.compile(rb"%b([^?]++)(.*)" % api.app.prefix_of(KEY_ROUTE)).match
-        self._send_success = send_success
+        self.send_success = send_success
         self._respond = respond
-        self._pending: _Request | None = None  # so that a late or second callback cannot answer the next request
+        self.pending: _Request | None = None
         self._peer = peer
         self._headers: Mapping[bytes, bytes] | None = None
         self._credentials: Credentials | None = None  # in these headers; None if they are not plain
+        self._is_raw = False  # whether they ask for a value without JSON
 
     def serve(self, method: bytes, target: bytes, headers: Mapping[bytes, bytes], body: bytes) -> bool:
         """Serve a request and return true; or return false, without any effect."""
         if headers is not self._headers:
-            is_plain = (
-                headers.keys() <= _PLAIN_HEADERS and not is_from_browser(headers) and not wants_raw_bytes(headers)
-            )
+            is_plain = _PLAIN_HEADERS.issuperset(headers) and not is_from_browser(headers)
             self._headers, self._credentials = headers, credentials_of(headers) if is_plain else None
+            self._is_raw = is_plain and b"accept" in headers and wants_raw_bytes(headers)
         if self._credentials is None or (found := self._match(target)) is None:
             return False
         api, (key, query), is_read = self._api, found.groups(), method == b"GET"
@@ -95,6 +158,7 @@ class PlainKeys:
         try:
             key = percent_decoded("key", key) if _PERCENT in key else key
             text = key.decode()
+            session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
         except (BadRequest, UnicodeDecodeError):
             return False
         if len(key) > api.limits.max_key_bytes:
@@ -102,23 +166,24 @@ class PlainKeys:
         access = api.authorizer.readmit(self._peer, self._credentials, DEFAULT_NAMESPACE)
         if access is None:
             return False
-        request = self._pending = key, text, api.seconds()
+        request = self.pending = self, key, text, api.seconds()
         try:
             if is_read:
                 consistency = _QUERIES[query]
                 access.read(consistency, partial(self._readable, request, access, consistency))
             else:
-                access.write((plain_put(key, body),), partial(self._written, request))
+                command = plain_put(key, body)
+                self._puts.add(access, request, in_session(*session, command) if session else command, len(body))
         except Exception as error:
-            self._fail(request, method, error)
+            self.fail(request, method, error)
         return True
 
     def abandon(self) -> None:
         """Send no response, since the client has disconnected."""
-        self._pending = None
+        self.pending = None
 
     def _readable(self, request: _Request, access: Access, consistency: Consistency, error: RaftKVError | None) -> None:
-        api, (key, _, started) = self._api, request
+        api, (_, key, _, started) = self._api, request
         staleness: Headers = ()
         try:
             if error is not None:
@@ -128,37 +193,24 @@ class PlainKeys:
             record = access.state().get(key, 0)
             if record is None:
                 raise KeyNotFound(key)
-            body = orjson.dumps(record_document(key, record), None, LINE)
+            is_raw = self._is_raw
+            body = record[0] if is_raw else orjson.dumps(record_document(key, record), None, LINE)
             api.metrics.record(KEY_ROUTE, b"GET", 200, api.seconds() - started)
-            if request is self._pending:
-                self._pending = None
+            if request is self.pending:
+                self.pending = None
                 age = b"%b: %b\r\n" % staleness[0] if staleness else b""
-                self._send_success(_READ_HEAD % (api.common_headers.lines(200), record[2], age, len(body)), body)
+                head = _RAW_HEAD if is_raw else _READ_HEAD
+                self.send_success(head % (api.common_headers.lines(200), record[2], age, len(body)), body)
         except Exception as problem:
-            self._fail(request, b"GET", problem, staleness)
+            self.fail(request, b"GET", problem, staleness)
 
-    def _written(self, request: _Request, outcome: Sequence[Result] | RaftKVError) -> None:
-        api, (key, text, started) = self._api, request
-        try:
-            if isinstance(outcome, RaftKVError):
-                raise outcome
-            (result,) = outcome
-            if result[0] != OK:
-                raise_refusal(plain_put(key, b""), result)
-            body = orjson.dumps({"key": text, "revision": result[1]}, None, LINE)
-            api.metrics.record(KEY_ROUTE, b"PUT", 200, api.seconds() - started)
-            if request is self._pending:
-                self._pending = None
-                self._send_success(_WRITTEN_HEAD % (api.common_headers.lines(200), len(body)), body)
-        except Exception as problem:
-            self._fail(request, b"PUT", problem)
-
-    def _fail(self, request: _Request, method: bytes, error: Exception, headers: Headers = ()) -> None:
-        exchange = Exchange(method, b"", b"", {}, b"", request[2], self._respond, self._peer)
+    def fail(self, request: _Request, method: bytes, error: Exception, headers: Headers = ()) -> None:
+        """Respond to a request with an error."""
+        exchange = Exchange(method, b"", b"", {}, b"", request[3], self._respond, self._peer)
         exchange.route = KEY_ROUTE
         exchange.observed_by(self._api.metrics.observe)
-        if request is self._pending:
-            self._pending = None
+        if request is self.pending:
+            self.pending = None
         else:
             exchange.abandon()
         fail(exchange, error, headers)

@@ -6,9 +6,9 @@ Pure functions. Each error names the parameter or header, and what was expected.
 from __future__ import annotations
 
 import re
+from binascii import a2b_qp
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
-from urllib.parse import unquote_to_bytes
 
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import BadRequest, Forbidden, TooLarge, UnsupportedMediaType
@@ -35,6 +35,7 @@ _CONSISTENCY_NAMES: Final = {name.encode(): name for name in CONSISTENCIES}
 _ONLY_CONSISTENCY: Final = {b"consistency=" + raw: {"consistency": raw} for raw in _CONSISTENCY_NAMES}  # most queries
 _FLAGS: Final = {b"true": True, b"1": True, b"false": False, b"0": False}
 _DEFAULT_PORTS: Final = {b"http": b":80", b"https": b":443"}
+_RAW_TYPE: Final = b"application/octet-stream"
 _JSON_TYPES: Final = frozenset({b"", b"application/json", b"application/x-www-form-urlencoded"})
 
 
@@ -51,7 +52,8 @@ def percent_decoded(field: str, raw: bytes) -> bytes:
         return raw
     if _BROKEN_ESCAPE.search(raw) is not None:
         raise BadRequest(f"{field}: a % must be followed by two hexadecimal digits, found {shown(raw)}")
-    return unquote_to_bytes(raw)
+    # Quoted-printable has the same escapes with "=", and a decoder in C.
+    return a2b_qp(raw.replace(b"=", b"=3D").replace(b"%", b"="))
 
 
 def checked_key(key: bytes, max_key_bytes: int, field: str = "key") -> bytes:
@@ -270,7 +272,7 @@ def wants_raw_bytes(headers: Mapping[bytes, bytes]) -> bool:
     accept = headers.get(b"accept", b"").lower()
     if b"octet-stream" not in accept and not (b"json" in accept and b"*" in accept):
         return False
-    return _prefers(accept, b"application/octet-stream")
+    return accept == _RAW_TYPE or _prefers(accept, _RAW_TYPE)
 
 
 def prefers_html(headers: Mapping[bytes, bytes]) -> bool:

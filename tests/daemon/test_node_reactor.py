@@ -98,6 +98,12 @@ class NodeReactorTests(SynchronousTestCase):
         self.iterate()
         self.assertEqual(self.events, ["read", "again"])
 
+    def test_after_events_without_events(self) -> None:
+        """A function that is passed to call_after_events outside of a handler ends the wait for events."""
+        self.reactor.call_after_events(lambda: self.events.append("called"))
+        self.reactor.doPoll(3600.0)
+        self.assertEqual(self.events, ["called"])
+
     def test_soon_and_wrong(self) -> None:
         """A call that fails is logged, and the others are made."""
         self.reactor.call_soon(lambda: 1 // 0)

@@ -11,9 +11,11 @@ from twisted.internet.abstract import FileDescriptor
 from twisted.internet.protocol import connectionDone
 
 from raftkv.config import Limits
-from raftkv.errors import NoLeader, OutcomeUnknown
+from raftkv.errors import NoLeader, OutcomeUnknown, SequenceReused
 from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, put
+from raftkv.web import plain_keys
 from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch
+from raftkv.web.plain_keys import PlainPuts
 from tests.web.api_test_case import ApiTestCase, Transport, parse_responses, request
 
 GET, PUT = request("GET", "/v1/kv/a"), request("PUT", "/v1/kv/a", body=b"1")
@@ -23,6 +25,8 @@ HEADERS = (
     *("Accept: application/octet-stream", "Accept: */*", 'If-Match: "1"', "If-None-Match: *", "X-Lock: l=1"),
     *("Origin: http://other", "Content-Encoding: gzip", "Content-Range: x", "X-Client-Id: c", "Authorization: x"),
 )
+RAW = "Accept: application/octet-stream"
+SESSIONS = (*(("X-Client-Id: c", f"X-Request-Seq: {number}") for number in (0, 1, 2, "x")), ("X-Request-Seq: 3",))
 
 
 class PlainKeyTests(ApiTestCase):
@@ -40,6 +44,18 @@ class PlainKeyTests(ApiTestCase):
             self.assertEqual([each.status for each in parse_responses(self.send(PUT + GET))], [200, 200])
         serve.assert_not_called()
 
+    def test_python_client(self) -> None:
+        """So do a put in a session and a read without JSON, with the responses of the route."""
+        in_session = request("PUT", "/v1/kv/a%2Fb", *SESSIONS[1], body=b"\xff")
+        reads = [request("GET", f"/v1/kv/a%2Fb{query}", RAW) for query in ("", "?consistency=stale")]
+        reused = request("PUT", "/v1/kv/a", *SESSIONS[1], body=b"other")
+        with mock.patch.object(self.direct.api, "serve") as serve:
+            first, again, *values, refusal = parse_responses(self.send(b"".join((in_session * 2, *reads, reused))))
+        serve.assert_not_called()
+        self.assertEqual([first.json(), again.json()], [{"key": "a/b", "revision": 2}] * 2)
+        self.assertEqual([each.body for each in values], [b"\xff"] * 2)
+        self.assertEqual(refusal.error["code"], SequenceReused.code)
+
     def test_same_as_the_route(self) -> None:
         """Responses, calls of the store and metrics are those of the route, for any request and outcome."""
         self.each(lambda server: server.key_value.apply(grant(1000), put(b"leased", b"", lease=1)))
@@ -55,7 +71,7 @@ class PlainKeyTests(ApiTestCase):
             results = seldom(None, [(QUOTA_EXCEEDED, "default", "max_keys", 1)])
             for server in self.servers:
                 server.key_value.refusal, server.key_value.age, server.key_value.results = refusal, age, results
-            headers, body = seldom((), *zip(HEADERS)), seldom(None, b"v", b"\xff")
+            headers, body = seldom((), *zip(HEADERS), *SESSIONS), seldom(None, b"v", b"\xff")
             self.assertTrue(self.send(request(method, target, *headers, body=body)))
         ours, theirs = (
             (each.key_value.commands, each.key_value.consistencies, [*each.api.metrics.collect()])
@@ -85,6 +101,56 @@ class PlainKeyTests(ApiTestCase):
         self.each(lambda server: setattr(server.key_value, "write", lambda *_, **__: 1 // 0))
         self.assertEqual([each.status for each in parse_responses(self.send(PUT + GET))], [500, 200])
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
+
+
+class CombinedPutTests(ApiTestCase):
+    """Puts that arrive on several connections in one iteration of the reactor."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.calls: list[Callable[[], None]] = []
+        self.direct.site.puts = PlainPuts(self.direct.api, self.calls.append)
+        self.connections = [self.direct.site.buildProtocol(None) for _ in range(3)]
+        for each in self.connections:
+            each.makeConnection(Transport())
+            each.dataReceived(GET)
+            each.transport.clear()
+        store = self.direct.key_value
+        self.write = store.write = mock.Mock(wraps=store.write)
+
+    def put(self, *values: bytes) -> None:
+        for each, key, value in zip(self.connections, "abc", values, strict=True):
+            each.dataReceived(request("PUT", f"/v1/kv/{key}", body=value))
+
+    def responses(self) -> list[Any]:
+        return [found for each in self.connections for found in parse_responses(each.transport.value())]
+
+    def sizes(self) -> list[int]:
+        return [len(call.args[0]) for call in self.write.call_args_list]
+
+    def test_one_write(self) -> None:
+        """They share a write, and each gets its own result, also if another client has disconnected."""
+        self.put(b"1", b"2", b"3")
+        self.connections[1].connectionLost(connectionDone)
+        self.calls.pop()()
+        self.assertEqual((self.sizes(), self.calls), ([3], []))
+        self.assertEqual([[*each.json().values()] for each in self.responses()], [["a", 1], ["c", 3]])
+
+    def test_bounds(self) -> None:
+        """A large value is written at once, and a write has a limited number of puts."""
+        self.patch(plain_keys, "_MAX_COMBINED_PUTS", 1)
+        self.put(b"1", b"2" * (BATCHED_BYTES + 1), b"3")
+        self.assertEqual(self.sizes(), [1])
+        self.calls.pop()()
+        self.assertEqual((self.sizes(), [each.status for each in self.responses()]), ([1, 1, 1], [200] * 3))
+
+    def test_internal_error(self) -> None:
+        """After an error of the program, each put is answered with 500."""
+        self.write.side_effect = ZeroDivisionError
+        self.put(b"1", b"2", b"3")
+        self.calls.pop()()
+        self.assertEqual([each.status for each in self.responses()], [500] * 3)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 3)
 
 
 class Socket(Transport, FileDescriptor):

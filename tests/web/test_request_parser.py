@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import product
+from urllib.parse import unquote_to_bytes
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import BadRequest, TooLarge
@@ -14,6 +17,7 @@ from raftkv.web.http.request_parser import (
     parse_headers,
     parse_request_line,
 )
+from raftkv.web.request_parameters import percent_decoded
 
 
 def request_line(line: bytes) -> tuple[bytes, bytes, bytes, bytes]:
@@ -35,6 +39,13 @@ class RequestLineTests(SynchronousTestCase):
         ):
             self.assertEqual(request_line(b"GET %b HTTP/1.1" % target), (b"GET", path, b"1", host))
         self.assertEqual(request_line(b"OPTIONS * HTTP/1.0"), (b"OPTIONS", b"*", b"0", b""))
+
+    def test_escapes(self) -> None:
+        """Only percent escapes are decoded, whatever stands beside them."""
+        pieces = (b"=", b"=41", b"%3D", b"%3d", b"%25", b"41", b"_", b" ", b"\r\n", b"%0A")
+        for parts in (*product(pieces, repeat=3), (b"%00", bytes(range(256)).replace(b"%", b""))):
+            raw = b"".join(parts)
+            self.assertEqual(percent_decoded("key", raw), unquote_to_bytes(raw))
 
     def test_malformed(self) -> None:
         """Anything else is refused."""

@@ -46,6 +46,7 @@ from raftkv.web.http.exchange import (
     header_lines,
 )
 from raftkv.web.http.request_parser import (
+    MAX_REMEMBERED_BYTES,
     HeaderBlock,
     IncomingBody,
     body_too_large,
@@ -57,12 +58,11 @@ from raftkv.web.http.twisted_request import RequestChannel
 from raftkv.web.http_api import Api
 from raftkv.web.key_routes import KEY_ROUTE
 from raftkv.web.klein_app import ApiResource
-from raftkv.web.plain_keys import PlainKeys
+from raftkv.web.plain_keys import PlainKeys, PlainPuts
 from raftkv.web.request_credentials import NAMESPACE_PATH, without_secrets
 
 MAX_PIPELINED_BYTES: Final = 64 * 1024  #: read ahead while a request is served
 MAX_UNSENT_BYTES: Final = 64 * 1024  #: of responses, gathered for one write; the transport buffers as much
-MAX_REMEMBERED_BYTES: Final = 1024  #: of a header block that is kept, to skip the parsing of an identical one
 MAX_KLEIN_REQUESTS: Final = 8  #: served in a row for one connection before the others have their turn
 
 LINGER_SECONDS: Final = 2.0  #: how long a connection stays open after an early response, so that it can be read
@@ -115,6 +115,7 @@ class ConnectionSite(typing.Protocol):
     :ivar is_stopping: whether connections close after their next response.
     :ivar unread: bytes of responses that clients do not read.
     :ivar batch: ``None`` if the reactor has no ``call_after_events``.
+    :ivar puts: combines the plain puts of all connections.
     """
 
     api: Api
@@ -124,6 +125,7 @@ class ConnectionSite(typing.Protocol):
     is_stopping: bool
     unread: BufferLimit[SiteConnection]
     batch: ConnectionBatch | None
+    puts: PlainPuts
 
     def add_connection(self, connection: HttpConnection) -> str:
         """Count a new connection.
@@ -534,7 +536,7 @@ class HttpConnection(Protocol):
         if endpoint is not None:
             peer = self._peer = self._peer or facts_of(self.transport)
             if plain is None and endpoint == KEY_ROUTE and not path.startswith(NAMESPACE_PATH):
-                self._plain_keys = PlainKeys(site.api, peer, self._send_success, self._respond)
+                self._plain_keys = PlainKeys(site.api, site.puts, peer, self._send_success, self._respond)
             exchange = self._exchange = Exchange(
                 self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer
             )

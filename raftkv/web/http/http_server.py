@@ -27,6 +27,7 @@ from raftkv.web.http.connection_batch import ConnectionBatch
 from raftkv.web.http.grpc_connection import GrpcConnection
 from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection, SiteConnection
 from raftkv.web.http_api import Api
+from raftkv.web.plain_keys import PlainPuts
 
 SWEEP_SECONDS: Final = 1.0  #: interval of the one timer that checks the deadlines of all connections
 MAX_REFUSED_CONNECTIONS: Final = 64  #: over the limit that get a response; further ones are closed without one
@@ -65,6 +66,7 @@ class ApiSite(Factory):
             api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
         after_events = getattr(reactor, "call_after_events", None)
         self.batch = ConnectionBatch(after_events, api.authorizer.at_turn_end) if after_events else None
+        self.puts = PlainPuts(api, after_events)
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)

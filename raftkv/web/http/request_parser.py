@@ -14,6 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from raftkv.errors import BadRequest, TooLarge
@@ -21,14 +22,16 @@ from raftkv.errors import BadRequest, TooLarge
 MAX_HEADER_LINES: Final = 128  #: a parsed header takes many times its size in memory
 MAX_CHUNK_LINE_BYTES: Final = 256  #: size of a chunk with its extensions
 MAX_TRAILER_BYTES: Final = 8192  #: all trailer fields of a chunked body, which are ignored
+MAX_REMEMBERED_BYTES: Final = 1024  #: of a header block that is kept, or whose lines are, to skip their parsing
 
 _REQUEST_LINE: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+) ([!-~\x80-\xff]+) HTTP/1\.([01])")
 FIELD_LINE: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]++):[ \t]*+([^\x00-\x08\x0a-\x1f\x7f]*+)")
 _HOST: Final = re.compile(rb"[A-Za-z0-9._~!$&'()*+;=%:\[\]-]*+")
-_LENGTH: Final = re.compile(rb"[0-9]{1,18}")
+_MAX_LENGTH_DIGITS: Final = 18
 _CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*+;[^\x00-\x08\x0a-\x1f\x7f]*+)?")
 _ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/?]*+)", re.IGNORECASE)
 _CREDENTIALS: Final = re.compile(rb"(authorization|cookie|bearer|basic|rkv_).*", re.IGNORECASE | re.DOTALL)
+_CONNECTION_HEADERS: Final = frozenset({b"connection", b"expect", b"transfer-encoding"})
 
 
 def shown(data: bytes, limit: int = 80) -> str:
@@ -40,7 +43,7 @@ def shown(data: bytes, limit: int = 80) -> str:
         return repr(cut)[1:] + more
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)  # neither frozen nor with keywords, which would take five times as long
 class HeaderBlock:
     """The headers of a request, and the facts that the connection needs to read and answer it.
 
@@ -53,12 +56,12 @@ class HeaderBlock:
     """
 
     headers: Mapping[bytes, bytes]
-    content_length: int
-    is_chunked: bool
-    expects_continue: bool
-    says_close: bool
-    says_keep_alive: bool
     has_host: bool
+    content_length: int
+    is_chunked: bool = False
+    expects_continue: bool = False
+    says_close: bool = False
+    says_keep_alive: bool = False
 
 
 def parse_request_line(data: bytes, start: int, end: int) -> tuple[bytes, bytes, bytes, bytes]:
@@ -94,32 +97,43 @@ def parse_headers(block: bytes) -> HeaderBlock:
     :raises BadRequest: a header is malformed, or the length of the body is ambiguous.
     :raises TooLarge: there are too many lines.
     """
-    if block.count(b"\r\n") >= MAX_HEADER_LINES:
+    lines = block.split(b"\r\n", MAX_HEADER_LINES) if block else []
+    if len(lines) > MAX_HEADER_LINES:
         raise TooLarge(f"headers: more than {MAX_HEADER_LINES} lines")
-    headers: dict[bytes, bytes] = {}
-    for line in block.split(b"\r\n") if block else ():
-        found = FIELD_LINE.fullmatch(line)
-        if found is None:
-            quoted = shown(_CREDENTIALS.sub(rb"\1 ***", line))
-            raise BadRequest(f"header: expected Name: value on one line, found {quoted}")
-        name, value = found.groups()
-        name = name.lower()
-        value = value.rstrip(b" \t")
-        headers[name] = headers[name] + b", " + value if name in headers else value
-    host = headers.get(b"host")
-    if host is not None and _HOST.fullmatch(host) is None:
+    headers = dict(map(_remembered_field if len(block) <= MAX_REMEMBERED_BYTES else _field, lines))
+    if len(headers) < len(lines):
+        headers = {}
+        for name, value in map(_field, lines):
+            headers[name] = headers[name] + b", " + value if name in headers else value
+        _check_host(headers.get(b"host", b""))
+    head = HeaderBlock(headers, b"host" in headers, _content_length(headers))
+    if not _CONNECTION_HEADERS.isdisjoint(headers):
+        tokens = [token.strip(b" \t") for token in headers.get(b"connection", b"").lower().split(b",")]
+        head.is_chunked = b"transfer-encoding" in headers
+        head.expects_continue = headers.get(b"expect", b"").lower() == b"100-continue"
+        head.says_close = b"close" in tokens
+        head.says_keep_alive = b"keep-alive" in tokens and not head.says_close
+    return head
+
+
+def _field(line: bytes) -> tuple[bytes, bytes]:
+    """Return the name of a header in lower case, and its value."""
+    found = FIELD_LINE.fullmatch(line)
+    if found is None:
+        quoted = shown(_CREDENTIALS.sub(rb"\1 ***", line))
+        raise BadRequest(f"header: expected Name: value on one line, found {quoted}")
+    name, value = found[1].lower(), found[2].rstrip(b" \t")
+    if name == b"host":
+        _check_host(value)
+    return name, value
+
+
+_remembered_field = lru_cache(maxsize=512)(_field)  # most requests differ only in a length or a sequence number
+
+
+def _check_host(host: bytes) -> None:
+    if _HOST.fullmatch(host) is None:
         raise BadRequest(f"Host: expected one host and port, found {shown(host)}")
-    connection = headers.get(b"connection", b"").lower()
-    tokens = [token.strip(b" \t") for token in connection.split(b",")]
-    return HeaderBlock(
-        headers=headers,
-        content_length=_content_length(headers),
-        is_chunked=b"transfer-encoding" in headers,
-        expects_continue=headers.get(b"expect", b"").lower() == b"100-continue",
-        says_close=b"close" in tokens,
-        says_keep_alive=b"keep-alive" in tokens and b"close" not in tokens,
-        has_host=host is not None,
-    )
 
 
 def _content_length(headers: Mapping[bytes, bytes]) -> int:
@@ -133,7 +147,7 @@ def _content_length(headers: Mapping[bytes, bytes]) -> int:
         return 0
     if length is None:
         return 0
-    if _LENGTH.fullmatch(length) is None:
+    if not length.isdigit() or len(length) > _MAX_LENGTH_DIGITS:
         raise BadRequest(f"Content-Length: expected one number, found {shown(length)}")
     return int(length)
 
