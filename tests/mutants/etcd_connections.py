@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
+CALL = "raftkv/web/http/grpc_call.py"
 CONNECTION = "raftkv/web/http/grpc_connection.py"
 MEMORY = "raftkv/etcd/response_memory.py"
 RANGES = "raftkv/etcd/sorted_ranges.py"
@@ -31,7 +32,7 @@ MUTANTS = (
     _mutant(
         "encoding-is-not-reserved",
         "The memory of a response stays reserved until it is encoded.",
-        Edit(CONNECTION, "self._reserve(outcome.size_bytes)", "pass"),
+        Edit(CALL, "self._reserve(outcome.size_bytes)", "pass"),
         "tests.web.test_grpc_connection",
     ),
     _mutant(
@@ -55,7 +56,7 @@ MUTANTS = (
     _mutant(
         "deadline-excuses-any-reset",
         "Immediate resets are a flood even if the calls have deadlines.",
-        Edit(CONNECTION, "return _DEADLINE_RESET_COST if", "return 0 if"),
+        Edit(CALL, "return _DEADLINE_RESET_COST if", "return 0 if"),
         LIMITS,
     ),
     _mutant(

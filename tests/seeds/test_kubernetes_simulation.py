@@ -12,7 +12,7 @@ from raftkv.kvstore import client_compaction
 from raftkv.server.watching import event_delivery
 from raftkv.server.watching.watch_hub import Watches
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
-from raftkv.web.http.grpc_connection import GrpcCall
+from raftkv.web.http.grpc_call import GrpcCall
 
 
 class SeedTests(SynchronousTestCase):
