@@ -82,6 +82,11 @@ class Access:
         """Whether a route that needs no right may add details about the cluster."""
         return self.rights.refusal(MONITOR) is None and not self._local.are_loading
 
+    @property
+    def checks_rights(self) -> bool:
+        """Whether it matters which rights a write needs: there are accounts, or the audit file records them."""
+        return self._key_value.state().feature_level >= ACCOUNTS_LEVEL or self._journal.records_writes
+
     def count_requests(self, count: int = 1) -> None:
         """Add to the list of recent callers."""
         tally = self.rights.tally

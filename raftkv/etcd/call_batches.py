@@ -1,7 +1,8 @@
-"""Serves the plain puts and reads that one caller sends at the same time together, as the RPC port does.
+"""Serves the plain puts, reads and compare-and-swaps that one caller sends at the same time together.
 
 They share an admission, and a proposal or a read barrier; each has its own result and revision. The barrier is
-requested after the last read has arrived, so all of them are linearizable.
+requested after the last read has arrived, so all of them are linearizable. The batches of different callers begin in
+the same turn, so they still share a log entry or a round of heartbeats.
 """
 
 from __future__ import annotations
@@ -12,13 +13,15 @@ from typing import Any, Final
 
 from raftkv.access.caller_access import Access
 from raftkv.errors import RaftKVError
+from raftkv.etcd.compare_and_swap import after_failed_compare, as_transaction, conditional_write, swapped
 from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response
-from raftkv.etcd.etcd_errors import EtcdError, etcd_error
+from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.kv_service import range_after_barrier
-from raftkv.etcd.kv_translation import key_value, put_operations
+from raftkv.etcd.kv_translation import key_value
 from raftkv.etcd.response_memory import FREE_BYTES, Reservation, SizedResponse
-from raftkv.interfaces import Result
+from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
+from raftkv.kvstore.command_checks import CommandChecker
 
 MAX_CALLS: Final = 64  #: in one batch
 
@@ -26,10 +29,12 @@ _ENOUGH_CALLS: Final = 32  # fewer wait for another turn while their number grow
 _MAX_TURNS: Final = 4
 _PUT: Final = "/etcdserverpb.KV/Put"
 _RANGE: Final = "/etcdserverpb.KV/Range"
+_TXN: Final = "/etcdserverpb.KV/Txn"
 _CALL_BYTES: Final = 256  # what limits.maxPendingBytes adds for each command
+_SWAP_BYTES: Final = 6 * _CALL_BYTES  # likewise for a transaction with its lists, a compare and an operation
 
 _Outcome = Response | EtcdError
-_Call = tuple[Any, Callable[[_Outcome], None]]  # a request or its command, and the callback
+_Call = tuple[Request, Callable[[_Outcome], None], Command]  # with the callback, and the command of a write
 
 
 class CallBatch:
@@ -60,12 +65,18 @@ class CallBatches:
         self._pending_calls = 0
 
     def add(self, method: str, request: Request, context: CallContext, done: Callable[[_Outcome], None]) -> bool:
-        """Take a call if it is a put without ``prev_kv``, or a range with nothing but a key."""
-        if method == _RANGE and len(request.ListFields()) == 1 and request.key:
-            size_bytes = 0
-        elif method == _PUT and not (request.prev_kv or request.ignore_value):  # the latter needs a feature level
-            size_bytes = request.ByteSize() + _CALL_BYTES
-        else:
+        """Take a valid call if it is a plain put, the read of a key, or a compare-and-swap."""
+        command: Command | None = None
+        if method == _RANGE:
+            # Kubernetes reads a key with the limit 1.
+            if len(request.ListFields()) == (2 if request.limit else 1) and request.key:
+                command, size_bytes = (), 0
+        elif method == _PUT:
+            if command := _plain_put(request, self._member.checker):
+                size_bytes = len(command[2]) + len(command[3]) + _CALL_BYTES
+        elif method == _TXN and (command := conditional_write(request, self._member.checker)):
+            size_bytes = 2 * len(command[2]) + (len(command[3]) if command[0] == commands.PUT else 0) + _SWAP_BYTES
+        if command is None:
             return False
         peer = context.peer
         caller = (method, context.token, peer.host, peer.is_tls, peer.is_control, peer.user_names)
@@ -74,19 +85,19 @@ class CallBatches:
             if self._pending_calls >= self._member.limits.max_pending_writes:
                 return False  # the store would count all reads of a batch as one
             if not self._collected:
-                self._member.clock.callLater(0, self._start_all)
+                self._member.call_soon(self._start_all)
             batch = self._open[caller] = CallBatch(method, context, self._member)
             self._collected.append(batch)
         batch.room_calls -= 1
         batch.room_bytes -= size_bytes
-        batch.calls.append((request, done))
+        batch.calls.append((request, done, command))
         return True
 
     def _start_all(self, earlier_count: int = 1, turn: int = 1) -> None:
         # Clients react to the responses of a batch one after the other, and each proposal costs as much as ten puts.
         count = sum([len(batch.calls) for batch in self._collected])
         if earlier_count < count < _ENOUGH_CALLS and turn < _MAX_TURNS:
-            self._member.clock.callLater(0, self._start_all, count, turn + 1)
+            self._member.call_soon(partial(self._start_all, count, turn + 1))
             return
         collected, self._collected, self._open = self._collected, [], {}
         for batch in collected:
@@ -98,22 +109,11 @@ class CallBatches:
         if batch.method == _RANGE:
             access.read_each(batch.calls, "linearizable", partial(self._respond, batch, access, _read_responses))
             return
-        checker, puts = self._member.checker, []
-        for request, done in batch.calls:
-            key, value = request.key, request.value
-            try:
-                if key and not (request.lease or request.ignore_lease) and len(value) <= checker.limits.max_value_bytes:
-                    checker.check_key(key)  # the rest is known to be valid, and its check takes a tenth of a call
-                    put = commands.put(key, value)
-                else:
-                    (put,) = put_operations(request)
-                    checker.check(put)
-            except RaftKVError as error:
-                self._answer([(request, done)], etcd_error(error))
-            else:
-                puts.append((put, done))
-        if puts:
-            access.write_each(puts, [put for put, _ in puts], partial(self._respond, batch, access, _put_responses))
+        writes = [call[2] for call in batch.calls]
+        if batch.method == _TXN and access.checks_rights:
+            writes = [*map(as_transaction, writes)]
+        handler = _put_responses if batch.method == _PUT else _swap_responses
+        access.write_each(batch.calls, writes, partial(self._respond, batch, access, handler))
 
     def _respond(
         self,
@@ -136,9 +136,20 @@ class CallBatches:
         self._pending_calls -= len(calls)
         if isinstance(outcomes, EtcdError):
             outcomes = [outcomes] * len(calls)
-        for (_, done), outcome in zip(calls, outcomes, strict=True):
+        for (_, done, _), outcome in zip(calls, outcomes, strict=True):
             if outcome is not None:
                 done(outcome)
+
+
+def _plain_put(request: Request, checker: CommandChecker) -> Command | None:
+    key, value, lease = request.key, request.value, request.lease
+    if request.prev_kv or request.ignore_value or request.ignore_lease or lease < 0:
+        return None
+    try:
+        checker.check_key(key)
+    except RaftKVError:
+        return None
+    return commands.put(key, value, lease=lease) if len(value) <= checker.limits.max_value_bytes else None
 
 
 async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome | None]:
@@ -147,7 +158,7 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
     reservation = Reservation(memory, call)
     outcomes: list[_Outcome | None] = []
     try:
-        for request, done in calls:
+        for request, done, _ in calls:
             key = request.key
             try:
                 check_key(key)
@@ -166,8 +177,7 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
                 outcomes.append(SizedResponse(response, size_bytes))
             else:
                 outcomes.append(None)
-                alone = EtcdCall(call.member, call.context, done)
-                alone.store = call.store
+                alone = call.beside(done)
                 alone.run(range_after_barrier(alone, request, commands.get(key, 0)))
     finally:
         reservation.resize(0)
@@ -177,7 +187,24 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
 async def _put_responses(call: EtcdCall, calls: Sequence[_Call], results: Sequence[Result]) -> list[_Outcome]:
     header = call.header()
     outcomes: list[_Outcome] = []
-    for (put, _), result in zip(calls, results, strict=True):
+    for (_, _, put), result in zip(calls, results, strict=True):
         failure = commands.error_of_result(put, result)
         outcomes.append({"header": {**header, "revision": result[1]}} if failure is None else call.translated(failure))
+    return outcomes
+
+
+async def _swap_responses(call: EtcdCall, calls: Sequence[_Call], results: Sequence[Result]) -> list[_Outcome | None]:
+    header = call.header()
+    outcomes: list[_Outcome | None] = []
+    for (request, done, command), result in zip(calls, results, strict=True):
+        status = result[0]
+        # The longer result is that of a transaction.
+        if status == commands.PRECONDITION_FAILED or (status == commands.OK and len(result) > 3 and not result[2]):
+            outcomes.append(None)
+            alone = call.beside(done)
+            alone.run(after_failed_compare(alone, request, command))
+        elif failure := commands.error_of_result(command, result):
+            outcomes.append(call.translated(failure))
+        else:
+            outcomes.append(swapped(command, result[1], header))
     return outcomes

@@ -139,13 +139,18 @@ class EtcdApi:
             random=random,
             version=version,
         )
+        self._call_soon = getattr(clock, "call_soon", None)  # of the node's own reactor
         self.version = version
         self.memory = self._member.memory
         self._batches = CallBatches(self._member, self._start_batch)
 
     def at_turn_end(self, call: Callable[[], None]) -> bool:
-        """Call a function after the responses of the current batch; return false if there is no batch."""
-        return self._authorizer.at_turn_end(call)
+        """Call a function after the responses of this turn; return false if that would need a timer."""
+        if self._authorizer.at_turn_end(call):
+            return True
+        if self._call_soon is not None:
+            self._call_soon(call)
+        return self._call_soon is not None
 
     def call(
         self, method: str, request: Request, context: CallContext, done: Callable[[Response | EtcdError], None]
@@ -153,7 +158,7 @@ class EtcdApi:
         """Serve a unary call.
 
         :param done: called once, possibly before this method returns. It must not raise.
-        :return: to be called if the client stops waiting; ``done`` may still be called for a plain put or read.
+        :return: to be called if the client stops waiting; ``done`` may still be called for a call in a batch.
         """
         if self._batches.add(method, request, context, done):
             return _let_complete
@@ -186,7 +191,7 @@ class EtcdApi:
             access.count_requests(len(batch.calls) - 1)
             self._batches.serve(batch, access)
         else:
-            for request, done in batch.calls:
+            for request, done, _ in batch.calls:
                 self._start_call(batch.method, request, batch.context, done)
 
     def _start_call(

@@ -95,6 +95,7 @@ class RequestStream(Protocol):
 class EtcdMember:
     """What all calls to one node share.
 
+    :ivar call_soon: calls a function in the next turn of the reactor.
     :ivar random: draws lease ids.
     :ivar queued_bytes: size of the requests that wait in all streams.
     :ivar version: the version of etcd that the node reports.
@@ -119,6 +120,7 @@ class EtcdMember:
         self.backups = backups
         self.limits = limits
         self.clock = clock
+        self.call_soon: Callable[..., object] = getattr(clock, "call_soon", None) or partial(clock.callLater, 0)
         self.random = random
         self.queued_bytes = 0
         self.version = version
@@ -223,6 +225,12 @@ class EtcdCall:
         if isinstance(error, Unauthenticated) and not self.context.token:
             return server_error(INVALID_ARGUMENT, "user name is empty")
         return etcd_error(error)
+
+    def beside(self, done: Callable[[Any], None]) -> EtcdCall:
+        """Return a call of the same admitted caller, for another handler."""
+        call = EtcdCall(self.member, self.context, done)
+        call.store = self.store
+        return call
 
     def header(self, revision: int = 0) -> Response:
         """Return the header of a response; by default with the revision of this node's state."""

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
+from itertools import islice, repeat
 from typing import Final, cast
 
 from twisted.internet.interfaces import IDelayedCall
 
-from raftkv.errors import Forbidden, Overloaded, RaftKVError
-from raftkv.etcd import kv_service
+from raftkv.errors import Forbidden, LeaseNotFound, Overloaded, RaftKVError
 from raftkv.etcd.etcd_calls import (
     BinarySink,
     CallContext,
@@ -22,6 +21,9 @@ from raftkv.etcd.etcd_calls import (
     Resume,
 )
 from raftkv.etcd.etcd_errors import EtcdError
+from raftkv.etcd.etcd_messages import MESSAGES
+from raftkv.interfaces import Result
+from raftkv.kvstore import commands
 
 _LEADER_CHECK_SECONDS: Final = 1.0
 _REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
@@ -29,6 +31,10 @@ _GUARANTEED_BYTES: Final = 2048  # of a stream's queue, even if other streams ha
 _REQUESTS_IN_TURN: Final = 16  # also bounds the recursion of callbacks that are called at once
 _REPEAT_SECONDS: Final = 0.5  # after a keepalive was refused for now
 _MAX_UNANSWERED: Final = 4096  # keepalives of a stream, beyond which such a refusal ends it
+_RENEWED_TOGETHER: Final = 256
+_RENEWED: Final = MESSAGES["LeaseKeepAliveResponse"]
+
+_Renewal = tuple[int, int]  # a lease, and the number of requests that wait for it
 
 
 class EtcdStream:
@@ -43,6 +49,7 @@ class EtcdStream:
 
     def __init__(self, member: EtcdMember, context: CallContext, sink: ResponseSink) -> None:
         self.call = EtcdCall(member, context, self.end)
+        self._on_request: Callable[[Request], None] | None = None
         self.on_resume: Callable[[], None] | None = None
         self.is_writable = True
         self.is_binary = hasattr(sink, "send_encoded")
@@ -57,6 +64,9 @@ class EtcdStream:
     # -- called by the transport ----------------------------------------------------------------------------------
 
     def receive(self, request: Request) -> None:
+        if self._on_request is not None and self.is_writable and not self._requests:
+            self._on_request(request)
+            return
         if self._sink is None:
             return
         self._count(request.ByteSize() + _REQUEST_BYTES)
@@ -83,7 +93,7 @@ class EtcdStream:
         self.wake()
 
     def close(self) -> None:
-        self._sink = self._waiting = self.on_resume = None
+        self._sink = self._waiting = self._on_request = self.on_resume = None
         self._requests.clear()
         self._count(-self._queued_bytes)
         if self._leader_check is not None and self._leader_check.active():
@@ -91,6 +101,11 @@ class EtcdStream:
         self.call.cancel()
 
     # -- called by the handler ------------------------------------------------------------------------------------
+
+    def take_requests(self, on_request: Callable[[Request], None]) -> None:
+        """Have requests passed to a function, except those that have to wait for :meth:`next_request`."""
+        if self._sink is not None:
+            self._on_request = on_request
 
     async def next_request(self) -> Request | None:
         """Return the next request once the client reads its responses; ``None`` after the last one."""
@@ -165,6 +180,7 @@ class EtcdStream:
 async def keep_alive(stream: EtcdStream) -> None:
     """Renew leases concurrently: a client may have thousands on one stream, which cannot wait for each other."""
     renewals = _Renewals(stream)
+    stream.take_requests(renewals.add)
     try:
         while (request := await stream.next_request()) is not None:
             renewals.add(request)
@@ -174,10 +190,11 @@ async def keep_alive(stream: EtcdStream) -> None:
 
 
 class _Renewals:
-    """The keepalives of one stream. A response cannot carry an error, and ending the stream would stop all renewals.
+    """The keepalives of one stream. Those that arrive in one turn share a write.
 
-    So a keepalive that a rate or a limit refuses is repeated. A lease that the caller may not renew is reported as
-    lost, unless it is the only one on the stream.
+    A response cannot carry an error, and ending the stream would stop all renewals. So a keepalive that a rate or a
+    limit refuses is repeated. A lease that the caller may not renew is reported as lost, with the TTL 0, unless it is
+    the only one on the stream.
 
     :ivar pending: number of requests without a response.
     """
@@ -185,6 +202,8 @@ class _Renewals:
     def __init__(self, stream: EtcdStream) -> None:
         self.pending = 0
         self._stream = stream
+        self._member = stream.call.member
+        self._arrived: list[int] = []
         self._leases: set[int] = set()  # the first two
         self._refused: Counter[int] = Counter()  # requests by lease; one repeat answers all of them
         self._repeat: IDelayedCall | None = None
@@ -193,9 +212,9 @@ class _Renewals:
     def add(self, request: Request) -> None:
         """Renew the lease of a request."""
         self.pending += 1
-        if len(self._leases) < 2:
-            self._leases.add(request.ID)
-        self._start(request.ID, 1)
+        if not self._arrived:
+            self._member.call_soon(self._renew_arrived)
+        self._arrived.append(request.ID)
 
     def close(self) -> None:
         """Repeat nothing any more."""
@@ -203,36 +222,56 @@ class _Renewals:
         if self._repeat is not None:
             self._repeat.cancel()
 
-    def _start(self, lease: int, requests: int) -> None:
-        call = self._stream.call
-        renewal = EtcdCall(call.member, call.context, partial(self._ended, requests))
-        renewal.store = call.store
-        renewal.run(self._renew(renewal, lease, requests))
-
-    async def _renew(self, call: EtcdCall, lease: int, requests: int) -> Response | None:
-        try:
-            return await kv_service.keep_alive(call, lease)
-        except Forbidden:
-            if len(self._leases) < 2:
-                raise
-            return {"header": call.header(), "ID": lease}
-        except Overloaded:
-            if self._is_closed or self.pending > _MAX_UNANSWERED:
-                raise
-        self._refused[lease] += requests
-        self._repeat = self._repeat or call.member.clock.callLater(_REPEAT_SECONDS, self._repeat_refused)
-        return None
+    def _renew_arrived(self) -> None:
+        arrived, self._arrived = self._arrived, []
+        if len(self._leases) < 2:
+            self._leases.update(islice(set(arrived), 2))
+        self._renew([*zip(arrived, repeat(1))])
 
     def _repeat_refused(self) -> None:
         refused, self._refused, self._repeat = self._refused, Counter(), None
-        for lease, requests in refused.items():
-            self._start(lease, requests)
+        self._renew([*refused.items()])
 
-    def _ended(self, requests: int, outcome: Response | EtcdError | None) -> None:
-        if isinstance(outcome, EtcdError):
-            self._stream.end(outcome)
-        elif outcome is not None:
-            self.pending -= requests
-            for _ in range(requests):
-                self._stream.send(outcome)
+    def _renew(self, renewals: list[_Renewal]) -> None:
+        if impossible := [each for each in renewals if each[0] <= 0]:
+            self._written(impossible, LeaseNotFound(impossible[0][0]))
+            renewals = [each for each in renewals if each[0] > 0]
+        limits = self._member.limits
+        size = min(_RENEWED_TOGETHER, limits.max_batch_commands, limits.max_pending_writes)
+        for start in range(0, len(renewals), size):
+            part = renewals[start : start + size]
+            self._stream.call.store.write_each(part, [commands.keepalive(lease) for lease, _ in part], self._written)
+
+    def _written(self, renewals: Sequence[_Renewal], outcome: Sequence[Result] | RaftKVError) -> None:
+        answers: list[tuple[int, int]] = []  # leases and their TTL
+        fatal = None
+        outcomes: Sequence[Result | RaftKVError]
+        outcomes = [outcome] * len(renewals) if isinstance(outcome, RaftKVError) else outcome
+        for (lease, requests), result in zip(renewals, outcomes, strict=True):
+            if not isinstance(result, RaftKVError) and result[0] == commands.OK:
+                answers += [(lease, result[1] // 1000 or 1)] * requests
+                continue
+            error = result if isinstance(result, RaftKVError) else commands.error_of_result((), result)
+            if isinstance(error, LeaseNotFound) or (isinstance(error, Forbidden) and len(self._leases) > 1):
+                answers += [(lease, 0)] * requests
+            elif isinstance(error, Overloaded) and not self._is_closed and self.pending <= _MAX_UNANSWERED:
+                self._refused[lease] += requests
+                self._repeat = self._repeat or self._member.clock.callLater(_REPEAT_SECONDS, self._repeat_refused)
+            else:
+                fatal = fatal or error
+        if answers:
+            self._answer(answers)
+        if fatal is not None:
+            self._stream.fail(fatal)
+        elif not self.pending:
             self._stream.wake()
+
+    def _answer(self, answers: list[tuple[int, int]]) -> None:
+        self.pending -= len(answers)
+        stream, header = self._stream, self._stream.call.header()
+        if stream.is_binary:
+            head, create = _RENEWED.encode({"header": header}), _RENEWED.create
+            stream.send_encoded([head + create(ID=lease, TTL=ttl).SerializeToString() for lease, ttl in answers])
+        else:
+            for lease, ttl in answers:
+                stream.send({"header": header, "ID": lease, "TTL": ttl})

@@ -142,15 +142,6 @@ async def revoke(call: EtcdCall, request: Request) -> Response:
     return {"header": call.header(result[1])}
 
 
-async def keep_alive(call: EtcdCall, lease: int) -> Response:
-    """Renew a lease. A lost lease is no error: its TTL is 0."""
-    try:
-        _, ttl_ms = await call.write(commands.keepalive(possible_lease(lease)))
-    except LeaseNotFound:
-        return {"header": call.header(), "ID": lease}
-    return {"header": call.header(), "ID": lease, "TTL": max(ttl_ms // 1000, 1)}
-
-
 async def time_to_live(call: EtcdCall, request: Request) -> Response:
     """Describe a lease. A lost lease is no error: its TTL is -1."""
     state = await call.read()

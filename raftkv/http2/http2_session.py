@@ -35,6 +35,10 @@ _EARNED_PER_MESSAGE: Final = 4
 _BYTES_PER_EARNED: Final = 2048
 _STREAMS_PER_COST: Final = 1000  # a new window for so many streams counts as one frame of a flood
 
+# Go's client sends this ping whenever data arrives and none is outstanding, to find out whether its windows are too
+# small. A prompt reply would cause another one for the next response, and double the system calls of both sides.
+_BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+
 _REOPEN_BYTES: Final = WINDOW_BYTES // 4
 _HAS_PREFIX: Final = frames.PADDED | frames.HAS_PRIORITY
 _PAYLOAD_BYTES: Final = {frames.PRIORITY: 5, frames.RST_STREAM: 4, frames.PING: 8, frames.WINDOW_UPDATE: 4}
@@ -142,6 +146,7 @@ class Http2Session:
         self._window_bytes = self._initial_window_bytes = frames.DEFAULT_WINDOW_BYTES
         self._sendable: OrderedDict[int, Http2Stream] = OrderedDict()  # streams with a queue, in the order of turns
         self._queued_bytes = 0
+        self._holds_ping = False
         self.dequeued_bytes = 0
         settings = (
             frames.SETTING.pack(frames.MAX_CONCURRENT_STREAMS, max_streams)
@@ -305,7 +310,11 @@ class Http2Session:
             self._window_update(stream_id, int.from_bytes(payload) & MAX_31_BITS)
         elif kind == frames.PING:
             self._count_unless_earned("pings")
-            if not flags & frames.ACK:
+            if flags & frames.ACK:
+                return
+            if payload == _BANDWIDTH_PING and not self._holds_ping:
+                self._holds_ping = True
+            else:
                 self._output += frame(frames.PING, frames.ACK, 0, payload)
         elif kind == frames.RST_STREAM:
             self._was_reset(stream_id)
@@ -426,8 +435,20 @@ class Http2Session:
         self._queued_bytes -= len(stream.queue or b"")
         stream.queue = None
 
+    def answer_held_ping(self) -> bool:
+        """Reply to a ping that only measures the bandwidth, and return whether there was one.
+
+        The owner calls this regularly. The session does so as soon as data waits, which larger windows may prevent.
+        """
+        had_ping, self._holds_ping = self._holds_ping, False
+        if had_ping:
+            self._output += frame(frames.PING, frames.ACK, 0, _BANDWIDTH_PING)
+        return had_ping
+
     def take_output(self) -> bytes:
         """Return the next bytes for the client; fewer than :data:`OUTPUT_BYTES` if no more can be sent now."""
+        if self._queued_bytes:
+            self.answer_held_ping()
         while self._sendable and self._window_bytes and len(self._output) < OUTPUT_BYTES:
             self._dequeue_frame(self._sendable.popitem(last=False)[1])
         data = bytes(self._output)

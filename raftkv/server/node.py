@@ -680,6 +680,7 @@ def _complete_parts(
         has_leader=lambda: context.raft.leader is not None,
         clock=context.clock,
         limits=context.config.limits,
+        at_turn_end=lambda call: context.replica().at_turn_end(call),
     )
     reclaimer = SpaceReclaimer(
         node=context.raft,
@@ -755,8 +756,8 @@ def _connect(parts: NodeParts, checks: _Checks) -> None:
     driver.in_each_turn(checks.space.check_log_room)
     driver.on_configuration(parts.removal.check_configuration)
     driver.deliver_reads_to(parts.reads.resolved)
+    state_machine.on_applied(watches.applied)  # first, so that its events are ready when the responses are sent
     state_machine.on_applied(proposals.applied)
-    state_machine.on_applied(watches.applied)
     state_machine.on_paused(watches.applied)
     state_machine.after_long_entry(snapshotter.take_postponed)
     state_machine.on_changed_tickets(parts.lock_waiters.tickets_changed)

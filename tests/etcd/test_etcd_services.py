@@ -155,7 +155,9 @@ class LeaseTests(EtcdTestCase):
         for count, ends in ((25, [8]), (18, []), (18, [8]), (8, [])):
             stream = self.open("LeaseKeepAlive")
             stream.has_room = False
-            for _ in range(count):
+            stream.request(ID=0)
+            self.wait(stream.responses.__len__)
+            for _ in range(count - 1):
                 stream.request(ID=0)
             self.assertEqual((len(stream.responses), [error and error.code for error in stream.ends]), (1, ends))
 

@@ -69,15 +69,15 @@ MUTANTS = (
         "Each put of a batch of etcd's calls has its own outcome.",
         Edit(
             CALL_BATCHES,
-            "write_each(puts, [put for put, _ in puts], partial(self._respond, batch, access, _put_responses))",
-            "write([put for put, _ in puts], partial(self._respond, batch, access, _put_responses, puts))",
+            "write_each(batch.calls, writes, partial(self._respond, batch, access, handler))",
+            "write(writes, partial(self._respond, batch, access, handler, batch.calls))",
         ),
         RULES,
     ),
     _mutant(
         "etcd-batch-without-size-check",
         "A put in a batch of etcd's calls has the same limit as a single one.",
-        Edit(CALL_BATCHES, " and len(value) <= checker.limits.max_value_bytes:", ":"),
+        Edit(CALL_BATCHES, " if len(value) <= checker.limits.max_value_bytes else None", ""),
         RULES,
     ),
     _mutant(

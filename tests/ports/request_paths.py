@@ -40,7 +40,7 @@ def _write(command):
 
 def get(key):
     fields = {"key": key.encode()}
-    return Request(("GET", f"/v1/kv/{key}", None), (GET, (key.encode(),), 0), (KV + "Range", fields), {"limit": 1})
+    return Request(("GET", f"/v1/kv/{key}", None), (GET, (key.encode(),), 0), (KV + "Range", fields), {"sort_order": 1})
 
 
 def put(key, value=b"v", lease=0):

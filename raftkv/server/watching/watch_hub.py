@@ -1,9 +1,9 @@
 """All watches of one node: finds the watches that each applied entry concerns, and sends them its events.
 
 A watch is *synced* if it has received all applied events. New events of synced watches are queued, and sent in the
-next turn of the reactor. Watches that begin in the past, and those with slow receivers, have no queue: they read their
-events from the history of the store. Watches that are nearly synced share a separate pass over the history, so that
-they do not wait for watches that begin far back.
+next turn of the reactor; a few already with the responses of this turn. Watches that begin in the past, and those with
+slow receivers, have no queue: they read their events from the history of the store. Watches that are nearly synced
+share a separate pass over the history, so that they do not wait for watches that begin far back.
 
 Only committed changes are sent. A watch begins after a linearizable read, or at the revision that its client names, so
 it never goes back in time, whichever node serves it (B54).
@@ -38,6 +38,7 @@ from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, the watches read them from the history
 _READ_BYTES: Final = 4 * TURN_BYTES  # likewise of values from the disk for pending events
+_FEW_EVENTS: Final = 16  # they delay the responses of their turn less than a turn of their own would delay the next
 _LEADER_SECONDS: Final = 1.0  # between two checks for a leader, while notifications are withheld
 
 Barrier = Callable[[Callable[[RaftKVError | None], None]], None]
@@ -50,6 +51,7 @@ class Watches:
     :param barrier: waits until a linearizable read can be served.
     :param refusal: returns why this node may not send events, or ``None``.
     :param has_leader: returns whether this node knows a leader.
+    :param at_turn_end: see :meth:`raftkv.interfaces.IKeyValue.at_turn_end`.
     :ivar begun: number of watches since the start.
     :ivar sent_events: number of events sent, to all watches together.
     :ivar overflowed: number of watches that were ended because their readers were too slow.
@@ -67,6 +69,7 @@ class Watches:
         has_leader: Callable[[], bool],
         clock: IReactorTime,
         limits: Limits,
+        at_turn_end: Callable[[Callable[[], None]], bool] = lambda call: False,
     ) -> None:
         self.begun = 0
         self.sent_events = 0
@@ -78,6 +81,7 @@ class Watches:
         self._has_leader = has_leader
         self._clock = clock
         self._limits = limits
+        self._at_turn_end = at_turn_end
         self._open: dict[ServerWatch, None] = {}  # in the order of their start
         self._counts: Counter[int] = Counter()  # of these, by namespace
         self._revision = store().revision  # events up to it are found for all synced watches
@@ -145,6 +149,13 @@ class Watches:
                 self.interrupt(BaseUnreadable)
         if self._ahead:
             self._start_due()
+        if not (0 < self._new_events.count <= _FEW_EVENTS and self._at_turn_end(self._send_few)):
+            self._wake()
+
+    def _send_few(self) -> None:
+        """Send the events of a few writes, which can then share a system call with the responses to these."""
+        if self._turn is None and self._new_events.count <= _FEW_EVENTS:
+            self._new_events.send(self.send, self._report_wanted_progress, self.merged_bytes)
         self._wake()
 
     def restored(self, index: int) -> None:

@@ -213,11 +213,14 @@ class GrpcCall(Http2Stream):
         if self._skipped_bytes:
             self._skip(len(data))
             return
-        if self._input is None:
+        if not self._input:
             size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
             is_whole = size_bytes == len(data) - _PREFIX_BYTES and size_bytes <= self._connection.limits.max_body_bytes
             if is_whole and not self.is_receiving and not self._method.streams_requests:
                 self._serve(data[_PREFIX_BYTES:])  # the usual call, in one frame
+                return
+            if is_whole and self.is_receiving and self._requests is not None and not self.is_silent:
+                self._pass_on(data[_PREFIX_BYTES:], self._requests)  # the usual message of a stream
                 return
             self._input = bytearray()
         self._input += data
@@ -233,14 +236,14 @@ class GrpcCall(Http2Stream):
         except EtcdError as error:
             self.fail(error)
 
-    def _end_of_message(self, data: bytearray) -> int:
+    def _end_of_message(self, data: bytearray, max_bytes: int) -> int:
         """Return where the first message ends, which may be after the end of the data."""
         if len(data) < _PREFIX_BYTES:
             return _PREFIX_BYTES
         if data[0]:
             raise EtcdError(codes.UNIMPLEMENTED, "compressed messages are not supported")
         size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
-        if size_bytes > self._method.max_request_bytes(self._connection.limits):
+        if size_bytes > max_bytes:
             raise request_too_large(self._method, self._connection.limits)
         return _PREFIX_BYTES + size_bytes
 
@@ -252,12 +255,13 @@ class GrpcCall(Http2Stream):
 
     def _read_single(self, data: bytearray) -> None:
         size_bytes, limits = int.from_bytes(data[:_PREFIX_BYTES]), self._connection.limits
-        if len(data) >= _PREFIX_BYTES and self._method.max_request_bytes(limits) < size_bytes <= limits.max_body_bytes:
+        max_bytes = self._method.max_request_bytes(limits)
+        if len(data) >= _PREFIX_BYTES and max_bytes < size_bytes <= limits.max_body_bytes:
             self._refusal = request_too_large(self._method, limits)
             self._input, self._skipped_bytes = None, _PREFIX_BYTES + size_bytes + 1  # until the end of the stream
             self._skip(len(data))
             return
-        end = self._end_of_message(data)
+        end = self._end_of_message(data, max_bytes)
         if self.is_receiving and len(data) <= end:
             self._count_input(CALL_BYTES + len(data))
         elif len(data) == end:
@@ -268,16 +272,14 @@ class GrpcCall(Http2Stream):
     def _read_stream(self, data: bytearray, requests: RequestStream) -> None:
         connection = self._connection
         self.is_silent = False
-        while (end := self._end_of_message(data)) <= len(data):
+        max_bytes = self._method.max_request_bytes(connection.limits)
+        while (end := self._end_of_message(data, max_bytes)) <= len(data):
             if connection.session.is_paused:
                 connection.interrupted = self
                 return
-            request = self._decode(bytes(data[_PREFIX_BYTES:end]))
+            message, self.incomplete_since = bytes(data[_PREFIX_BYTES:end]), None
             del data[:end]
-            self.incomplete_since = None
-            if request is not None:
-                requests.receive(request)
-            connection.check_turn()
+            self._pass_on(message, requests)
             if self._is_over:
                 return
         self._count_input(CALL_BYTES + len(data) if data else 0)
@@ -288,6 +290,12 @@ class GrpcCall(Http2Stream):
             raise EtcdError(codes.INTERNAL, "the last message is incomplete")
         else:
             requests.half_close()
+
+    def _pass_on(self, message: bytes, requests: RequestStream) -> None:
+        request = self._decode(message)
+        if request is not None:
+            requests.receive(request)
+        self._connection.check_turn()
 
     def _decode(self, message: bytes) -> Any:
         """Return a request; ``None`` if the call has failed instead."""

@@ -297,6 +297,8 @@ class GrpcConnection(Protocol):
             seconds = self.limits.idle_timeout_seconds
             if stalled := [call for call in self._calls.values() if call.stalled_seconds(now_seconds) >= seconds]:
                 self._drop_output(stalled)
+        if self.session.answer_held_ping():
+            self._flush()
         if len(self._calls) >= self.session.max_streams:
             self._site.note_full(self.last_context.peer.host, self.session.max_streams)
         idle_seconds = NEXT_REQUEST_SECONDS if self.session.is_going_away else self.limits.idle_timeout_seconds
