@@ -9,27 +9,26 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, Protocol, cast
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError
 from twisted.logger import Logger
 
-from raftkv.config import LIMIT_KEYS
+from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.etcd import etcd_errors as codes
-from raftkv.etcd.etcd_api import WAITING_METHODS
+from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, request_too_large, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.response_memory import SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
-from raftkv.http2.http2_session import Http2Stream
+from raftkv.http2.http2_session import Http2Session, Http2Stream
+from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
-
-if TYPE_CHECKING:
-    from raftkv.web.http.grpc_connection import GrpcConnection
+from raftkv.web.http_api import Api
 
 CALL_BYTES: Final = 1024  #: what a call that waits for its message counts as, in addition to the received part
 MAX_TOKEN_BYTES: Final = 2048  #: a call keeps no more of a token; valid ones are much shorter
@@ -72,6 +71,42 @@ def _count_records(response: Response) -> int:
     return len(records) if records else int("prev_kv" in response)
 
 
+class CallHost(Protocol):
+    """What a call uses of its connection, which documents the methods.
+
+    :ivar received_seconds: when the processing of the present input began.
+    :ivar last_context: that of the latest call; the next one usually has the same.
+    :ivar incomplete_bytes: of the calls that wait for a message.
+    :ivar encoded_bytes: of the long responses that are being encoded.
+    :ivar records_at_once: a response with more is encoded in steps; 0 while much output waits.
+    :ivar interrupted: the call that has more messages than fitted into the last turn.
+    :ivar is_closed: whether it has stopped serving. The socket may still be open.
+    """
+
+    api: Api
+    etcd: EtcdApi
+    limits: Limits
+    session: Http2Session
+    turns: TurnBudget
+    received_seconds: float
+    last_context: CallContext
+    incomplete_bytes: int
+    encoded_bytes: int
+    records_at_once: int
+    interrupted: GrpcCall | None
+    is_closed: bool
+
+    def check_turn(self) -> None: ...
+
+    def flush_soon(self) -> None: ...
+
+    def resume_soon(self, call: GrpcCall) -> None: ...
+
+    def count_unread(self) -> None: ...
+
+    def report(self, route: str, status: int, started: float | None, size_bytes: int) -> None: ...
+
+
 class GrpcCall(Http2Stream):
     """One call. For a method that streams, it is the :class:`~raftkv.etcd.etcd_calls.BinarySink`.
 
@@ -91,7 +126,7 @@ class GrpcCall(Http2Stream):
     _context: CallContext
     _refusal: EtcdError  # of a request that is skipped
 
-    def __init__(self, connection: GrpcConnection) -> None:
+    def __init__(self, connection: CallHost) -> None:
         self._connection = connection
         self._started = connection.received_seconds
         self.route = "other"

@@ -37,19 +37,15 @@ _FEW_RECORDS: Final = 8  # each may have a megabyte
 
 @implementer(IPushProducer)
 class GrpcConnection(Protocol):
-    """The server's side of one HTTP/2 connection. Implements :class:`~raftkv.web.http.http_connection.SiteConnection`.
+    """The server's side of one HTTP/2 connection.
+
+    Implements :class:`~raftkv.web.http.http_connection.SiteConnection` and
+    :class:`~raftkv.web.http.grpc_call.CallHost`.
 
     It continues to read while the client is slow to read, so that a large range does not delay keepalives.
 
     :param turns: shared by all connections, to encode long responses.
     :param refusal: why the site does not serve this connection; empty if it does.
-    :ivar received_seconds: when the processing of the present input began.
-    :ivar last_context: that of the latest call; the next one usually has the same.
-    :ivar incomplete_bytes: of the calls that wait for a message.
-    :ivar encoded_bytes: of the long responses that are being encoded.
-    :ivar records_at_once: a response with more is encoded in steps; 0 while much output waits.
-    :ivar interrupted: the call that has more messages than fitted into the last turn.
-    :ivar is_closed: whether it has stopped serving. The socket may still be open.
     """
 
     _log = Logger()
