@@ -6,20 +6,26 @@ import json
 import resource
 import shutil
 import tempfile
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
+from random import Random
 
 import click
 from rich.console import Console
 
-from benchmarks import chart, report
+from benchmarks import apiserver_load, chart, report
 from benchmarks.load import wrk
 from benchmarks.peers import PEERS, Peer
+from benchmarks.peers.etcd import PROGRAM, Etcd
 from benchmarks.peers.raftkv import Baseline
-from benchmarks.results import Session, interleaved, machine
+from benchmarks.processes import settle
+from benchmarks.results import Session, machine, shuffled
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, contestants_of
-from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
+from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quick
 
 
 @click.command()
@@ -36,10 +42,16 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
     metavar="PYTHON",
     help="Add the raftkv nodes of this interpreter as a contestant.",
 )
-@click.option("--seconds", default=5.0, show_default=True, help="Duration of each measurement.")
-@click.option("--warmup", default=1.0, show_default=True, help="Seconds before each measurement.")
-@click.option("--rounds", default=3, show_default=True, help="Number of runs of each contestant.")
-@click.option("--brief", "is_brief", is_flag=True, help="The main workloads beside etcd, in rounds of one second.")
+@click.option(
+    "--etcd",
+    type=click.Path(exists=True, dir_okay=False, executable=True, path_type=Path),
+    metavar="PATH",
+    help="The etcd to compare with, instead of that from make components.",
+)
+@click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.5]")
+@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.2]")
+@click.option("--rounds", default=5, show_default=True, help="Number of runs of each contestant.")
+@click.option("--brief", "is_brief", is_flag=True, help="The main workloads beside etcd, in short rounds.")
 @click.option("--quick", "is_quick", is_flag=True, help="One short round with few keys, to test the benchmark.")
 @click.option(
     "--data",
@@ -50,6 +62,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, chosen, quick
 )
 @click.option("--states", type=click.Path(file_okay=False), help="Keep the large states of engine- here for reuse.")
 @click.option("--json", "json_path", type=click.Path(), help="Write all results to this file as JSON.")
+@click.option("--update", is_flag=True, help="Keep the results of the other workloads that the JSON file has.")
 @click.option("--chart", "chart_path", type=click.Path(), help="Write a chart to this SVG file.")
 @click.option("--page", type=click.Path(), help="Write the table to this Markdown file for the manual.")
 def main(
@@ -57,32 +70,40 @@ def main(
     names: tuple[str, ...],
     peers: tuple[str, ...],
     baseline: str | None,
-    seconds: float,
-    warmup: float,
+    etcd: Path | None,
+    seconds: float | None,
+    warmup: float | None,
     rounds: int,
     is_brief: bool,
     is_quick: bool,
     data: str,
     states: str | None,
     json_path: str | None,
+    update: bool,
     chart_path: str | None,
     page: str | None,
 ) -> None:
     """Compare raftkv with other systems: the same workloads on the same machine, in turn."""
     console = Console(width=None if Console().is_terminal else 200, markup=False)
+    known: dict[str, Peer] = {**PEERS, "etcd": Etcd(etcd.absolute() if etcd else PROGRAM)}
     if only_list:
-        list_all(console)
+        list_all(console, list(known.values()))
         return
     try:
         works = chosen(names)
     except KeyError as error:
         raise click.UsageError(f"unknown workload {error.args[0]!r}; see --list") from None
+    if update and not (json_path and Path(json_path).exists()):
+        raise click.UsageError("--update needs --json with the file of an earlier run")
+    if seconds is None:
+        seconds = 0.5 if is_brief or is_quick else 5.0
+    if warmup is None:
+        warmup = 0.2 if is_brief or is_quick else 1.0
     if is_brief:
-        works, peers = works if names else BRIEF, peers or ("raftkv", "etcd")
-        seconds, warmup = min(seconds, 1.0), min(warmup, 0.2)
+        works, peers = tuple(map(brief, works if names else BRIEF)), peers or ("raftkv", "etcd")
     if is_quick:
-        works, rounds, seconds, warmup = tuple(map(quick, works)), 1, min(seconds, 1.0), min(warmup, 0.3)
-    contestants = [PEERS[name] for name in peers] if peers else list(PEERS.values())
+        works, rounds = tuple(map(quick, works)), 1
+    contestants = [known[name] for name in peers or known]
     if baseline:
         contestants.append(Baseline(baseline))
         if lack := contestants[-1].missing():
@@ -90,19 +111,21 @@ def main(
     session = Session(works=works, seconds=seconds, rounds=rounds, is_quick=is_quick, is_brief=is_brief)
     session.machine = machine()
     session.versions = {peer.name: peer.version() for peer in contestants if not peer.missing()}
+    if update and json_path:
+        session.continue_from(json.loads(Path(json_path).read_text()), WORKLOADS)
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))  # servers inherit it, for 1,000 watchers
     folder = Path(tempfile.mkdtemp(prefix="raftkv-bench-", dir=data))
     try:
         lengths = Lengths(seconds=seconds, warmup_seconds=warmup)
-        measure(session, contestants, lengths, folder, Path(states or folder).resolve())
+        for _ in measure(session, works, contestants, lengths, folder, Path(states or folder).resolve()):
+            if json_path:  # after each workload, so that nothing is lost if this process is killed
+                Path(json_path).write_text(json.dumps(session.to_dict(), indent=1) + "\n")
     except KeyboardInterrupt:
         session.failed.append("interrupted; the rest was not measured")
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     report.show(session, console)
-    if json_path:
-        Path(json_path).write_text(json.dumps(session.to_dict(), indent=1) + "\n")
     if chart_path:
         Path(chart_path).write_text(chart.draw(session))
     if page:
@@ -111,14 +134,21 @@ def main(
         raise SystemExit(1)
 
 
-def list_all(console: Console) -> None:
+def list_all(console: Console, peers: Sequence[Peer]) -> None:
     """Print the workloads and the contestants."""
     for work in WORKLOADS:
         console.print(f"{work.name:24}{work.title}", highlight=False)
     console.print()
-    for peer in PEERS.values():
+    for peer in peers:
         lack = peer.missing()
         console.print(f"{peer.name:24}{'missing: ' + lack if lack else peer.remark}", highlight=False)
+
+
+def missing_tool(work: Workload) -> str:
+    """Return what the load of a workload needs and is not installed."""
+    if work.kind == "pages" and find_spec("grpc") is None:
+        return "no grpcio: pip install 'raftkv[bench]'"
+    return apiserver_load.missing() if work.kind == "kubernetes" else ""
 
 
 def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[tuple[Peer, Contestant]]:
@@ -126,7 +156,7 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
     taking_part: list[tuple[Peer, Contestant]] = []
     interfaces = 1 if session.is_brief else None
     for peer in contestants:
-        lack, refusal = peer.missing(), peer.refusal(work)
+        lack, refusal = peer.missing(), peer.refusal(work) or missing_tool(work)
         if lack:
             note = f"{peer.name}: {lack}"
         elif refusal:
@@ -141,41 +171,64 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
 
 def same_run(session: Session, work: Workload, contestant: Contestant, number: int) -> Sample | None:
     """Return etcd's sample of a workload that differs only in raftkv's engine."""
-    alike = {each.name for each in session.works if work.engine and each.engine and each.keys == work.keys}
+    alike = {each.name for each in session.works if work.is_large and each.is_large and each.keys == work.keys}
     for sample in session.samples:
         if sample.work in alike and sample.round == number and sample.contestant.peer == contestant.peer == "etcd":
             return replace(sample, work=work.name)
     return None
 
 
-def measure(session: Session, contestants: list[Peer], lengths: Lengths, folder: Path, states: Path) -> None:
-    """Run all workloads. A run that fails is recorded, and the others continue."""
-    progress = Console(stderr=True, markup=False)
-    if any(work.kind in ("http", "gateway") for work in session.works) and not wrk.is_installed():
-        session.missing.append("wrk: a slower loop in Python sends the HTTP requests")
-    for first in session.works:
+def measure(
+    session: Session, works: Sequence[Workload], contestants: list[Peer], lengths: Lengths, folder: Path, states: Path
+) -> Iterator[None]:
+    """Run workloads, and yield after each. A failure is recorded, and the others continue."""
+    versions = ", ".join(f"{name} {version}" for name, version in session.versions.items())
+    click.echo(f"{versions}, {report.python_text(session)}", err=True)
+    if not session.machine["optimisation"]:
+        click.echo(f"warning: {report.UNOPTIMISED}", err=True)
+    if any(work.kind in ("http", "gateway") for work in works) and not wrk.is_installed():
+        session.missing.append("wrk (apt-get install wrk): a slower loop in Python sends the HTTP requests")
+        click.echo(f"warning: no {session.missing[-1]}", err=True)
+    for first in works:
         if first.plain:
             continue
-        with ExitStack() as stack:
-            turns = []
-            for work in (first, *(each for each in session.works if each.plain == first.name)):
-                runs = stack.enter_context(Runs(work, lengths, folder, states, keeps_clusters=session.is_brief))
-                turns += [(work, runs, *entrant) for entrant in entrants(session, contestants, work)]
-            order = [turn[-1] for turn in turns]
-            turns.sort(key=lambda turn: order.index(turn[-1]))  # a run with TLS follows that without
+        click.echo(f"{first.name} ", nl=False, err=True)
+        began = time.monotonic()
+        try:
+            with ExitStack() as stack:
+                runs = {
+                    work: stack.enter_context(Runs(work, lengths, folder, states, keeps_clusters=session.is_brief))
+                    for work in (first, *(each for each in works if each.plain == first.name))
+                }
+                take_turns(session, runs, contestants, min(session.rounds, first.max_rounds or session.rounds))
+        except Exception as error:
+            session.failed.append(f"{first.name}: {error!r}")
+        click.echo(f" {time.monotonic() - began:.0f} s", err=True)
+        yield
+
+
+def take_turns(session: Session, runs: dict[Workload, Runs], contestants: list[Peer], rounds: int) -> None:
+    """Run the rounds of a workload; each run is followed by that with TLS. A contestant that fails drops out."""
+    turns: dict[Contestant, list[tuple[Workload, Peer]]] = {}
+    launched = []
+    for work, each in runs.items():
+        for peer, contestant in entrants(session, contestants, work):
+            turns.setdefault(contestant, []).append((work, peer))
+            launched.append(each.launch(peer, contestant))
+    for cluster in filter(None, launched):
+        cluster.wait_until_ready()
+    for number, contestant in shuffled(rounds, list(turns), Random()):
+        for work, peer in turns[contestant]:
+            settle([server for each in runs.values() for server in each.kept_servers])
             try:
-                for cluster in [runs.launch(peer, contestant) for _, runs, peer, contestant in turns]:
-                    if cluster is not None:
-                        cluster.wait_until_ready()
-            except (RuntimeError, OSError) as error:
-                session.failed.append(f"{first.name}: {error}")
-                continue
-            for number, (work, runs, peer, contestant) in interleaved(session.rounds, turns):
-                progress.print(f"{work.name}, round {number}: {contestant}", highlight=False)
-                try:
-                    session.add(work, same_run(session, work, contestant, number) or runs.run(peer, contestant, number))
-                except (RuntimeError, OSError) as error:
-                    session.failed.append(f"{work.name}, round {number}, {contestant}: {error}")
+                sample = same_run(session, work, contestant, number) or runs[work].run(peer, contestant, number)
+            except Exception as error:
+                session.failed.append(f"{work.name}: round {number}, {contestant}: {error!r}")
+                turns[contestant] = []
+                click.echo("F", nl=False, err=True)
+                break
+            session.add(work, sample)
+            click.echo(".", nl=False, err=True)
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ def bars(lines: Sequence[Line], top: float) -> tuple[list[str], float]:
         begin, end = sorted((x(1.0), x(value)))
         colour = _COLOURS[HOME] if value >= 1 else "#b23a48"
         name = f"{title(line)} ({line.contestant.interface})" if line.contestant.interface else title(line)
-        parts.append(_text(_LEFT - 8, y + 14, name[:66], "end", 11))
+        parts.append(_text(_LEFT - 8, y + 14, name.replace("`", "")[:70], "end", 11))
         parts.append(f'<rect x="{begin:.1f}" y="{y}" width="{max(end - begin, 1):.1f}" height="14" fill="{colour}"/>')
         parts.append(_text(end + 4, y + 12, f"{value:.2g}", size=11))
         y += _BAR

@@ -129,13 +129,15 @@ def _ingest(folder: Path, name: str) -> None:
     saved.commits.install(temporary_file(COMMIT_FOLDER, "first"), commit)
 
 
-def etcd_directory(states: Path, keys: int) -> Path:
+def etcd_directory(states: Path, keys: int, program: Path) -> Path:
     """Return the data directory of an etcd that is alone. It is used in place, and keeps the versions of each run."""
     built = states / f"etcd-{keys}"
     if not built.exists():
         with _building(built) as folder:
             # Otherwise each start would keep all transactions in memory.
-            cluster = EtcdCluster(folder, 1, tls=False, with_v2=False, more_options={"snapshot-count": "1000"})
+            cluster = EtcdCluster(
+                folder, 1, tls=False, with_v2=False, program=program, more_options={"snapshot-count": "1000"}
+            )
             with running(cluster):
                 _write_to_etcd(cluster.native_address(0), keys)
                 cluster.servers[0].stop()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import socket
 import ssl
 import subprocess
@@ -15,6 +16,8 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+_IDLE_SECONDS = 0.03
+_IDLE_SHARE = 0.15  # of a core; heartbeats take less
 _recent_ports: deque[int] = deque(maxlen=256)  # their servers may still be starting
 
 
@@ -96,13 +99,22 @@ class Server:
             self._process.kill()
             self._process.wait()
 
+    def freeze(self) -> None:
+        """Send SIGSTOP: it answers nothing, but its connections stay open."""
+        os.kill(self.pid, signal.SIGSTOP)
+
     def cpu_seconds(self) -> float:
         """Return the CPU time of all its threads and its ended children; 0 if it is not running."""
         try:
             stat = Path(f"/proc/{self.pid}/stat").read_text()
+            own = time.clock_gettime(~self.pid << 3 | 2)  # the id from clock_getcpuclockid(3); /proc has steps of 10 ms
         except (OSError, RuntimeError):
             return 0.0
-        return sum(map(int, stat.rpartition(")")[2].split()[11:15])) / _TICKS_PER_SECOND
+        return own + sum(map(int, stat.rpartition(")")[2].split()[13:15])) / _TICKS_PER_SECOND
+
+    def main_thread_seconds(self) -> float:
+        """Return the CPU time of its first thread."""
+        return int(Path(f"/proc/{self.pid}/schedstat").read_text().split()[0]) / 1e9
 
     def memory_bytes(self) -> int:
         """Return its resident memory; 0 if it is not running."""
@@ -137,6 +149,17 @@ def wait_until(what: str, holds: Callable[[], bool], servers: Sequence[Server], 
             raise RuntimeError(f"{what}: not within {limit_seconds:g} s")
         time.sleep(0.01)
     return time.monotonic() - began
+
+
+def settle(servers: Sequence[Server], limit_seconds: float = 3.0) -> None:
+    """Wait, at most for the limit, until servers have finished what a load has left to do, such as a snapshot."""
+    give_up = time.monotonic() + limit_seconds
+    while servers and time.monotonic() < give_up:
+        before = [server.cpu_seconds() for server in servers]
+        time.sleep(_IDLE_SECONDS)
+        used = max(server.cpu_seconds() - old for server, old in zip(servers, before, strict=True))
+        if used < _IDLE_SHARE * _IDLE_SECONDS:
+            return
 
 
 def http_get(

@@ -14,6 +14,7 @@ from rich.table import Table
 from benchmarks.results import HOME, Line, Session
 
 BUSY: Final = 0.7  # a load average before the first run that affects the results
+UNOPTIMISED: Final = "This Python is built without optimisations, so raftkv is slower than it can be."
 
 _UNITS = {
     "per_second": "/s",
@@ -21,12 +22,16 @@ _UNITS = {
     "failover_seconds": "s",
     "restart_seconds": "s",
     "memory_mib": "MiB",
+    "connection_kib": "KiB",
+    "leader_cpu_us": "µs",
+    "server_cpu_seconds": "s",
+    "pause_cpu_ms": "ms",
     "rate_to_plain": "",
     "rate_during_to_before": "",
     "p99_during_to_before": "",
 }
 
-_DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "MiB")
+_DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "leader µs", "MiB")
 _COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv is")
 _NAMES = {"pysyncobj": "PySyncObj", "redis": "Redis"}
 
@@ -50,14 +55,20 @@ def title(line: Line) -> str:
     return f"{line.work.title}: {line.measure.label}" if line.measure.label else line.work.title
 
 
+def ratio_text(line: Line, rival: str) -> str:
+    """Return the ratio to a rival, with its quartiles if there were several rounds."""
+    text = number(line.ratios.get(rival))
+    return f"{text} ({'-'.join(map(number, line.quartiles[rival]))})" if text != "-" and line.rounds > 1 else text
+
+
 def ratios_text(line: Line) -> str:
     """Return the ratios to the peers."""
-    return ", ".join(f"{number(value)} x {peer}" for peer, value in line.ratios.items() if value == value)
+    return ", ".join(f"{ratio_text(line, peer)} x {peer}" for peer, value in line.ratios.items() if value == value)
 
 
 def details(line: Line) -> tuple[str, ...]:
     """Return the spread, the latencies, and the use of processor and memory."""
-    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_seconds", "memory_mib")
+    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_seconds", "leader_cpu_us", "memory_mib")
     spread = f"{100 * line.spread:.0f} %" if line.spread == line.spread else "-"
     return (spread, *(number(line.medians.get(name)) for name in names))
 
@@ -65,12 +76,22 @@ def details(line: Line) -> tuple[str, ...]:
 def remarks(session: Session) -> Iterator[str]:
     """Yield what a reader has to know about the results."""
     unit = "workload" if session.is_brief else "run"
-    yield f"{session.rounds} rounds of {session.seconds:g} s each, contestants in turn, a new cluster for each {unit}."
+    yield f"Up to {session.rounds} rounds of {session.seconds:g} s, with a new cluster for each {unit}."
+    if session.machine.get("optimisation") == "":
+        yield UNOPTIMISED
+    for revision in dict.fromkeys(session.repeated.values()):
+        names = ", ".join(f"`{name}`" for name, each in session.repeated.items() if each == revision)
+        yield f"Measured later, with `{revision}`: {names}."
     if session.is_quick:
         yield "This was a quick run, which only shows that everything works; do not use its results."
     if session.foreign_load > BUSY:
         yield f"Other programs were running: the load average before the first run was {session.foreign_load:.1f}."
     yield from (f"FAILED: {text}" for text in session.failed)
+
+
+def python_text(session: Session) -> str:
+    """Return the version of Python, and how it was built."""
+    return f"Python {session.machine['python']} ({session.machine['optimisation'] or 'not optimised'})"
 
 
 def show(session: Session, console: Console) -> None:
@@ -99,10 +120,10 @@ def page(session: Session, chart: str) -> str:
     versions = ", ".join(f"{_NAMES.get(name, name)} {version}" for name, version in session.versions.items())
     sentences = (
         f"Run of {datetime.datetime.now(datetime.UTC):%Y-%m-%d} with revision `{facts['revision']}` on "
-        f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, Python {facts['python']}, {versions}.",
+        f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, {python_text(session)}, {versions}.",
         *remarks(session),
         *(f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`." for line in _failed(lines)),
-        "Figures are medians; ± is half the distance between the best and the worst round.",
+        "Figures are medians. In parentheses are the leader's CPU time for a request, and the quartiles of the ratios.",
     )
     rivals = [*dict.fromkeys(line.contestant.rival for line in lines if line.contestant.peer != HOME)]
     head = ("workload", HOME, *(_NAMES.get(name, name) for name in rivals), "raftkv : etcd")
@@ -125,16 +146,19 @@ def _failed(lines: Sequence[Line]) -> list[Line]:
 
 
 def _row(ours: Line, lines: Sequence[Line], rivals: Sequence[str]) -> tuple[str, ...]:
-    found = {line.contestant.rival: line for line in lines if (line.work, line.measure) == (ours.work, ours.measure)}
-    name = f"{title(ours)} (`{ours.contestant.interface}`)" if ours.contestant.interface else title(ours)
-    return (name, _cell(ours), *(_cell(found.get(rival)) for rival in rivals), number(ours.ratios.get("etcd")))
+    alike = [line for line in lines if (line.work, line.measure) == (ours.work, ours.measure)]
+    found = {line.contestant.rival: line for line in alike}
+    is_ambiguous = sum(line.contestant.peer == HOME for line in alike) > 1
+    name = f"{title(ours)} (`{ours.contestant.interface}`)" if is_ambiguous else title(ours)
+    return (name, _cell(ours), *(_cell(found.get(rival)) for rival in rivals), ratio_text(ours, "etcd"))
 
 
 def _cell(line: Line | None) -> str:
     if line is None or not line.rounds:
         return "-"
-    text = median_text(line).replace(" ", "\u00a0")
-    return f"{text} ±{50 * line.spread:.0f}%" if line.rounds > 1 else text
+    text = median_text(line).replace(" /", "/").replace(" ", "\u00a0")
+    cpu = line.medians.get("leader_cpu_us") if line.measure.figure in ("per_second", "p50_ms") else None
+    return f"{text} ({number(cpu)}\u00a0µs)" if cpu else text
 
 
 def _markdown(rows: Sequence[Sequence[str]]) -> str:

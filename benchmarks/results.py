@@ -7,9 +7,11 @@ import os
 import platform
 import statistics
 import subprocess
+import sysconfig
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from random import Random
 from typing import Any, Final, TypeVar
 
 from benchmarks.runs import Contestant, Sample
@@ -24,7 +26,8 @@ HOME: Final = "raftkv"
 class Line:
     """One contestant's result for one measure of a workload.
 
-    :ivar ratios: for raftkv only: its result divided by each rival's best.
+    :ivar ratios: for raftkv only: the median of its result divided by each rival's best in the same round.
+    :ivar quartiles: the lower and the upper one of these ratios.
     """
 
     work: Workload
@@ -36,6 +39,7 @@ class Line:
     errors: float
     rounds: int
     ratios: Mapping[str, float] = field(default_factory=dict)
+    quartiles: Mapping[str, tuple[float, float]] = field(default_factory=dict)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -45,7 +49,8 @@ class Session:
     :ivar is_brief: whether each system has one HTTP interface, and keeps its cluster for all rounds of a workload.
     :ivar versions: of the systems, by name.
     :ivar missing: which contestants did not take part in which workload, and why.
-    :ivar failed: which runs failed, and why.
+    :ivar failed: which runs failed, and why; each text starts with the workload and a colon.
+    :ivar repeated: the revision of each workload that a later session has measured again.
     """
 
     works: Sequence[Workload]
@@ -59,6 +64,7 @@ class Session:
     samples: list[Sample] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
     failed: list[str] = field(default_factory=list)
+    repeated: dict[str, str] = field(default_factory=dict)
 
     @property
     def foreign_load(self) -> float:
@@ -73,6 +79,19 @@ class Session:
                 sample = replace(sample, figures={**sample.figures, "rate_to_plain": relative})
         self.samples.append(sample)
 
+    def continue_from(self, earlier: Mapping[str, Any], works: Sequence[Workload]) -> None:
+        """Take the results of all other workloads from the JSON of an earlier session.
+
+        :param works: all that either session may have, in the order of the table.
+        """
+        again = {work.name for work in self.works}
+        self.repeated = earlier["repeated"] | dict.fromkeys(sorted(again), self.machine["revision"])
+        self.machine, self.versions = earlier["machine"], earlier["versions"] | dict(self.versions)
+        self.samples = [Sample.from_dict(each) for each in earlier["samples"] if each["work"] not in again]
+        self.failed = [text for text in earlier["failed"] if text.partition(":")[0] not in again]
+        names = again | {sample.work for sample in self.samples}
+        self.works = [work for work in works if work.name in names]
+
     def lines(self) -> list[Line]:
         """Return the lines of the table."""
         return [line for work in self.works for measure in work.measures for line in self._lines_of(work, measure)]
@@ -81,6 +100,7 @@ class Session:
         contestants = list(dict.fromkeys(sample.contestant for sample in self.samples if sample.work == work.name))
         values = {each: self._values(work, each, measure.figure) for each in contestants}
         medians = {each: median(found) for each, found in values.items()}
+        paired = {each: self._paired(work, each, medians, measure) for each in contestants}
         return [
             Line(
                 work=work,
@@ -91,19 +111,37 @@ class Session:
                 medians={name: median(self._values(work, each, name)) for name in self._names(work, each)},
                 errors=sum(self._values(work, each, "errors")),
                 rounds=len(values[each]),
-                ratios={} if measure.is_ratio or each.peer != HOME else ratios_to_peers(medians, each, measure),
+                ratios={rival: median(found) for rival, found in paired[each].items()},
+                quartiles={rival: quartiles(found) for rival, found in paired[each].items()},
             )
             for each in contestants
         ]
 
+    def _paired(
+        self, work: Workload, ours: Contestant, medians: Mapping[Contestant, float], measure: Measure
+    ) -> dict[str, list[float]]:
+        """Return our figure divided by each rival's, for each round; of a rival's interfaces, the better one counts."""
+        if measure.is_ratio or ours.peer != HOME:
+            return {}
+        paired, own = {}, self._by_round(work, ours, measure.figure)
+        for rival in dict.fromkeys(each.rival for each in medians if each.peer != HOME):
+            winner = best({each: value for each, value in medians.items() if each.rival == rival}, measure.better)
+            if winner is not None:
+                theirs = self._by_round(work, winner, measure.figure)
+                paired[rival] = [own[number] / theirs[number] for number in own if theirs.get(number)]
+        return paired
+
     def _values(self, work: Workload, contestant: Contestant, figure: str) -> list[float]:
+        return list(self._by_round(work, contestant, figure).values())
+
+    def _by_round(self, work: Workload, contestant: Contestant, figure: str) -> dict[int, float]:
         """Return a figure of all rounds, without those in which no request succeeded."""
-        found = [
-            sample.figures[figure]
+        found = {
+            sample.round: sample.figures[figure]
             for sample in self.samples
             if sample.work == work.name and sample.contestant == contestant and figure in sample.figures
-        ]
-        return [value for value in found if value == value]
+        }
+        return {number: value for number, value in found.items() if value == value}
 
     def _names(self, work: Workload, contestant: Contestant) -> list[str]:
         return list(
@@ -128,6 +166,7 @@ class Session:
             "versions": self.versions,
             "missing": self.missing,
             "failed": self.failed,
+            "repeated": self.repeated,
             "lines": [
                 {
                     "work": line.work.name,
@@ -140,6 +179,7 @@ class Session:
                     "errors": line.errors,
                     "rounds": line.rounds,
                     "ratios": line.ratios,
+                    "quartiles": line.quartiles,
                 }
                 for line in self.lines()
             ],
@@ -162,7 +202,16 @@ def machine() -> dict[str, Any]:
         "cores": os.cpu_count(),
         "system": f"{platform.system()} {platform.release().partition('-')[0]}",
         "python": platform.python_version(),
+        "optimisation": optimisation(),
     }
+
+
+def optimisation() -> str:
+    """Return how this Python was optimised; empty if it was not, which costs a node a tenth or more."""
+    if "deb_system" in sysconfig.get_scheme_names():  # its flags are those of the shared library, a separate build
+        return "Debian's build"
+    arguments = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    return " ".join(flag for flag in ("--enable-optimizations", "--with-lto") if flag in arguments)
 
 
 def _lines_of_file(path: str) -> list[str]:
@@ -183,13 +232,21 @@ def spread(values: Sequence[float]) -> float:
     return (max(values) - min(values)) / middle if values and middle else float("nan")
 
 
-def interleaved(rounds: int, contestants: Sequence[T]) -> Iterator[tuple[int, T]]:
-    """Yield the round, from 1, and the contestant of each run: A B C, A B C, …
+def quartiles(values: Sequence[float]) -> tuple[float, float]:
+    """Return the lower and the upper quartile; ``nan`` without values."""
+    if len(values) < 2:
+        return median(values), median(values)
+    low, _, high = statistics.quantiles(values, method="inclusive")
+    return low, high
 
-    So variations of the machine over time affect all contestants equally.
+
+def shuffled(rounds: int, contestants: Sequence[T], chance: Random) -> Iterator[tuple[int, T]]:
+    """Yield the round, from 1, and the contestant of each run: A B C, C A B, …
+
+    So variations of the machine over time affect all contestants equally, and none always follows the same one.
     """
     for number in range(rounds):
-        for contestant in contestants:
+        for contestant in chance.sample(contestants, len(contestants)):
             yield number + 1, contestant
 
 
@@ -204,13 +261,3 @@ def best(figures: Mapping[T, float], better: Better) -> T | None:
 def ratio(ours: float, theirs: float) -> float:
     """Return ours divided by theirs; ``nan`` if either is missing."""
     return ours / theirs if theirs else float("nan")
-
-
-def ratios_to_peers(medians: Mapping[Contestant, float], ours: Contestant, measure: Measure) -> dict[str, float]:
-    """Return our figure divided by each rival's; of several interfaces of a rival, the better one counts."""
-    ratios = {}
-    for rival in dict.fromkeys(each.rival for each in medians if each.peer != ours.peer):
-        winner = best({each: value for each, value in medians.items() if each.rival == rival}, measure.better)
-        if winner is not None:
-            ratios[rival] = ratio(medians[ours], medians[winner])
-    return ratios

@@ -11,30 +11,38 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import large_state
+from benchmarks import apiserver_load, large_state
 from benchmarks.load import wrk
+from benchmarks.load.closed import make_codec
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
+from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.raftkv import RaftKV
 from benchmarks.processes import Server, wait_until
 from benchmarks.workloads import Workload
 from raftkv.bench.load import Load
+from raftkv.bench.socket_load import LoadConnection
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
 _LARGE_START_SECONDS: Final = 900.0
 _GRPC_CONNECTIONS: Final = 16
-_KEPT_VALUE_BYTES: Final = 4096
+_GENERATOR_LIMIT_SECONDS: Final = 60.0  # beside the time that its load needs
+_PROBE_SECONDS: Final = 0.002
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
+
+Figures = dict[str, float]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +80,11 @@ class Sample:
         """Return it for JSON."""
         return asdict(self)
 
+    @classmethod
+    def from_dict(cls, value: dict[str, Any]) -> Sample:
+        """Return the sample that :meth:`to_dict` describes."""
+        return cls(**value | {"contestant": Contestant(**value["contestant"])})
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lengths:
@@ -102,10 +115,10 @@ class Runs(ExitStack):
         self._lengths = lengths
         self._folder = folder
         self._states = states
-        # etcd keeps every version, so large values would fill its quota.
-        self._keeps_clusters = keeps_clusters and work.kind != "failover" and work.value_bytes <= _KEPT_VALUE_BYTES
-        self._keeps_clusters &= not work.engine  # its commits would continue during the run of another contestant
-        self._kept: dict[Contestant, tuple[Cluster, Lengths]] = {}
+        # The commits of a large state would continue during the run of another contestant.
+        self._keeps_clusters = keeps_clusters and work.kind != "failover" and not work.is_large
+        self._kept: dict[Contestant, Callable[[], Figures]] = {}
+        self.kept_servers: list[Server] = []
         self._launched: dict[Contestant, tuple[Cluster, ExitStack]] = {}
 
     def launch(self, peer: Peer, contestant: Contestant) -> Cluster | None:
@@ -115,6 +128,7 @@ class Runs(ExitStack):
         stack = self.enter_context(ExitStack())
         cluster = self._launch(peer, contestant, stack)
         self._launched[contestant] = (cluster, stack)
+        self.kept_servers += cluster.servers
         return cluster
 
     def run(self, peer: Peer, contestant: Contestant, round_number: int) -> Sample:
@@ -124,12 +138,10 @@ class Runs(ExitStack):
         """
         work, load_average = self._work, os.getloadavg()[0]
         with ExitStack() as stack:
-            cluster, lengths = self._kept.get(contestant) or self._start(peer, contestant, stack)
-            if work.engine:
-                lengths = replace(lengths, seconds=6 * self._lengths.seconds)
-            figures = _KINDS[work.kind](peer, cluster, work, contestant, lengths)
+            measure = self._kept.get(contestant) or self._start(peer, contestant, stack)
+            figures = measure()
             if self._keeps_clusters:
-                self._kept[contestant] = (cluster, lengths)
+                self._kept[contestant] = measure
                 self.push(stack.pop_all())
         return Sample(
             work=work.name, contestant=contestant, round=round_number, figures=figures, load_average=load_average
@@ -138,24 +150,30 @@ class Runs(ExitStack):
     def _launch(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> Cluster:
         own = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{peer.name}-", dir=self._folder))).resolve()
         cluster = peer.cluster(own, self._work, contestant.interface)
-        if self._work.engine and isinstance(peer, RaftKV):
+        if self._work.is_large and isinstance(peer, RaftKV):
             large_state.copy_node(self._states, self._work.engine, self._work.keys, own / "node1")
-        elif self._work.engine:
-            (own / "etcd0").symlink_to(large_state.etcd_directory(self._states, self._work.keys))
+        elif self._work.is_large and isinstance(peer, Etcd):
+            (own / "etcd0").symlink_to(large_state.etcd_directory(self._states, self._work.keys, peer.program))
         return stack.enter_context(running(cluster, waits=False))
 
-    def _start(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> tuple[Cluster, Lengths]:
+    def _start(self, peer: Peer, contestant: Contestant, stack: ExitStack) -> Callable[[], Figures]:
+        """Prepare a cluster, and return the function that measures a round."""
         if contestant in self._launched:
             cluster, ending = self._launched.pop(contestant)
             stack.push(ending)
         else:
             cluster = self._launch(peer, contestant, stack)
-        if self._work.engine:
+        work = self._work
+        seconds = max(work.seconds, self._lengths.seconds)
+        if work.is_large:
+            seconds *= 6
             wait_until("the start with all keys", lambda: cluster.is_ready(0), cluster.servers, _LARGE_START_SECONDS)
         cluster.wait_until_ready()
-        if self._work.preloaded and not self._work.engine:
-            _preload(peer, cluster, self._work, contestant)
-        return cluster, self._lengths
+        if work.kind == "kubernetes":
+            return stack.enter_context(apiserver_load.rounds(cluster, work, self._folder))
+        if work.preloaded and not work.is_large:
+            _preload(peer, cluster, work, contestant)
+        return partial(_KINDS[work.kind], peer, cluster, work, contestant, replace(self._lengths, seconds=seconds))
 
 
 def _leader_first(cluster: Cluster, address: Callable[[int], str]) -> tuple[str, ...]:
@@ -179,9 +197,10 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
         addresses=addresses if is_library else addresses[:1],
         operation=work.operation,
         outstanding=work.outstanding,
-        connections=peer.connections(work),
-        prefix=large_state.PREFIX if work.engine else "",
+        connections=work.connections or peer.connections(work),
+        prefix=large_state.PREFIX if work.is_large else "",
         value_bytes=work.value_bytes,
+        random_values=True,
         keys=work.keys,
         warmup_seconds=lengths.warmup_seconds,
         seconds=lengths.seconds,
@@ -197,6 +216,7 @@ def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Length
         outstanding=work.outstanding,
         connections=work.outstanding,
         value_bytes=work.value_bytes,
+        random_values=True,
         keys=work.keys,
         warmup_seconds=lengths.warmup_seconds,
         seconds=lengths.seconds,
@@ -208,7 +228,7 @@ def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Length
 
 def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant) -> None:
     """Write every key once."""
-    puts, quiet = replace(work, kind="native", operation="put"), Lengths(warmup_seconds=0.0)
+    puts, quiet = replace(work, kind="native", operation="put", engine=""), Lengths(warmup_seconds=0.0)
     if work.operation == "keepalive":
         puts = replace(puts, operation="grant")
     if contestant.interface == "retired v2 API":  # it has a store of its own
@@ -218,18 +238,22 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
     else:
         outstanding = max(1, min(_PRELOAD_OUTSTANDING, _PRELOAD_BYTES // work.value_bytes))
         load = replace(_native_load(peer, cluster, puts, quiet), outstanding=outstanding)
-    result = generate(replace(load, requests=work.keys), cluster.servers)
+    result = generate(replace(load, requests=work.keys), cluster)
     if result["errors"]:
         raise RuntimeError(f"{result['errors']:.0f} of {work.keys} keys could not be written before the measurement")
 
 
 class Generator:
-    """A load generator as a child process."""
+    """A load generator as a child process. It is killed if it hangs, so that the other workloads are measured."""
 
     def __init__(self, load: Load) -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-m", "benchmarks.load", load.to_json()], stdout=subprocess.PIPE, text=True
         )
+        limit_seconds = _GENERATOR_LIMIT_SECONDS + 2 * load.seconds + load.requests / 1000
+        self._watchdog = threading.Timer(load.warmup_seconds + limit_seconds, self._process.kill)
+        self._watchdog.daemon = True
+        self._watchdog.start()
 
     def wait_until_begun(self) -> None:
         """Wait for the end of the warm-up, or of the generator; :meth:`result` reports a failure."""
@@ -247,6 +271,7 @@ class Generator:
         :raises RuntimeError: it has failed; the reason is on standard error.
         """
         rest, _ = self._process.communicate()
+        self._watchdog.cancel()
         lines = rest.strip().splitlines()
         if self._process.returncode or not lines:
             raise RuntimeError(f"the generator of load has failed with status {self._process.returncode}")
@@ -254,25 +279,38 @@ class Generator:
         return result
 
 
-def generate(load: Load, servers: Sequence[Server]) -> dict[str, Any]:
-    """Run a generator; add the CPU time of all servers and the memory of the largest."""
+def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
+    """Run a generator; add the CPU time of all servers, the leader's for a request, and the memory of the largest."""
+    servers, leader = cluster.servers, cluster.leader()
     generator = Generator(load)
     generator.wait_until_begun()
     before = [server.cpu_seconds() for server in servers]
     result = generator.result()
-    after = [server.cpu_seconds() for server in servers]
-    result["server_cpu_seconds"] = sum(after) - sum(before)
+    used = [server.cpu_seconds() - old for server, old in zip(servers, before, strict=True)]
+    result["server_cpu_seconds"] = sum(used)
+    # The requests that are outstanding at the end are served, but not counted.
+    result["leader_cpu_us"] = 1e6 * used[leader] / (result["requests"] + load.outstanding)
     result["memory_mib"] = max(server.memory_bytes() for server in servers) / MIB
     return result
 
 
-# -- kinds of work -----------------------------------------------------------------------------------------------
+def _generate_during_writes(load: Load, peer: Peer, cluster: Cluster, work: Workload) -> Figures:
+    """Run a generator, and a second one if the workload has writes meanwhile."""
+    if not work.writes_per_second:
+        return generate(load, cluster)
+    # The other generator takes longer to prepare its requests.
+    lengths = Lengths(seconds=load.warmup_seconds + load.seconds + 0.2, warmup_seconds=0.0)
+    puts = _native_load(peer, cluster, replace(work, kind="native", operation="put"), lengths)
+    writer = Generator(replace(puts, rate=work.writes_per_second, outstanding=work.writes_per_second))
+    figures, writes = generate(load, cluster), writer.result()
+    return figures | {"writes_per_second": writes["per_second"], "errors": figures["errors"] + writes["errors"]}
 
-Figures = dict[str, float]
+
+# -- kinds of work -----------------------------------------------------------------------------------------------
 
 
 def _native(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    return generate(_native_load(peer, cluster, work, lengths), cluster.servers)
+    return _generate_during_writes(_native_load(peer, cluster, work, lengths), peer, cluster, work)
 
 
 def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -285,20 +323,66 @@ def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, length
         addresses=_leader_first(cluster, address),
         reads=0.5,
     )
-    return generate(load, cluster.servers)
+    return generate(load, cluster)
 
 
 def _http(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, lengths: Lengths) -> Figures:
-    return generate(_http_load(cluster, work, contestant.interface, lengths), cluster.servers)
+    return generate(_http_load(cluster, work, contestant.interface, lengths), cluster)
 
 
 def _gateway(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    return generate(_http_load(cluster, work, "v3 gateway", lengths), cluster.servers)
+    return generate(_http_load(cluster, work, "v3 gateway", lengths), cluster)
 
 
 def _grpc(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
     load = _http_load(cluster, work, LIKE_GO, lengths)
-    return generate(replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS), cluster.servers)
+    load = replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS, hosts=work.hosts)
+    return _generate_during_writes(load, peer, cluster, work)
+
+
+def _pages(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return generate(replace(_http_load(cluster, work, "", lengths), generator="pages", protocol="grpc"), cluster)
+
+
+def _ask(connection: LoadConnection, key: bytes) -> None:
+    """Send one request, and wait for its response."""
+    connection.socket.settimeout(_GENERATOR_LIMIT_SECONDS)
+    connection.request([key])
+    while not any(connection.receive()):
+        pass
+    connection.sent.clear()
+
+
+def _connections(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    """Measure the memory of open connections with the system's own protocol, each of which has read a key."""
+    load, server = _native_load(peer, cluster, replace(work, operation="get-stale"), lengths), cluster.servers[0]
+    before = server.memory_bytes()
+    with ExitStack() as stack:
+        for key in map(load.key, range(work.keys)):
+            connection = LoadConnection(load.addresses[0], make_codec(load))
+            stack.enter_context(connection.socket)
+            _ask(connection, key)
+        return {"connection_kib": (server.memory_bytes() - before) / work.keys / 1024, "errors": 0.0}
+
+
+def _growth(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    """Write all keys once, and measure the most CPU time of the reactor's thread between two answers to stale reads.
+
+    This is an upper bound of the longest pause: it includes the work of some milliseconds between the reads.
+    """
+    load, server = _native_load(peer, cluster, work, lengths), cluster.servers[0]
+    probe = LoadConnection(load.addresses[0], make_codec(replace(load, operation="get-stale")))
+    generator = Generator(replace(load, requests=work.keys))
+    generator.wait_until_begun()
+    used, now, most_cpu, longest = server.main_thread_seconds(), time.monotonic(), 0.0, 0.0
+    with probe.socket:
+        while generator.is_running:
+            time.sleep(_PROBE_SECONDS)
+            _ask(probe, load.key(0))
+            used_before, before, used, now = used, now, server.main_thread_seconds(), time.monotonic()
+            most_cpu, longest = max(most_cpu, used - used_before), max(longest, now - before)
+    pauses = {"pause_cpu_ms": 1000 * most_cpu, "pause_ms": 1000 * longest}
+    return generator.result() | pauses | {"memory_mib": server.memory_bytes() / MIB}
 
 
 def _watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -306,11 +390,11 @@ def _watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths:
     load = replace(_native_load(peer, cluster, work, lengths), generator="fanout", others=watched, connections=WATCHERS)
     if work.streams:
         load = replace(load, protocol="grpc", addresses=watched, connections=work.streams)
-    return generate(load, cluster.servers)
+    return generate(load, cluster)
 
 
 def _failover(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    """Kill the leader while a generator writes to the followers."""
+    """Kill or stop the leader while a generator writes to the followers."""
     leader = cluster.leader()
     survivors = tuple(cluster.native_address(which) for which in range(len(cluster.servers)) if which != leader)
     load = replace(
@@ -322,7 +406,7 @@ def _failover(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengt
     generator = Generator(load)
     generator.wait_until_begun()
     killed = time.monotonic()
-    cluster.servers[leader].kill()
+    (cluster.servers[leader].freeze if work.freezes else cluster.servers[leader].kill)()
     result = generator.result()
     after = failover_seconds(killed, result["succeeded"])
     return {"failover_seconds": after, "errors": result["errors"], "requests": len(result["succeeded"])}
@@ -361,7 +445,7 @@ def _footprint(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, leng
 def _snapshot(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
     """Run the same load without a snapshot and during one; if it finishes early, take another."""
     load = _native_load(peer, cluster, work, lengths)
-    before = generate(load, cluster.servers)
+    before = generate(load, cluster)
     generator = Generator(load)
     generator.wait_until_begun()
     taken = 0
@@ -394,6 +478,9 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "http": _http,
     "gateway": _gateway,
     "grpc": _grpc,
+    "pages": _pages,
+    "connections": _connections,
+    "growth": _growth,
     "watch": _watch,
     "failover": _failover,
     "footprint": _footprint,

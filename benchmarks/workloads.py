@@ -7,8 +7,11 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 Better = Literal["higher", "lower"]
-Kind = Literal["native", "client", "threads", "http", "gateway", "grpc", "watch", "failover", "footprint", "snapshot"]
-Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "grant", "keepalive", "watch"]
+Kind = Literal[
+    "native", "client", "threads", "http", "gateway", "grpc", "watch", "failover", "footprint", "snapshot",
+    "kubernetes", "pages", "connections", "growth",
+]  # fmt: skip
+Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "cas", "grant", "keepalive", "watch"]
 
 KEYS: Final = 10_000  #: default
 VALUE_BYTES: Final = 256
@@ -35,15 +38,22 @@ class Workload:
 
     :ivar kind: ``native`` uses the system's own protocol with a lean generator, ``client`` an asynchronous client for
         Python, ``threads`` a blocking one. ``gateway`` and ``grpc`` use etcd's API of both raftkv and etcd.
+        :mod:`benchmarks.runs` describes the others.
     :ivar operation: ``mixed`` alternates between ``get`` and ``put``. :mod:`benchmarks.load.checked_calls`
         describes ranges, transactions and leases.
     :ivar outstanding: concurrent requests; over HTTP, connections.
+    :ivar connections: 0 for as many as are the fastest for each system.
+    :ivar hosts: number of addresses that the connections come from.
+    :ivar writes_per_second: puts to the same keys, which a second generator sends meanwhile.
+    :ivar freezes: whether the leader of a failover is stopped instead of killed.
+    :ivar seconds: the least duration of a run.
+    :ivar max_rounds: for slow workloads; 0 for no limit.
     :ivar keys: all are used equally often.
     :ivar preloaded: whether all keys, or as many leases, are written before the measurement.
     :ivar tls: whether clients and members connect with TLS.
     :ivar plain: name of the same workload without TLS; the two take turns.
     :ivar streams: of gRPC, which the watchers share; 0 if each has a connection, with the system's own protocol.
-    :ivar engine: of raftkv, in workloads with many keys; these run six times as long, to include commits.
+    :ivar engine: of raftkv; empty for the default.
     :ivar chart: name of the chart that the workload is a point of, and its horizontal position.
     """
 
@@ -53,6 +63,12 @@ class Workload:
     measures: tuple[Measure, ...]
     operation: Operation = "put"
     outstanding: int = 1
+    connections: int = 0
+    hosts: int = 1
+    writes_per_second: int = 0
+    freezes: bool = False
+    seconds: float = 0.0
+    max_rounds: int = 0
     value_bytes: int = VALUE_BYTES
     keys: int = KEYS
     preloaded: bool = False
@@ -63,38 +79,87 @@ class Workload:
     engine: str = ""
     chart: tuple[str, int] | None = None
 
+    @property
+    def is_large(self) -> bool:
+        """Whether it starts from a :mod:`benchmarks.large_state`. It runs six times as long, to include commits."""
+        return bool(self.engine) and self.kind == "native"
+
 
 _RATE: Final = (Measure(figure="per_second", better="higher"),)
 _LATENCY: Final = (Measure(figure="p50_ms", better="lower"),)
 _TO_PLAIN: Final = Measure(figure="rate_to_plain", better="higher", label="relative to HTTP", is_ratio=True)
 
 
-def _main_works() -> Iterator[Workload]:
-    def native(title: str, operation: Operation, outstanding: int, measures: tuple[Measure, ...]) -> Workload:
-        return Workload(
-            name=f"{operation}-{outstanding}",
-            title=title,
-            kind="native",
-            operation=operation,
-            outstanding=outstanding,
-            measures=measures,
-            preloaded=operation != "put",
+def _native(title: str, operation: Operation, outstanding: int, measures: tuple[Measure, ...] = _RATE) -> Workload:
+    return Workload(
+        name=f"{operation}-{outstanding}",
+        title=title,
+        kind="native",
+        operation=operation,
+        outstanding=outstanding,
+        measures=measures,
+        preloaded=operation not in ("put", "cas"),
+    )
+
+
+def _with_protocol(kind: Kind, label: str, work: Workload) -> Workload:
+    return replace(work, kind=kind, name=f"{kind}-{work.name}", title=f"{label}: {work.title}")
+
+
+_PLAIN: Final = (_native("puts", "put", 64), _native("reads", "get", 64))
+_RANGES: Final = replace(_native("ranges of 1,000 keys", "range", 16), seconds=1.0)
+_CHECKED: Final = (
+    _RANGES,
+    replace(_RANGES, name="range-writes", title="ranges during 1,000 puts/s", writes_per_second=1000),
+    replace(_native("keepalives, 1,000 outstanding", "keepalive", 1000), keys=1000),
+)
+
+
+def _etcd_works() -> Iterator[Workload]:
+    yield Workload(
+        name="kubernetes",
+        title="kube-apiserver, one node: CPU time per request",
+        kind="kubernetes",
+        nodes=1,
+        keys=200,
+        value_bytes=2000,
+        outstanding=8,
+        measures=(Measure(figure="leader_cpu_us", better="lower"),),
+    )
+    for work in (replace(_native("compare-and-swap from 8 hosts", "cas", 64), hosts=8), *_CHECKED):
+        yield _with_protocol("grpc", "gRPC", work)
+    for work in _PLAIN:
+        yield _with_protocol("grpc", "gRPC, one node", replace(work, nodes=1))
+    for engine in ("memory", "rocksdb"):
+        yield Workload(
+            name=f"pages-{engine}",
+            title=f"gRPC, one node, `{engine}`: CPU time for an older revision's pages",
+            kind="pages",
+            engine=engine,
+            nodes=1,
+            keys=20_000,
+            value_bytes=2000,
+            preloaded=True,
+            measures=(Measure(figure="server_cpu_seconds", better="lower"),),
         )
+    for work in _PLAIN:
+        yield _with_protocol("gateway", "JSON gateway, one node", replace(work, nodes=1))
 
-    def http(title: str, operation: Operation, outstanding: int, measures: tuple[Measure, ...]) -> Workload:
-        made = native(f"HTTP: {title}", operation, outstanding, measures)
-        return replace(made, kind="http", name=f"http-{made.name}")
 
-    yield native("puts, 1,000 outstanding", "put", 1000, _RATE)
-    yield native("puts, 64 outstanding", "put", 64, _RATE)
-    yield native("linearizable reads, 1,000 outstanding", "get", 1000, _RATE)
-    yield native("one put at a time", "put", 1, _LATENCY)
-    yield native("ranges of 1,000 keys, 16 outstanding", "range", 16, _RATE)
-    yield native("transactions of 10 operations, 64 outstanding", "txn", 64, _RATE)
-    yield replace(native("lease keepalives, 1,000 outstanding", "keepalive", 1000, _RATE), keys=1000)
+def _main_works() -> Iterator[Workload]:
+    puts = _native("puts, 1,000 outstanding", "put", 1000)
+    yield puts
+    yield replace(puts, name="minute", title="the same for a minute", keys=200_000, seconds=60.0, max_rounds=1)
+    yield _PLAIN[0]
+    yield replace(_PLAIN[0], name="put-connections", title="puts, 64 connections", connections=64)
+    yield _native("reads, 1,000 outstanding", "get", 1000)
+    single = _native("one put at a time", "put", 1, _LATENCY)
+    yield single
+    yield from _CHECKED
+    yield _native("transactions", "txn", 64)
     watch = Workload(
         name="watch-1000",
-        title="events at 1,000 watchers, a connection for each",
+        title="events at 1,000 watchers",
         kind="watch",
         operation="watch",
         outstanding=10,
@@ -102,65 +167,83 @@ def _main_works() -> Iterator[Workload]:
     )
     yield watch
     # With more watches on a stream, its queue in etcd overflows, and they wait for a timer.
-    yield replace(watch, name="watch-grpc", title="events at 1,000 watchers, on 100 gRPC streams", streams=100)
+    yield replace(watch, name="watch-grpc", title="gRPC: events at 1,000 watchers", streams=100)
     yield Workload(
         name="client-put-64",
-        title="puts by a Python client, 64 outstanding",
+        title="asynchronous Python client: puts",
         kind="client",
         outstanding=64,
         measures=_RATE,
     )
     yield Workload(
         name="threads-50",
-        title="reads and puts by 50 threads, one blocking Python client",
+        title="blocking Python client: 50 threads",
         kind="threads",
         operation="mixed",
         outstanding=50,
         measures=_RATE,
         preloaded=True,
     )
-    yield http("one put at a time", "put", 1, _LATENCY)
-    yield http("puts, 64 connections", "put", 64, _RATE)
-    yield http("linearizable reads, 64 connections", "get", 64, _RATE)
-    yield http("stale reads, 64 connections", "get-stale", 64, _RATE)
-    both = (native("puts", "put", 64, _RATE), native("linearizable reads", "get", 64, _RATE))
-    for work in both:
-        title = f"HTTPS: {work.title}, 64 connections"
-        secure = replace(work, kind="http", name=f"https-{work.name}", title=title, tls=True)
+    for work in (single, *_PLAIN, _native("stale reads", "get-stale", 64)):
+        yield _with_protocol("http", "HTTP", work)
+    for work in _PLAIN:
+        secure = replace(work, kind="http", name=f"https-{work.name}", title=f"HTTPS: {work.title}", tls=True)
         yield replace(secure, plain=f"http-{work.name}", measures=(*_RATE, _TO_PLAIN))
-    for work in both:
-        title = f"etcd's gateway, one node: {work.title}, 64 connections"
-        yield replace(work, kind="gateway", name=f"gateway-{work.name}", title=title, nodes=1)
-    for work in both:
-        title = f"etcd's gRPC, one node: {work.title}, 64 outstanding"
-        yield replace(work, kind="grpc", name=f"grpc-{work.name}", title=title, nodes=1)
-    yield Workload(
+
+
+def _node_works() -> Iterator[Workload]:
+    failover = Workload(
         name="failover",
-        title="from kill -9 of the leader to the next successful write",
+        title="failover, leader killed",
         kind="failover",
+        max_rounds=3,
         measures=(Measure(figure="failover_seconds", better="lower"),),
+    )
+    yield failover
+    yield replace(failover, name="failover-stopped", title="failover, leader stopped", freezes=True)
+    yield Workload(
+        name="connections",
+        title="memory of a connection",
+        kind="connections",
+        nodes=1,
+        keys=5000,
+        max_rounds=1,  # later ones would reuse the memory
+        measures=(Measure(figure="connection_kib", better="lower"),),
+    )
+    yield Workload(
+        name="pause",
+        title="longest pause while growing to 3,000,000 keys, CPU time",
+        kind="growth",
+        nodes=1,
+        keys=3_000_000,
+        value_bytes=100,
+        outstanding=256,
+        max_rounds=1,
+        measures=(Measure(figure="pause_cpu_ms", better="lower"),),
     )
     yield Workload(
         name="footprint",
-        title="200,000 keys of 100 bytes",
+        title="200,000 keys",
         kind="footprint",
         keys=200_000,
         value_bytes=100,
         preloaded=True,
         outstanding=512,
         measures=(
-            Measure(figure="memory_mib", better="lower", label="memory of a node"),
-            Measure(figure="restart_seconds", better="lower", label="time of a restart"),
+            Measure(figure="memory_mib", better="lower", label="memory"),
+            Measure(figure="restart_seconds", better="lower", label="restart"),
         ),
     )
     yield Workload(
         name="snapshot",
-        title="puts, 256 outstanding, during a snapshot of a million keys",
+        title="puts during a snapshot",
         kind="snapshot",
         keys=1_000_000,
         value_bytes=100,
         preloaded=True,
         outstanding=256,
+        seconds=1.0,
+        max_rounds=3,
         measures=(
             Measure(figure="rate_during_to_before", better="higher", label="rate relative to before", is_ratio=True),
             Measure(figure="p99_during_to_before", better="lower", label="p99 relative to before", is_ratio=True),
@@ -198,12 +281,12 @@ def _growing_works() -> Iterator[Workload]:
             yield replace(at(place), name=name, title=f"puts, {place:,} {axis}", chart=(axis, place))
 
 
-WORKLOADS: Final = (*_main_works(), *_engine_works(), *_growing_works())
-#: For a brief run: the main workloads, large values, and five nodes. etcd takes minutes for a million keys.
+WORKLOADS: Final = (*_etcd_works(), *_main_works(), *_node_works(), *_engine_works(), *_growing_works())
+#: For a brief run: the main workloads, large values, and five nodes.
 BRIEF: Final = tuple(
-    replace(work, keys=200_000, title=work.title.replace("a million", "200,000")) if work.kind == "snapshot" else work
+    work
     for work in WORKLOADS
-    if not work.engine and work.chart in (None, ("value bytes", 4096), ("value bytes", 65536), ("nodes", 5))
+    if not work.is_large and work.chart in (None, ("value bytes", 4096), ("value bytes", 65536), ("nodes", 5))
 )
 
 
@@ -224,6 +307,11 @@ def chosen(names: tuple[str, ...]) -> tuple[Workload, ...]:
     return tuple(work for work in WORKLOADS if any(work.name in (each.name, each.plain) for each in named))
 
 
+def brief(work: Workload) -> Workload:
+    """Return the workload as a brief run has it: etcd takes minutes for a million keys."""
+    return replace(work, keys=200_000) if work.kind == "snapshot" else work
+
+
 def quick(work: Workload) -> Workload:
-    """Return the workload with few keys, for a test of the benchmark."""
-    return replace(work, keys=min(work.keys, 2_000))
+    """Return the workload with few keys and the session's duration, for a test of the benchmark."""
+    return replace(work, keys=min(work.keys, 2_000), seconds=0.0)

@@ -34,11 +34,11 @@ def _etcd(load: Load, recorder: ResponseRecorder) -> None:
     import grpc
 
     async def one_after_the_other(put: Any) -> None:
-        value = load.value
+        value_of = load.values()
         while recorder.is_running:
-            sent = time.perf_counter()
+            key, sent = next(recorder.keys), time.perf_counter()
             try:
-                await put(body("put", next(recorder.keys), value))
+                await put(body("put", key, value_of(key)))
             except grpc.RpcError:
                 recorder.answered(sent, "error")
             else:
@@ -62,13 +62,13 @@ def _pysyncobj(load: Load, recorder: ResponseRecorder) -> None:
         if time.monotonic() > give_up:
             raise RuntimeError("PySyncObj's observer is not ready after 30 s")
     under_way = 0
-    value = load.value
+    value_of = load.values()
 
     def ask() -> None:
         nonlocal under_way
         under_way += 1
-        sent = time.perf_counter()
-        store.put(next(recorder.keys), value, callback=lambda _, error: answered(sent, error))
+        key, sent = next(recorder.keys), time.perf_counter()
+        store.put(key, value_of(key), callback=lambda _, error: answered(sent, error))
 
     def answered(sent: float, error: int) -> None:
         nonlocal under_way

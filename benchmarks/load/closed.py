@@ -14,7 +14,7 @@ from raftkv.bench.codecs import KEY_NOT_FOUND, Codec, HttpResponseParser
 from raftkv.bench.codecs import make_codec as make_raftkv_codec
 from raftkv.bench.generator_process import LocalMonitor
 from raftkv.bench.load import Load
-from raftkv.bench.socket_load import ClosedLoop
+from raftkv.bench.socket_load import ClosedLoop, FixedRateLoop
 
 
 class RedisCodec:
@@ -25,7 +25,7 @@ class RedisCodec:
     def __init__(self, load: Load) -> None:
         self.codes: Counter[str] = Counter()
         self._is_put = load.operation == "put"
-        self._value = load.value
+        self._value_of = load.values()
         self._next = 0
         self._oldest = 0
         self._buffer = b""
@@ -38,8 +38,10 @@ class RedisCodec:
         """Return a command for each key."""
         self._next += len(keys)
         if self._is_put:
-            value = b"$%d\r\n%b\r\n" % (len(self._value), self._value)
-            return b"".join(b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n%b" % (len(key), key, value) for key in keys)
+            return b"".join(
+                b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key, len(value), value)
+                for key, value in zip(keys, map(self._value_of, keys), strict=True)
+            )
         return b"".join(b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(key), key) for key in keys)
 
     def decode(self, data: bytes) -> tuple[list[int], list[int], bytes]:
@@ -95,5 +97,6 @@ def make_codec(load: Load) -> Codec:
 
 
 def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
-    """Run a load with a fixed number of outstanding requests."""
-    return ClosedLoop(load, LocalMonitor(begun), make_codec).run().figures()
+    """Run a load with a fixed number of outstanding requests, or at its rate."""
+    loop = FixedRateLoop if load.rate else ClosedLoop
+    return loop(load, LocalMonitor(begun), make_codec).run().figures()

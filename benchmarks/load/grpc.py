@@ -36,6 +36,7 @@ PATHS: Final = {
     "get-stale": b"/etcdserverpb.KV/Range",
     "range": b"/etcdserverpb.KV/Range",
     "txn": b"/etcdserverpb.KV/Txn",
+    "cas": b"/etcdserverpb.KV/Txn",
     "grant": b"/etcdserverpb.Lease/LeaseGrant",
     "keepalive": b"/etcdserverpb.Lease/LeaseKeepAlive",
     "watch": b"/etcdserverpb.Watch/Watch",
@@ -113,9 +114,8 @@ class GrpcCodec:
 
     def __init__(self, load: Load) -> None:
         self.codes: Counter[str] = Counter()
-        operation, value = load.operation, load.value
-        self._value = value
-        self._body: Callable[[bytes], bytes] = lambda key: body(operation, key, value)
+        operation, value_of = load.operation, load.values()
+        self._body: Callable[[bytes], bytes] = lambda key: body(operation, key, value_of(key))
         self._path = PATHS[load.operation]
         self._authority = load.addresses[0].encode()
         self._next = 0

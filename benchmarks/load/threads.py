@@ -57,17 +57,17 @@ def _raftkv(load: Load) -> Iterator[tuple[Call, Call, type[Exception]]]:
     from raftkv.client import RaftKVError
     from raftkv.client.sync import KVClient
 
-    value = load.value
+    value_of = load.values()
     with KVClient([f"http://{address}" for address in load.addresses]) as client:
-        yield lambda key: client.set(key, value), client.get_bytes, RaftKVError
+        yield lambda key: client.set(key, value_of(key)), client.get_bytes, RaftKVError
 
 
 @contextmanager
 def _etcd(load: Load) -> Iterator[tuple[Call, Call, type[Exception]]]:
     import grpc
 
-    value = load.value
+    value_of = load.values()
     with grpc.insecure_channel(load.addresses[0]) as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put")  # bytes in, bytes out
         get = channel.unary_unary("/etcdserverpb.KV/Range")
-        yield lambda key: put(body("put", key, value)), lambda key: get(body("get", key, b"")), grpc.RpcError
+        yield lambda key: put(body("put", key, value_of(key))), lambda key: get(body("get", key, b"")), grpc.RpcError

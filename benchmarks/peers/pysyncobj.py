@@ -30,6 +30,8 @@ class PySyncObj:
         """Return what it does not support."""
         if work.kind in ("http", "gateway", "grpc"):
             return "speaks no HTTP"
+        if work.kind in ("kubernetes", "pages", "connections", "growth"):
+            return "only raftkv and etcd are measured"
         if work.operation != "put":
             return "has no linearizable reads, transactions, leases or watches"
         if work.kind in ("failover", "footprint", "snapshot"):

@@ -20,6 +20,7 @@ from benchmarks.processes import Server, free_ports, wait_until
 from benchmarks.workloads import Workload
 from raftkv import __version__
 
+_ENGINE_MODULES: Final = {"rocksdb": "rocksdict", "lmdb": "lmdb"}
 _RUN_TWISTD: Final = "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"
 
 
@@ -40,7 +41,10 @@ class RaftKV:
         return __version__
 
     def refusal(self, work: Workload) -> str:
-        """Return nothing: it takes part in all workloads."""
+        """Return a missing engine."""
+        module = _ENGINE_MODULES.get(work.engine)
+        if module and subprocess.run([*self.python, "-c", f"import {module}"], capture_output=True).returncode:
+            return f"no {module}: pip install 'raftkv[{work.engine}]'"
         return ""
 
     def interfaces(self, work: Workload) -> tuple[str, ...]:

@@ -30,6 +30,8 @@ class Redis:
         """Return what it does not support."""
         if work.kind in ("http", "gateway", "grpc"):
             return "speaks no HTTP"
+        if work.kind in ("kubernetes", "pages", "connections", "growth"):
+            return "only raftkv and etcd are measured"
         if work.operation in ("range", "txn", "keepalive", "watch"):
             return "only its puts and reads are measured"
         if work.kind in ("client", "threads"):

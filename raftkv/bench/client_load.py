@@ -59,7 +59,11 @@ class _Orders:
 
 def _call(client: NativeClient, load: Load) -> Call:
     """Return a function that makes one request."""
-    put: Call = partial(client.set, value=load.value)
+    value_of = load.values()
+
+    def put(key: bytes) -> Deferred[Any]:
+        return client.set(key, value_of(key))
+
     get: Call = partial(client.get_bytes, consistency="stale" if load.operation == "get-stale" else "linearizable")
     mix = load.mix()
     if load.operation == "mixed":

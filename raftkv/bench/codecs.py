@@ -61,7 +61,7 @@ class RpcCodec:
     def __init__(self, load: Load) -> None:
         self.codes: Counter[str] = Counter()
         self._is_put = load.operation == "put"
-        self._value = load.value
+        self._value_of = load.values()
         consistency = CONSISTENCY_NUMBERS["stale" if load.operation == "get-stale" else "linearizable"]
         self._consistency = consistency
         self._next = 0
@@ -95,8 +95,8 @@ class RpcCodec:
         first = self._next
         self._next += len(keys)
         if self._is_put:
-            value = self._value
-            frames = [pack((WRITE, first + n, (put(key, value),), 0)) for n, key in enumerate(keys)]
+            value_of = self._value_of
+            frames = [pack((WRITE, first + n, (put(key, value_of(key)),), 0)) for n, key in enumerate(keys)]
         else:
             consistency = self._consistency
             frames = [pack((GET, first + n, (key,), consistency)) for n, key in enumerate(keys)]
@@ -154,9 +154,11 @@ class MixedRpcCodec(RpcCodec):
         """Return a read or a write for each key, as the mix says."""
         first = self._next
         self._next += len(keys)
-        value, consistency = self._value, self._consistency
+        value_of, consistency = self._value_of, self._consistency
         frames = [
-            pack((GET, first + n, (key,), consistency)) if is_read else pack((WRITE, first + n, (put(key, value),), 0))
+            pack((GET, first + n, (key,), consistency))
+            if is_read
+            else pack((WRITE, first + n, (put(key, value_of(key)),), 0))
             for n, (key, is_read) in enumerate(zip(keys, self._mix, strict=False))
         ]
         frames.append(b"")
@@ -261,14 +263,18 @@ class HttpCodec(HttpResponseParser):
         path = f"{namespace}/v1/kv/{quote(load.prefix)}"
         length = f"Content-Length: {load.value_bytes}"
         level = "stale" if load.operation == "get-stale" else "linearizable"
-        self._put = f"PUT {path}".encode(), f" HTTP/1.1\r\n{headers}\r\n{length}\r\n\r\n".encode() + load.value
+        self._put = f"PUT {path}".encode(), f" HTTP/1.1\r\n{headers}\r\n{length}\r\n\r\n".encode()
         self._get = f"GET {path}".encode(), f"?consistency={level} HTTP/1.1\r\n{headers}\r\n\r\n".encode()
-        self._only = self._put if load.operation == "put" else self._get
+        self._is_put = load.operation == "put"
+        self._value_of = load.values()
 
     def encode(self, keys: Sequence[bytes]) -> bytes:
         """Return a request for each key; only the prefix may need escaping."""
-        skip = self._skip
-        before, after = self._only
+        skip, value_of = self._skip, self._value_of
+        if self._is_put:
+            before, after = self._put
+            return b"".join([b"%b%b%b%b" % (before, key[skip:], after, value_of(key)) for key in keys])
+        before, after = self._get
         return b"".join([b"%b%b%b" % (before, key[skip:], after) for key in keys])
 
 
@@ -285,5 +291,5 @@ class MixedHttpCodec(HttpCodec):
         pieces: list[bytes] = []
         for key, is_read in zip(keys, self._mix, strict=False):
             before, after = self._get if is_read else self._put
-            pieces += (before, key[skip:], after)
+            pieces += (before, key[skip:], after, b"" if is_read else self._value_of(key))
         return b"".join(pieces)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import math
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
+from functools import cache
 from itertools import count, cycle, islice
+from random import Random
 from typing import Final
 
 from raftkv.tls import ClientTls
@@ -18,6 +21,7 @@ STRIDE: Final = 7919
 _OTHER_STRIDE: Final = 7907  # if the number of keys is a multiple of the first
 _MAX_LISTED_KEYS: Final = 1_000_000  # a list of more keys would delay the start by seconds
 _MIX: Final = 9973  # requests until a mix repeats; a prime, so that the written keys change each time
+_RANDOM_BYTES: Final = 1_048_573  # until random values repeat; a prime, and more than a compressor's window
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +39,8 @@ class Load:
     :ivar requests: the number of requests, without a warm-up; 0: send them for ``seconds``.
     :ivar interface: which of several HTTP interfaces, for ``benchmarks``; empty for ``/v1/kv/``.
     :ivar prefix: of all keys.
+    :ivar random_values: whether each key has its own random value, for ``benchmarks``.
+    :ivar hosts: over how many loopback addresses, from 127.0.0.1, the connections are spread, for ``benchmarks``.
     :ivar reconnects: whether a connection that is lost, or silent for ``answer_seconds``, only fails its own requests;
         otherwise the generator fails.
     :ivar tls: whether to connect with TLS, and with the three files if they are given.
@@ -57,6 +63,8 @@ class Load:
     requests: int = 0
     interface: str = ""
     prefix: str = ""
+    random_values: bool = False
+    hosts: int = 1
     reconnects: bool = False
     answer_seconds: float = 10.0
     tls: bool = False
@@ -93,15 +101,24 @@ class Load:
         endless = cycle(list(map(self.key, range(self.keys)))) if is_listed else map(self.key, count())
         return islice(endless, self.requests) if self.requests else endless
 
-    @property
-    def value(self) -> bytes:
-        """The value of every put: text that needs no escaping in JSON."""
-        return b"v" * self.value_bytes
+    def values(self) -> Callable[[bytes], bytes]:
+        """Return a function that gives a key's value: text that needs no escaping in JSON, the same in each run."""
+        size = self.value_bytes
+        if not self.random_values:
+            value = b"v" * size
+            return lambda key: value
+        text = _random_text(_RANDOM_BYTES + size)
+        return lambda key: text[(start := int(key[-7:]) * size % _RANDOM_BYTES) : start + size]
 
     def mix(self) -> Iterator[bool]:
         """Return endlessly whether each request of a mixed load is a read: evenly spread, and the same in each run."""
         reads = self.reads
         return cycle([math.floor((n + 1) * reads) > math.floor(n * reads) for n in range(_MIX)])
+
+
+@cache
+def _random_text(size_bytes: int) -> bytes:
+    return base64.urlsafe_b64encode(Random(0).randbytes(size_bytes))[:size_bytes]
 
 
 def is_load_key(key: str, prefix: str) -> bool:

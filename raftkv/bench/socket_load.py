@@ -53,9 +53,10 @@ class LoadConnection:
         timeout: float = _CONNECT_SECONDS,
         slot: int = 0,
         tls: ssl.SSLContext | None = None,
+        source: str = "",
     ) -> None:
         self.address = address
-        self.socket = connect(address, timeout, tls)
+        self.socket = connect(address, timeout, tls, source)
         self.codec = codec
         self.sent: dict[int, float] = {}
         self.last_received = time.perf_counter()
@@ -131,15 +132,20 @@ class LoadConnection:
         return succeeded, failed
 
 
-def connect(address: str, timeout: float = _CONNECT_SECONDS, tls: ssl.SSLContext | None = None) -> socket.socket:
+def connect(
+    address: str, timeout: float = _CONNECT_SECONDS, tls: ssl.SSLContext | None = None, source: str = ""
+) -> socket.socket:
     """Return a non-blocking connection.
 
     :param address: ``host:port``, or ``[host]:port`` for IPv6.
     :param timeout: seconds to wait for the connection.
+    :param source: the local host; empty to let the system choose.
     :raises OSError: the connection failed.
     """
     host, _, port = address.rpartition(":")
-    made = socket.create_connection((host.strip("[]"), int(port)), timeout=timeout)
+    made = socket.create_connection(
+        (host.strip("[]"), int(port)), timeout=timeout, source_address=(source, 0) if source else None
+    )
     made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if tls is not None:
         made = tls.wrap_socket(made, server_hostname=host.strip("[]"))
@@ -347,7 +353,9 @@ class ClosedLoop:
                 self._lost(connection, CONNECTION_LOST)
 
     def _open(self, address: str, slot: int, *, timeout: float) -> LoadConnection:
-        connection = LoadConnection(address, self._make_codec(self._load), timeout=timeout, slot=slot, tls=self._tls)
+        codec, hosts = self._make_codec(self._load), self._load.hosts
+        source = f"127.0.0.{1 + slot % hosts}" if hosts > 1 else ""
+        connection = LoadConnection(address, codec, timeout=timeout, slot=slot, tls=self._tls, source=source)
         self._connections.append(connection)
         self._selector.register(connection.socket, selectors.EVENT_READ, connection)
         return connection

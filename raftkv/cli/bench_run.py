@@ -190,7 +190,7 @@ class BenchRun:
         """Write one key, to detect errors that would affect every request."""
         load = self._plan.load
         try:
-            client.set(load.key(0), load.value)
+            client.set(load.key(0), load.values()(load.key(0)))
         except TooLarge as error:
             # The cluster's message says which of them it is.
             options = f"--value-bytes {load.value_bytes}, --prefix of {len(load.prefix.encode())} bytes"

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import random
 import struct
+import zlib
+from dataclasses import replace
+from typing import Any
 
 import hpack
 import msgpack
@@ -216,6 +219,30 @@ class CheckedTests(SynchronousTestCase):
                 for stream, message in ((1, encode(wrong)), (3, encode(right)))
             )
             self.assertEqual(heard(make_codec(load("grpc", operation)), data), ([1], [0], b""))
+
+    def test_compare_and_swap(self) -> None:
+        """A key is created, and then compared with the revision of that write; a failed compare is an error."""
+        codec = make_codec(load("grpc", "cas"))
+
+        def swap(stream: int, *, succeeded: bool) -> tuple[Any, Any]:
+            request = MESSAGES["TxnRequest"].decode(frames(codec.encode([b"key0000001"]))[1][3][5:])
+            message = MESSAGES["TxnResponse"].encode({"header": {"revision": 300 + stream}, "succeeded": succeeded})
+            answer = frame(0, 0, stream, len(message).to_bytes(5) + message) + frame(1, 5, stream, b"")
+            return request, heard(codec, answer)
+
+        first, _ = swap(1, succeeded=True)
+        key = first.compare[0].key
+        self.assertEqual((first.success[0].request_put.key, first.failure[0].request_range.key), (key, key))
+        later = [swap(stream, succeeded=False) for stream in range(3, 41, 2)]
+        again = [request.compare[0].mod_revision for request, _ in later if request.compare[0].key == key]
+        self.assertEqual((first.compare[0].mod_revision, again, later[0][1]), (0, [301], ([], [1], b"")))
+
+    def test_random_values(self) -> None:
+        """Each key has a value of its own, so that a snapshot cannot compress them to nothing."""
+        made = replace(load("rpc", "put"), random_values=True, value_bytes=256, keys=1000)
+        values = list(map(made.values(), map(made.key, range(1000))))
+        self.assertEqual(set(map(len, values)), {256})
+        self.assertGreater(len(zlib.compress(b"".join(values))), 0.7 * 256_000)
 
     def test_keepalives(self) -> None:
         """They share a stream and respect its window; etcd reports a missing lease without a time to live."""

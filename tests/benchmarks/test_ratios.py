@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.results import best, interleaved, median, ratio, spread
+from benchmarks.results import best, median, quartiles, ratio, shuffled, spread
 
 NAN = float("nan")
 
@@ -24,17 +25,23 @@ class MedianTests(SynchronousTestCase):
         self.assertTrue(math.isnan(median([])) and math.isnan(spread([])))
         self.assertEqual(spread([5.0]), 0.0)
 
+    def test_quartiles(self) -> None:
+        """Half of the values are between the quartiles; those of one value are that value."""
+        self.assertEqual((quartiles([5.0, 1.0, 2.0, 90.0, 3.0]), quartiles([7.0])), ((2.0, 5.0), (7.0, 7.0)))
 
-class InterleavingTests(SynchronousTestCase):
+
+class OrderTests(SynchronousTestCase):
     """The order of the runs."""
 
     def test_turns(self) -> None:
-        """Contestants take turns: A B A B, not A A B B."""
-        self.assertEqual(list(interleaved(2, ["a", "b"])), [(1, "a"), (1, "b"), (2, "a"), (2, "b")])
+        """Each round has each contestant once, and the order changes."""
+        runs = list(shuffled(20, "ab", Random(0)))
+        self.assertEqual([number for number, _ in runs], sorted([*range(1, 21)] * 2))
+        self.assertEqual({runs[at][1] + runs[at + 1][1] for at in range(0, 40, 2)}, {"ab", "ba"})
 
     def test_nobody(self) -> None:
         """Without contestants nothing runs."""
-        self.assertEqual(list(interleaved(3, [])), [])
+        self.assertEqual(list(shuffled(3, [], Random(0))), [])
 
 
 class RatioTests(SynchronousTestCase):

@@ -5,6 +5,9 @@ from __future__ import annotations
 import io
 import json
 import shutil
+from contextlib import redirect_stderr
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -12,10 +15,10 @@ from rich.console import Console
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks import chart, report
-from benchmarks.__main__ import entrants
+from benchmarks.__main__ import entrants, measure
 from benchmarks.peers import Etcd, RaftKV, Redis
 from benchmarks.results import Session, machine
-from benchmarks.runs import Contestant, Sample, failover_seconds
+from benchmarks.runs import Contestant, Lengths, Runs, Sample, failover_seconds
 from benchmarks.workloads import WORKLOADS, Measure, Workload, chosen, quick
 
 RATE = Measure(figure="per_second", better="higher")
@@ -44,10 +47,10 @@ def session(samples: dict[str, list[float]], work: Workload = PUT, figure: str =
 class LineTests(SynchronousTestCase):
     """The lines of the table."""
 
-    def test_ratio_of_medians(self) -> None:
-        """Ratios use medians, so one disturbed round does not count."""
-        ours, theirs = session({"raftkv": [60.0, 61.0, 1.0], "etcd": [10.0, 90.0, 9.0]}).lines()
-        self.assertEqual((ours.value, theirs.value, ours.ratios), (60.0, 10.0, {"etcd": 6.0}))
+    def test_paired_ratios(self) -> None:
+        """A ratio is the median of those of each round, so neither a slow phase nor one disturbed run counts."""
+        ours, theirs = session({"raftkv": [60.0, 30.0, 1.0], "etcd": [10.0, 5.0, 10.0]}).lines()
+        self.assertEqual((ours.value, theirs.value, ours.ratios), (30.0, 10.0, {"etcd": 6.0}))
         self.assertEqual(theirs.ratios, {})
 
     def test_several_peers(self) -> None:
@@ -135,6 +138,40 @@ class EntrantsTests(SynchronousTestCase):
         )
 
 
+class SessionTests(SynchronousTestCase):
+    """A session of several workloads."""
+
+    def test_failure_loses_nothing_else(self) -> None:
+        """A contestant that fails in any way drops out of that workload; all other runs are made."""
+
+        def run(runs: Runs, peer: Any, contestant: Contestant, number: int) -> Sample:
+            if (runs._work, peer.name) == (PUT, "other"):
+                raise KeyError("leader")
+            return Sample(work=runs._work.name, contestant=contestant, round=number, figures={}, load_average=0.0)
+
+        self.patch(Runs, "run", run)
+        made, other = session({}), RaftKV()
+        made.machine, other.name = {"python": "3", "optimisation": ""}, "other"
+        works = [PUT, replace(PUT, name="next", max_rounds=1)]
+        with redirect_stderr(io.StringIO()) as progress:
+            list(measure(made, works, [RaftKV(), other], Lengths(), Path(), Path()))
+        self.assertEqual(made.failed, ["put-1000: round 1, other: KeyError('leader')"])
+        self.assertEqual([sample.work for sample in made.samples], ["put-1000"] * 3 + ["next"] * 2)
+        self.assertIn("without optimisations", progress.getvalue())
+
+    def test_update(self) -> None:
+        """A later session replaces the results and failures of its workloads, keeps the others, and says so."""
+        other = replace(PUT, name="other")
+        earlier = session({"raftkv": [1.0]})
+        earlier.samples += session({"raftkv": [2.0]}, other).samples
+        earlier.machine, earlier.failed = {"revision": "old"}, ["put-1000: a", "other: b"]
+        later = session({})
+        later.machine = {"revision": "new"}
+        later.continue_from(json.loads(json.dumps(earlier.to_dict())), [other, PUT, replace(PUT, name="neither")])
+        self.assertEqual((later.works, later.samples, later.failed), ([other, PUT], earlier.samples[1:], ["other: b"]))
+        self.assertIn("Measured later, with `new`: `put-1000`.", report.remarks(later))
+
+
 class ShownTests(SynchronousTestCase):
     """Tables, pages, charts."""
 
@@ -144,7 +181,7 @@ class ShownTests(SynchronousTestCase):
 
         for work in WORKLOADS:
             for names in (["raftkv"], ["raftkv", "etcd", "redis"]):
-                for figure in (measure.figure for measure in work.measures):
+                for figure in (each.figure for each in work.measures):
                     made = session({name: [2.0, 3.0] for name in names}, work, figure)
                     ElementTree.fromstring(chart.draw(made))
                     told: dict[str, Any] = json.loads(json.dumps(made.to_dict()))
@@ -161,7 +198,7 @@ class ShownTests(SynchronousTestCase):
         introduction, table, _ = (" ".join(part.split()) for part in report.page(made, "a.svg").split("\n\n"))
         self.assertRegex(introduction, r"^Run of \d{4}-.*`abc` on \d+ cores.*etcd 3.5.1.*3 requests to raftkv failed")
         self.assertNotIn("not here", introduction)
-        self.assertIn("| put | 10.0 /s ±10% | 5.00 /s | - | 2.00 |", table)
+        self.assertIn("| put | 10.0/s | 5.00/s | - | 1.80 (1.80-1.80) |", table)
 
     def test_busy_machine_is_told(self) -> None:
         """The table and the chart show that other programs were running."""

@@ -24,11 +24,14 @@ class GeneratorTests(SynchronousTestCase):
         with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1)) as cluster:
             native, http = (cluster.native_address(0),), (cluster.http_address(0),)
             rpc = Load(generator="", protocol="rpc", addresses=native, keys=1000, warmup_seconds=0.0, seconds=0.2)
+            rpc = replace(rpc, random_values=True)
             runs = [(closed, replace(rpc, operation=name, requests=1000, outstanding=100)) for name in ("put", "grant")]
             for load, streams in ((rpc, 20), (replace(rpc, protocol="grpc", addresses=http), 2)):
                 runs += [(closed, replace(load, operation=name, requests=3)) for name in ("range", "txn", "keepalive")]
                 watch = replace(load, operation="watch", others=http, connections=streams, outstanding=10)
                 runs.append((fanout, watch))
+            swaps = replace(rpc, protocol="grpc", addresses=http, operation="cas", requests=100)
+            runs.append((closed, replace(swaps, outstanding=2, connections=2, hosts=2)))
             if wrk.is_installed():
                 runs.append((wrk, replace(rpc, addresses=http, interface="PUT /v1/kv/", outstanding=4)))
             for generator, load in runs:
