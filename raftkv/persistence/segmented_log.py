@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 
 from raftkv.config.node_config import DEFAULT_LOG_CACHE_BYTES, DEFAULT_SEGMENT_BYTES, MIB
 from raftkv.errors import DamagedLog, InvariantViolation, NoRoom, StorageError
@@ -92,15 +92,7 @@ class _Segment:
         self.file = f"{LOG_FOLDER}/{segment_name(self.sequence)}"
 
 
-@dataclass(slots=True)  # not frozen, because that triples the time to create one
-class _Staged:
-    """A record that :meth:`SegmentedLog.commit` will write."""
-
-    type: RecordType
-    index: int
-    term: int
-    kind: int
-    payload: bytes
+_Staged = tuple[RecordType, int, int, int, bytes]  # type, index, term, kind and payload of a record to write
 
 
 def create_log(disk: IDisk, identity: bytes, settings: LogSettings) -> None:
@@ -358,16 +350,16 @@ class SegmentedLog:
         :raises raftkv.errors.InvariantViolation: they would leave a gap, or replace compacted entries.
         """
         first = entries[0].index
-        if first <= self.last_index:
+        if first <= self.terms.last_index:
             kept_term = self.term_at(first - 1)
             if kept_term is None:
                 raise InvariantViolation(f"entry {first} would replace one at or before {self.base_index}")
-            self._staged.append(_Staged(RecordType.TRUNCATE, first - 1, kept_term, 0, b""))
+            self._staged.append((RecordType.TRUNCATE, first - 1, kept_term, 0, b""))
             self._truncate_after(first - 1, kept_term)
         for entry in entries:
-            if entry.index != self.last_index + 1:
+            if entry.index != self.terms.last_index + 1:
                 raise InvariantViolation(f"entry {entry.index} would come after entry {self.last_index}")
-            self._staged.append(_Staged(RecordType.ENTRY, entry.index, entry.term, entry.kind, entry.payload))
+            self._staged.append((RecordType.ENTRY, entry.index, entry.term, entry.kind, entry.payload))
             self.terms.append(entry.term)
 
     def install_snapshot(self, index: int, term: int) -> None:
@@ -378,7 +370,7 @@ class SegmentedLog:
         """
         if self.term_at(index) == term or index <= self.base_index:
             return
-        self._staged.append(_Staged(RecordType.RESET, index, term, 0, b""))
+        self._staged.append((RecordType.RESET, index, term, 0, b""))
         self._reset(index, term)
 
     def commit(self) -> None:
@@ -393,7 +385,7 @@ class SegmentedLog:
         batch: list[_Staged] = []
         size = 0
         for record in staged:
-            bound = size_bound(len(record.payload) + added_bytes)
+            bound = size_bound(len(record[-1]) + added_bytes)
             if batch and size + bound > self._settings.max_batch_bytes:
                 self._write_batch(batch, size)
                 batch, size = [], 0
@@ -430,24 +422,24 @@ class SegmentedLog:
         start = self._end.offset
         position, previous, number = start, self._end.previous, self._end.next_batch
         pieces: list[bytes] = []
-        ends: list[int] = []
-        for place, record in enumerate(batch, 1):
+        written: list[tuple[int, int, int, int, int]] = []
+        for place, (record_type, index, term, kind, payload) in enumerate(batch, 1):
             parts, size, previous = encode_record(
                 position=position,
                 salt=self._salt,
                 previous=previous,
                 batch=number,
-                record_type=record.type,
-                index=record.index,
-                term=record.term,
-                kind=record.kind,
-                payload=record.payload,
+                record_type=record_type,
+                index=index,
+                term=term,
+                kind=kind,
+                payload=payload,
                 last=place == len(batch),
                 cipher=cipher,
             )
             pieces += parts
+            written.append((record_type, index, term, position, position + size))
             position += size
-            ends.append(position)
         step = "write"
         try:
             file.write_at(start, b"".join(pieces))
@@ -460,12 +452,9 @@ class SegmentedLog:
                 _forget_completed(file, start, position)
         except OSError as error:
             raise storage_error(step, self._path, error) from error
-        self._end = SegmentEnd(
-            offset=position, batch_start=start, next_batch=number + 1, previous=previous, torn_bytes=0
-        )
-        for record, end in zip(batch, ends, strict=True):
-            self._note_written(record.type, record.index, record.term, start, end)
-            start = end
+        self._end = SegmentEnd(position, start, number + 1, previous, 0)
+        for each in written:
+            self._note_written(*each)
 
     def _zero_ahead(self, file: IFile, start: int, end: int) -> None:
         ahead = self._settings.zero_ahead_bytes
@@ -593,6 +582,7 @@ def _forget_completed(file: IFile, start: int, end: int) -> None:
         file.forget_cached(start, end - start)
 
 
+@lru_cache(maxsize=1024)
 def size_bound(payload_bytes: int) -> int:
     """Return the maximum size of a record with such a payload."""
     return aligned(RECORD_HEADER_BYTES + map_bytes(payload_bytes) + payload_bytes)

@@ -15,6 +15,7 @@ After an error nothing more is written, and no sync is repeated (B43), because t
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -26,7 +27,7 @@ from raftkv.errors import CorruptData, DamagedLog, InvariantViolation
 from raftkv.interfaces import IBatchWorker, IDisk, IStorage, Recovered
 from raftkv.persistence.data_directory import Meta
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateFile
-from raftkv.persistence.log_index import LoadedLog, LogSizes, bytes_of
+from raftkv.persistence.log_index import LoadedLog, LogSizes
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, Progress, SegmentedLog, size_bound
 from raftkv.raft.log import OnDisk
 from raftkv.raft.messages import Entry, HardState, SnapshotMeta
@@ -99,6 +100,7 @@ class Storage:
         self._release_reserve = release_reserve
         self._charge_reserve = charge_reserve
         self._queued_bytes = 0  # size of the entries that are queued or being written
+        self._queued_sizes: deque[int] = deque()  # the same for each write, in order
         self._worker = worker
         self._reader = reader
         self._identity = meta.log_identity
@@ -209,13 +211,15 @@ class Storage:
         self._reader.start(self._read_back, self._read)
 
     def write(self, write: Write, *, may_wait: bool = False) -> None:
-        here = may_wait and write.only_appends and self._is_small(bytes_of(write.entries))
         if write.snapshot is not None:
             self._sizes.snapshot_index = write.snapshot.index
             if write.snapshot.index > self._sizes.last_index:
                 self._sizes.reset(write.snapshot.index)
-        if write.entries:
-            self._queued_bytes += self._with_segments(write.entries, self._sizes.append(write.entries))
+        size_bytes = self._sizes.append(write.entries) if write.entries else 0
+        here = may_wait and write.only_appends and self._is_small(size_bytes)
+        size_bytes = self._with_segments(write.entries, size_bytes)
+        self._queued_sizes.append(size_bytes)
+        self._queued_bytes += size_bytes
         self._submit(write, here=here)
 
     def read(self, start: int, stop: int, max_bytes: int, done: Callable[[Sequence[Entry]], None]) -> None:
@@ -284,7 +288,7 @@ class Storage:
         for item in items:
             if type(item) is Write:
                 write_id = item.write_id
-                self._queued_bytes -= self._with_segments(item.entries, bytes_of(item.entries))
+                self._queued_bytes -= self._queued_sizes.popleft()
             elif type(item) is _Compact and item.done is not None:
                 item.done()
             elif type(item) is _EndSegment:

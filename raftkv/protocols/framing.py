@@ -381,9 +381,16 @@ class MessageLineReceiver(Protocol):
             return 0
         messages: list[Any] = []
         problem = self._unpack(data, messages)
-        self._deliver(messages)
+        try:
+            self.messages_received(messages)
+            if messages and not self.closing:
+                self.read_finished()
+        except ProtocolViolation as violation:
+            self.violation(str(violation))
         if problem is not None:
             self.malformed_input(data, problem)
+        elif self._received_bytes == self._complete_bytes and not self._has_large_buffer:
+            self._partial_since = _NEVER
         elif not self.closing:
             self._watch_partial(data, completed=bool(messages))
         return len(messages)
@@ -403,7 +410,7 @@ class MessageLineReceiver(Protocol):
             for found in unpacker:
                 if value is _NOTHING:
                     value = found
-                elif type(found) is int and found == _NEWLINE:
+                elif found is _NEWLINE:  # a small int exists only once; 10.0 would be equal
                     messages.append(value)
                     value = _NOTHING
                     self._complete_bytes = unpacker.tell()
@@ -419,14 +426,6 @@ class MessageLineReceiver(Protocol):
         elif self._received_bytes - self._complete_bytes > self._limits.max_message_bytes:
             return f"a message of more than {self._limits.max_message_bytes} bytes"
         return None
-
-    def _deliver(self, messages: list[Any]) -> None:
-        try:
-            self.messages_received(messages)
-            if messages and not self.closing:
-                self.read_finished()
-        except ProtocolViolation as violation:
-            self.violation(str(violation))
 
     # -- partial messages --------------------------------------------------------------------------------------------
 

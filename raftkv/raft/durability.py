@@ -8,6 +8,7 @@ same term (section 5.2).
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import replace
 
 from raftkv.errors import InvariantViolation
 from raftkv.raft.log import Log
@@ -20,6 +21,7 @@ class Durability:
 
     :ivar hard_state: the current term and vote, whether on disk or not.
     :ivar snapshot: an installed snapshot that the next write adds to the log on disk.
+    :ivar write_wanted: whether there is anything to write. The state sets it with each change of these two or the log.
     :ivar last_write_id: the last write that was started; 0 for none.
     :ivar done_write_id: the last write that is complete; 0 for none.
     """
@@ -27,26 +29,13 @@ class Durability:
     def __init__(self, *, hard_state: HardState, log: Log) -> None:
         self.hard_state = hard_state
         self.snapshot: SnapshotMeta | None = None
+        self.write_wanted = False
         self._written_hard_state = hard_state
         self._log = log
         self.last_write_id = 0
         self.done_write_id = 0
         self._hard_state_write_id = 0
         self._held: deque[tuple[int, Message]] = deque()
-
-    @property
-    def write_wanted(self) -> bool:
-        """Whether there is anything to write."""
-        return (
-            self._log.written_index < self._log.last_index
-            or self.hard_state is not self._written_hard_state
-            or self.snapshot is not None
-        )
-
-    @property
-    def nothing_pending(self) -> bool:
-        """Whether everything that the node knows is on disk."""
-        return self.done_write_id == self.last_write_id and not self.write_wanted
 
     @property
     def hard_state_is_durable(self) -> bool:
@@ -58,24 +47,16 @@ class Durability:
         """Keep a message until everything that the node knows now is on disk. Something must be pending."""
         self._held.append((self.last_write_id + self.write_wanted, message))
 
-    def take_write(self) -> Write | None:
-        """Return everything that was not written yet, as the next write; ``None`` if there is nothing."""
-        if not self.write_wanted:
-            return None
-        self.last_write_id += 1
-        changed = self.hard_state is not self._written_hard_state
-        write = Write(
-            write_id=self.last_write_id,
-            hard_state=self.hard_state if changed else None,
-            snapshot=self.snapshot,
-            entries=self._log.take_unwritten(),
-        )
-        self._log.write_pending(self.last_write_id)
-        if changed:
-            self._hard_state_write_id = self.last_write_id
-        self._written_hard_state = self.hard_state
-        self.snapshot = None
-        return write
+    def take_write(self) -> Write:
+        """Return everything that was not written yet, as the next write. A write must be wanted."""
+        write_id = self.last_write_id = self.last_write_id + 1
+        write = Write(write_id=write_id, snapshot=self.snapshot, entries=self._log.take_unwritten())
+        self._log.write_pending(write_id)
+        self.write_wanted, self.snapshot = False, None
+        if self.hard_state is self._written_hard_state:
+            return write
+        self._hard_state_write_id, self._written_hard_state = write_id, self.hard_state
+        return replace(write, hard_state=self.hard_state)
 
     def done(self, write_id: int) -> list[Message]:
         """Note that this write and those before it are on disk, and return the messages that waited for them.
@@ -84,7 +65,8 @@ class Durability:
         """
         if write_id > self.last_write_id:
             raise InvariantViolation(f"write {write_id} does not exist; the last one is {self.last_write_id}")
-        self.done_write_id = max(self.done_write_id, write_id)
+        if write_id > self.done_write_id:
+            self.done_write_id = write_id
         self._log.write_done(write_id)
         released = []
         while self._held and self._held[0][0] <= self.done_write_id:

@@ -131,8 +131,9 @@ class LeaderState:
         """Process a peer's response to an AppendEntries or InstallSnapshot."""
         self.replication.answered(message)
         self.advance_commit()
-        self._confirm_reads()
-        self._help_successor()
+        if self._reads.under_way or self.transferring_to is not None:
+            self._confirm_reads()
+            self._help_successor()
 
     def on_heartbeat_response(self, message: HeartbeatResponse) -> None:
         """Process a peer's response to a heartbeat."""
@@ -219,9 +220,9 @@ class LeaderState:
         )
 
     @property
-    def _round_wanted(self) -> bool:
+    def _may_start_round(self) -> bool:
         # Until an entry of our own term is committed, we do not know the commit index (B29).
-        return self._reads.wanted and self._has_committed_in_term()
+        return self._has_committed_in_term()
 
     def _start_round(self) -> None:
         self._reads.start(self._state.commit_index)
@@ -386,11 +387,11 @@ class LeaderState:
     @property
     def flush_wanted(self) -> bool:
         """Whether :meth:`flush` may have something to send."""
-        return self.replication.wanted or self._round_wanted
+        return self.replication.wanted or (self._reads.wanted and self._may_start_round)
 
     def flush(self) -> None:
         """Send everything that has accumulated since the last call."""
-        if self._round_wanted:
+        if self._reads.wanted and self._may_start_round:
             self._start_round()
         if self.replication.wanted:
             self.replication.flush(read_round=self._reads.number)

@@ -38,6 +38,7 @@ class Log:
     :ivar stable_index: last index that is on our own disk.
     :ivar cached_index: index of the first entry in memory; after ``last_index`` if there are none. Entries before it
         are only on disk, so it is never larger than ``stable_index + 1``.
+    :ivar term_at: returns the term of an entry, also of the one before the first; ``None`` if it is unknown.
     """
 
     def __init__(
@@ -61,8 +62,10 @@ class Log:
         self._terms = on_disk.copy() if on_disk is not None else TermRuns(previous_index, previous_term)
         if self._terms.last_index != previous_index or self._terms.last_term != previous_term:
             raise InvariantViolation(f"entry {previous_index + 1} cannot follow entry {self._terms.last_index}")
+        self.term_at = self._terms.term_at
         self._entries: list[Entry] = []
         self._cache_bytes = cache_bytes
+        self._spare_bytes = cache_bytes // SPARE_CACHE_DIVISOR
         self._cached_bytes = 0
         self._discarded: list[Entry] = []  # not freed yet
         self.last_index = previous_index
@@ -82,10 +85,6 @@ class Log:
         """Term of the entry at ``last_index``; 0 for an empty log."""
         return self._terms.last_term
 
-    def term_at(self, index: int) -> int | None:
-        """Return the term of an entry, also of the one before the first; ``None`` if it is unknown."""
-        return self._terms.term_at(index)
-
     def slice(self, start: int, stop: int, max_bytes: int) -> tuple[Entry, ...]:
         """Return entries with ``start <= index < stop``: as many as fit into ``max_bytes``, but at least one.
 
@@ -94,6 +93,8 @@ class Log:
         if start < self.cached_index:
             raise InvariantViolation(f"entry {start} is not in memory; {self.first_index=}, {self.cached_index=}")
         begin = start - self.cached_index
+        if stop == start + 1:
+            return tuple(self._entries[begin : begin + 1])
         end = min(stop - self.cached_index, len(self._entries))
         remaining_bytes = max_bytes
         for position in range(begin, end):
@@ -125,19 +126,19 @@ class Log:
         :return: their size in bytes.
         :raises InvariantViolation: they do not follow it.
         """
-        expected = self.last_index + 1
-        before = self._cached_bytes
+        index, size_bytes = self.last_index, 0
         for entry in entries:
-            if entry.index != expected:
-                raise InvariantViolation(f"entry {entry.index} cannot follow entry {expected - 1}")
-            expected += 1
+            index += 1
+            if entry.index != index:
+                raise InvariantViolation(f"entry {entry.index} cannot follow entry {index - 1}")
             self._terms.append(entry.term)
-            self._cached_bytes += entry_size(entry)
+            size_bytes += entry_size(entry)
         self._entries.extend(entries)
-        self.last_index = expected - 1
+        self.last_index = index
+        self._cached_bytes += size_bytes
         if self._discarded:
             del self._discarded[-_FREED_AT_ONCE:]
-        return self._cached_bytes - before
+        return size_bytes
 
     def truncate_from(self, index: int) -> None:
         """Remove the entry at ``index`` and all after it."""
@@ -178,7 +179,7 @@ class Log:
     @property
     def exceeds_spare_cache(self) -> bool:
         """Whether :meth:`trim` may have something to discard; cheap."""
-        return self._cached_bytes > self._cache_bytes // SPARE_CACHE_DIVISOR
+        return self._cached_bytes > self._spare_bytes
 
     def trim(self, index: int, unneeded_index: int = 0) -> None:
         """Discard the oldest entries in memory if they exceed the limit; they remain on disk.
@@ -187,7 +188,7 @@ class Log:
         :param unneeded_index: entries up to this one are applied and need not be sent, so fewer of them are kept.
         """
         # Discard many at once, since moving the remaining entries costs more than discarding a few.
-        spare_bytes = self._cache_bytes // SPARE_CACHE_DIVISOR
+        spare_bytes = self._spare_bytes
         if self._cached_bytes > spare_bytes and unneeded_index >= self.cached_index:
             self._shrink(min(index, unneeded_index), spare_bytes - spare_bytes // 8)
         if self._cached_bytes > self._cache_bytes + spare_bytes:
@@ -259,7 +260,7 @@ class TermRuns:
 
     def term_at(self, index: int) -> int | None:
         """Return the term of an entry, also of the one before the first; ``None`` if it is unknown."""
-        if not self.previous_index < index <= self.last_index:
+        if index <= self.previous_index or index > self.last_index:
             return self.previous_term if index == self.previous_index else None
         if index >= self._firsts[-1]:  # nearly always
             return self._terms[-1]

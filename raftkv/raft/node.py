@@ -134,7 +134,8 @@ class RaftNode:
         self._forwarded_reads = ForwardedReads(
             first_number=random.getrandbits(48), retry_ticks=max(settings.election_ticks // 2, 1)
         )
-        self._reported: tuple[Role, int, str | None] | None = None
+        self._reported: SoftState | None = None
+        self._has_left_role = True  # since the last Ready; otherwise role, term and leader are as reported
 
     # -- input -------------------------------------------------------------------------------------------------------
 
@@ -147,7 +148,8 @@ class RaftNode:
         :param now: seconds of a monotonic clock. An earlier time than before is ignored.
         """
         state = self._state
-        state.now = now if state.now is None else max(state.now, now)
+        if state.now is None or now > state.now:
+            state.now = now
 
     def step(self, message: Message) -> None:
         """Process a message of another member. It may be late, repeated or forged.
@@ -155,7 +157,7 @@ class RaftNode:
         :raises InvariantViolation: the message proves that a rule of Raft was broken.
         """
         state = self._state
-        if message.to != self.node_id:
+        if message.to != state.node_id:
             state.events.append(f"ignored a message of {message.sender} that is for {message.to}")
             return
         if isinstance(message, RequestVote) and (reason := self._election.reason_to_ignore(message)) is not None:
@@ -314,6 +316,7 @@ class RaftNode:
     def _leave_role(self, leader: str | None) -> None:
         """Discard the data of the old role, and the reads sent to the old leader."""
         state = self._state
+        self._has_left_role = True
         if self._leadership is not None:
             self._leadership.end()
             self._leadership = None
@@ -480,19 +483,22 @@ class RaftNode:
 
     def has_ready(self) -> bool:
         """Return whether there is anything for :meth:`take_ready` to return; cheap."""
-        state, leadership = self._state, self._leadership
+        state = self._state
         return bool(
-            state.messages
-            or state.durability.write_wanted
+            state.durability.write_wanted
+            or state.messages
             or (state.last_applied < state.commit_index and state.has_committed)
             or state.entries_wanted
             or state.reads
             or state.events
             or state.snapshot_peers
             or state.configurations.changed
-            or (self._forwarded_reads.wanted if leadership is None else leadership.flush_wanted)
-            or self._reported != (state.role, state.current_term, state.leader)
+            or (self._forwarded_reads.wanted if self._leadership is None else self._leadership.flush_wanted)
+            or (self._has_left_role and self._soft_state() != self._reported)
         )
+
+    def _soft_state(self) -> SoftState:
+        return SoftState(role=self.role, term=self.current_term, leader=self.leader)
 
     def take_ready(self) -> Ready:
         """Return the pending output for the driver. Each item is returned only once."""
@@ -501,23 +507,25 @@ class RaftNode:
             self._leadership.flush()
         elif self._forwarded_reads.wanted and self.leader is not None:
             self._request_read_index(self.leader)
-        now = (state.role, state.current_term, state.leader)
         ready = Ready()  # most fields stay empty in most turns
-        if now != self._reported:
-            ready.soft_state = SoftState(role=now[0], term=now[1], leader=now[2])
-            self._reported = now
+        if self._has_left_role:
+            self._has_left_role = False
+            if self._soft_state() != self._reported:
+                ready.soft_state = self._reported = self._soft_state()
         if state.messages:
             ready.messages = _drain(state.messages)
-        ready.write = state.durability.take_write()
-        ready.committed = state.take_committed()
+        if state.durability.write_wanted:
+            ready.write = state.durability.take_write()
+        if state.may_apply and state.last_applied < state.commit_index:
+            ready.committed = state.take_committed()
         # After take_committed(), which may request entries.
         if state.entries_wanted or state.snapshot_peers or state.reads or state.events:
             ready.entries_wanted = _drain(state.entries_wanted)
             ready.send_snapshots = _drain(state.snapshot_peers)
             ready.reads = _drain(state.reads)
             ready.events = _drain(state.events)
-        ready.configuration_changed = state.configurations.changed
-        state.configurations.changed = False
+        if state.configurations.changed:
+            ready.configuration_changed, state.configurations.changed = True, False
         if state.log.exceeds_spare_cache:
             state.log.trim(state.commit_index, self._unneeded_index())
         return ready
@@ -529,11 +537,12 @@ class RaftNode:
 
     def advance(self, write_id: int) -> None:
         """Report that this write and those before it are on disk, and release the messages that waited for them."""
-        for message in self._state.durability.done(write_id):
-            if message.to == self.node_id:
+        state = self._state
+        for message in state.durability.done(write_id):
+            if message.to == state.node_id:
                 self.step(message)
             else:
-                self._state.send(message)
+                state.send(message)
         if self._leadership is not None:
             self._leadership.advance_commit()
 
@@ -716,8 +725,6 @@ class RaftNode:
 
 def _drain(queue: list[_T]) -> tuple[_T, ...]:
     """Remove and return all elements."""
-    if not queue:
-        return ()
     elements = tuple(queue)
     queue.clear()
     return elements

@@ -124,10 +124,12 @@ class PeerProgress:
         """Whether a message without entries may be sent now, even if the window is full."""
         return self.state is ProgressState.REPLICATE or (self.state is ProgressState.PROBE and not self._probe_sent)
 
-    def heard(self) -> None:
-        """Note that a message of the peer has arrived."""
+    def heard(self, read_round: int) -> None:
+        """Note that a response of the peer has arrived, which confirms a read round."""
         self.recent_active = True
         self.ticks_since_contact = 0
+        if read_round > self.read_round:
+            self.read_round = read_round
 
     def sent(self, *, last_index: int, size: int, commit_index: int) -> None:
         """Note that an AppendEntries was sent.
@@ -136,7 +138,8 @@ class PeerProgress:
         :param size: size of its entries in bytes; 0 for none.
         """
         self.contact_wanted = self.commit_wanted = False
-        self.commit_sent = max(self.commit_sent, commit_index)
+        if commit_index > self.commit_sent:
+            self.commit_sent = commit_index
         if self.state is ProgressState.PROBE:
             self._probe_sent = True
             self._probe_has_entries = bool(size)
@@ -153,8 +156,10 @@ class PeerProgress:
         :param first_index: the first index of our own log.
         """
         took_nothing = self._probe_has_entries and match_index < self.next_index
-        self.match_index = max(self.match_index, match_index)
-        self.next_index = max(self.next_index, self.match_index + 1)
+        if match_index > self.match_index:
+            self.match_index = match_index
+        if match_index >= self.next_index:
+            self.next_index = match_index + 1
         self._window.free_to(match_index)
         if self.state is ProgressState.SNAPSHOT:
             # If our log continues after the peer's last entry, the snapshot is not needed any more.

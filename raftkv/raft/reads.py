@@ -34,19 +34,15 @@ class ReadRounds:
 
     :ivar number: the newest round; when a majority has echoed it, all rounds up to it are confirmed.
     :ivar wanted: whether a round should be started: reads are waiting, and no round is under way.
+    :ivar under_way: whether a round is waiting for its confirmation.
     """
 
     def __init__(self) -> None:
         self.number = 0
-        self.wanted = False
-        self._index: int | None = None
+        self.wanted = self.under_way = False
+        self._index = 0
         self._current: dict[ReadRequest, None] = {}
         self._waiting: dict[ReadRequest, None] = {}
-
-    @property
-    def under_way(self) -> bool:
-        """Whether a round is waiting for its confirmation."""
-        return self._index is not None
 
     def add(self, reader: ReadRequest) -> None:
         """Add a read to the next round; a duplicate changes nothing."""
@@ -61,21 +57,20 @@ class ReadRounds:
         self.number += 1
         self._index = commit_index
         self._current, self._waiting = self._waiting, {}
-        self.wanted = False
+        self.wanted, self.under_way = False, True
 
     def confirmed(self) -> tuple[int, list[ReadRequest]]:
         """End the round, and return the read index and its reads."""
-        index, readers = self._index or 0, list(self._current)
-        self._index = None
+        readers = list(self._current)
+        self.under_way = False
         self._current = {}
         self.wanted = bool(self._waiting)
-        return index, readers
+        return self._index, readers
 
     def abandon(self) -> list[ReadRequest]:
         """Remove and return all waiting reads."""
         readers = [*self._current, *self._waiting]
-        self._index = None
-        self.wanted = False
+        self.wanted = self.under_way = False
         self._current, self._waiting = {}, {}
         return readers
 
@@ -84,6 +79,7 @@ class ForwardedReads:
     """The reads of a follower. It sends one request to the leader at a time, for all reads that are waiting.
 
     :ivar number: number of the newest request.
+    :ivar wanted: whether a request should be sent: the last one again, or a new one, since none is under way.
     """
 
     def __init__(self, *, first_number: int, retry_ticks: int) -> None:
@@ -96,14 +92,9 @@ class ForwardedReads:
         self._elapsed_ticks = 0
         self._sent: list[int] = []
         self._waiting: list[int] = []
-        self._send_again = False
+        self.wanted = False
         self._lease_suffices = True
         self._sent_lease_suffices = True
-
-    @property
-    def wanted(self) -> bool:
-        """Whether a request should be sent."""
-        return self._send_again or (bool(self._waiting) and not self._sent)
 
     def add(self, context: int, *, lease: bool = False) -> None:
         """Add a read to the next request.
@@ -112,6 +103,7 @@ class ForwardedReads:
             round.
         """
         self._waiting.append(context)
+        self.wanted = self.wanted or not self._sent
         self._lease_suffices = self._lease_suffices and lease
 
     def request(self) -> tuple[int, bool]:
@@ -124,27 +116,28 @@ class ForwardedReads:
             self._sent, self._waiting = self._waiting, []
             self._sent_lease_suffices, self._lease_suffices = self._lease_suffices, True
         self._elapsed_ticks = 0
-        self._send_again = False
+        self.wanted = False
         return self.number, self._sent_lease_suffices
 
     def tick(self) -> None:
         """Count one tick."""
         self._elapsed_ticks += 1
-        self._send_again = bool(self._sent) and self._elapsed_ticks >= self._retry_ticks
+        if self._sent and self._elapsed_ticks >= self._retry_ticks:
+            self.wanted = True
 
     def answered(self, number: int) -> list[int]:
         """Return the reads that a response belongs to; none for a late response."""
         if number != self.number:
             return []
         contexts, self._sent = self._sent, []
-        self._send_again = False
+        self.wanted = bool(self._waiting)
         return contexts
 
     def abandon(self) -> list[int]:
         """Remove and return all waiting reads."""
         contexts = self._sent + self._waiting
         self._sent, self._waiting = [], []
-        self._send_again = False
+        self.wanted = False
         self._lease_suffices = True
         return contexts
 

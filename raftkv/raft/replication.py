@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from operator import attrgetter
 
 from raftkv.errors import InvariantViolation
 from raftkv.raft import quorum
@@ -19,6 +20,8 @@ from raftkv.raft.progress import PeerProgress, ProgressState
 from raftkv.raft.reads import lease_end
 from raftkv.raft.ready import EntriesWanted
 from raftkv.raft.state import ServerState
+
+_room_of = attrgetter("room")
 
 
 class Replication:
@@ -79,10 +82,10 @@ class Replication:
 
     def answered(self, message: AppendEntriesResponse) -> None:
         """Process the response to an AppendEntries or InstallSnapshot."""
-        progress = self._heard(message.sender)
+        progress = self.peers.get(message.sender)
         if progress is None:
             return
-        progress.read_round = max(progress.read_round, message.read_round)
+        progress.heard(message.read_round)
         log = self._state.log
         if not message.success:
             retry = log.last_index_of_term(message.hint_term, not_after=message.hint_index)
@@ -92,15 +95,17 @@ class Replication:
             self._state.events.append(f"{message.sender} acknowledged {message.match_index}, which is not in our log")
         else:
             progress.acknowledged(message.match_index, first_index=log.first_index)
-            self._dismiss_if_told(message.sender, progress)
+            if progress.departing:
+                self._dismiss_if_told(message.sender, progress)
             # After most responses there is nothing to send.
-            self.wanted = self.wanted or progress.next_index <= log.last_index or self._needs_commit_index(progress)
+            if progress.next_index <= log.last_index or self._needs_commit_index(progress):
+                self.wanted = True
 
     def heartbeat_answered(self, message: HeartbeatResponse) -> None:
         """Process the response to a heartbeat."""
-        progress = self._heard(message.sender)
+        progress = self.peers.get(message.sender)
         if progress is not None:
-            progress.read_round = max(progress.read_round, message.read_round)
+            progress.heard(message.read_round)
             if message.promised_seconds and self._state.now is not None and message.sent_at <= self._state.now:
                 until = lease_end(message, drift_bound=self._state.settings.clock_drift_bound)
                 progress.promised_until = max(progress.promised_until, until)
@@ -108,25 +113,18 @@ class Replication:
             progress.heartbeat_answered(self._state.log.last_index)
             self.wanted = self.wanted or progress.contact_wanted
 
-    def _heard(self, peer: str) -> PeerProgress | None:
-        progress = self.peers.get(peer)
-        if progress is not None:
-            progress.heard()
-        return progress
-
     def _dismiss_if_told(self, peer: str, progress: PeerProgress) -> None:
         """Remove the progress of a removed member after it has received the entry and knows that it is committed."""
         index = self._state.configurations.current_index
-        if progress.departing and progress.match_index >= index and self._state.commit_index >= index:
+        if progress.match_index >= index and self._state.commit_index >= index:
             self.heartbeat(peer, read_round=0)
             del self.peers[peer]
 
     def match_index(self, member: str) -> int:
         """Return the last index that a member is known to have on disk; for this server, the last synced one (B4)."""
-        if member == self._state.node_id:
-            return self._state.log.stable_index
-        progress = self.peers.get(member)
-        return progress.match_index if progress else 0
+        if member in self.peers:
+            return self.peers[member].match_index
+        return self._state.log.stable_index if member == self._state.node_id else 0
 
     def committable_index(self) -> int:
         """Return the index up to which entries are committed.
@@ -191,11 +189,11 @@ class Replication:
         ``False`` if no voter's disk is full: an inactive voter may return at any moment.
         """
         state, configuration = self._state, self._configuration
+        if state.room.level is not Room.NONE and Room.NONE not in map(_room_of, self.peers.values()):
+            return False
         full = {peer for peer, progress in self.peers.items() if progress.room is Room.NONE}
         if state.room.level is Room.NONE:
             full.add(state.node_id)
-        if not full:
-            return False
         voters = configuration.voters | configuration.outgoing_voters
         if not full & voters:
             return False
@@ -257,7 +255,8 @@ class Replication:
     def commit_advanced(self) -> None:
         """Note that the commit index has increased."""
         for progress in self.peers.values():
-            self.wanted = self.wanted or self._needs_commit_index(progress)
+            if self._needs_commit_index(progress):
+                self.wanted = True
 
     @property
     def announced_index(self) -> int:
@@ -294,8 +293,7 @@ class Replication:
             is_behind = (
                 progress.may_send_entries and progress.next_index <= last_index and not self._is_spared(progress)
             )
-            commit_index_wanted = self._needs_commit_index(progress) and progress.state is ProgressState.REPLICATE
-            if not is_behind and not (progress.may_send_probe and (commit_index_wanted or progress.contact_wanted)):
+            if not is_behind and not self._needs_empty_message(progress):
                 return
             prev_log_term = log.term_at(progress.next_index - 1)
             if prev_log_term is None:
@@ -313,11 +311,14 @@ class Replication:
             if progress.next_index > last_index:
                 return  # the commit index was sent, too
 
+    def _needs_empty_message(self, progress: PeerProgress) -> bool:
+        commit_index_wanted = self._needs_commit_index(progress) and progress.state is ProgressState.REPLICATE
+        return progress.may_send_probe and (commit_index_wanted or progress.contact_wanted)
+
     def _needs_commit_index(self, progress: PeerProgress) -> bool:
         """Return whether our commit index must be sent to a peer now, even without entries."""
-        state = self._state
-        is_due = progress.commit_wanted or state.settings.announce_commit_at_once or progress.departing
-        return is_due and progress.commit_sent < state.commit_index
+        is_due = progress.commit_wanted or progress.departing or self._state.settings.announce_commit_at_once
+        return is_due and progress.commit_sent < self._state.commit_index
 
     def _append_to(
         self, peer: str, progress: PeerProgress, prev_log_term: int, entries: tuple[Entry, ...], read_round: int

@@ -34,6 +34,7 @@ class ServerState:
     :ivar may_apply: whether the state machine accepts entries now.
     :ivar messages: to be returned by the next ``Ready``, like ``reads``, ``snapshot_peers``, ``entries_wanted`` and
         ``events``.
+    :ivar send: sends a message that does not depend on our disk.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class ServerState:
         self._last_request = 0
         self.entries_wanted: list[EntriesWanted] = []
         self.messages: list[Message] = []
+        self.send = self.messages.append
         self.reads: list[ReadState] = []
         self.snapshot_peers: list[str] = []
         self.events: list[str] = []
@@ -107,6 +109,7 @@ class ServerState:
 
     def _set_hard_state(self, hard_state: HardState) -> None:
         self.durability.hard_state = hard_state
+        self.durability.write_wanted = True
         self.current_term, self.voted_for = hard_state.term, hard_state.voted_for
 
     @property
@@ -146,12 +149,13 @@ class ServerState:
         """
         self.room.spend(entries, self.log.append(entries))
         for entry in entries:
+            self.durability.write_wanted = True
             if entry.kind is EntryKind.CONFIGURATION:
                 self.configurations.append(entry.index, decoded_configuration(entry))
                 self.configuration = self.configurations.current
 
     def truncate_from(self, index: int) -> None:
-        """Remove the entries from ``index`` on, which conflict with the leader's.
+        """Remove the entries from ``index`` on, which conflict with the leader's. Its entries must be appended next.
 
         :raises InvariantViolation: one of them is committed.
         """
@@ -174,6 +178,7 @@ class ServerState:
         self.configuration = snapshot.configuration
         self.commit_index = self.last_applied = snapshot.index
         self.durability.snapshot = snapshot
+        self.durability.write_wanted = True
 
     def compact(self, index: int) -> None:
         """Discard the entries up to and including ``index``, which a snapshot must include."""
@@ -213,7 +218,7 @@ class ServerState:
             entries = ()  # a snapshot was installed since they were requested
         if entries:
             self.last_applied = entries[-1].index
-        if self.has_committed and self.last_applied + 1 < self.log.cached_index:
+        if self.last_applied + 1 < self.log.cached_index and self.has_committed:
             # Request them now, so that the disk reads while the state machine works.
             self._wanted_to_apply = self.request_entries(
                 peer=None, start=self.last_applied + 1, stop=min(self.commit_index + 1, self.log.cached_index)
@@ -267,16 +272,13 @@ class ServerState:
 
     # -- messages --------------------------------------------------------------------------------------------------
 
-    def send(self, message: Message) -> None:
-        """Send a message that does not depend on our disk."""
-        self.messages.append(message)
-
     def send_once_durable(self, message: Message) -> None:
         """Send a message after everything that this server knows now is on disk."""
-        if self.durability.nothing_pending:
-            self.messages.append(message)
+        durability = self.durability
+        if durability.write_wanted or durability.done_write_id < durability.last_write_id:
+            durability.hold(message)
         else:
-            self.durability.hold(message)
+            self.messages.append(message)
 
 
 def decoded_configuration(entry: Entry) -> Configuration:

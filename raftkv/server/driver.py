@@ -333,39 +333,37 @@ class Driver(Service):
             self._run_turn()
 
     def _run_turn(self) -> None:
-        self._turn_is_due = False
+        node = self.node
+        self._turn_is_due = self._wanted_again = False
         self._draining = True
-        self._wanted_again = False
         try:
             # Read the clock after all input of this turn has arrived, and before any output is sent (B30, B31).
-            self.node.time_is(self._steady_seconds())
+            node.time_is(self._steady_seconds())
             for gather in self._gatherers:
                 gather()
             if self._beginnings:
                 beginnings, self._beginnings = self._beginnings, []
                 for begin in beginnings:
                     begin()
-            if self.node.configuration is not self._known_configuration:
+            if node.configuration is not self._known_configuration:
                 self._check_configuration()
-                if self.node.configuration_index <= self.node.commit_index:
-                    self._known_configuration = self.node.configuration
+                if node.configuration_index <= node.commit_index:
+                    self._known_configuration = node.configuration
             for check in self._checks:
                 check()
             # A follower acknowledges entries before it applies them, since the leader waits only for the
             # acknowledgement. They are applied in the turn in which the write is durable, or in the next one without a
             # write.
-            acknowledges_first = self.node.role is Role.FOLLOWER and self.node.has_unwritten
-            self.node.may_apply(not acknowledges_first and not self._applier.is_behind)
-            if self.node.has_ready():
-                self._carry_out(self.node.take_ready())
+            acknowledges_first = node.role is Role.FOLLOWER and node.has_unwritten
+            node.may_apply(not acknowledges_first and not self._applier.is_behind)
+            if node.has_ready():
+                self._carry_out(node.take_ready())
             if self._disk_is_done:
                 # The write completed within this turn. If its results waited for the next turn, more entries would
                 # arrive first: each acknowledgement would be late by one sync, and nothing would ever be applied.
                 self._disk_is_done = False
-                if self.failure is None and self.node.has_ready():
-                    self._carry_out(
-                        self.node.take_ready()
-                    )  # sends the acknowledgement, then applies the committed entries
+                if self.failure is None and node.has_ready():
+                    self._carry_out(node.take_ready())  # sends the acknowledgement, then applies the committed entries
         except Exception as error:
             self.fail(error)
         finally:
@@ -378,9 +376,9 @@ class Driver(Service):
                 except Exception:
                     # The replicated state is not affected, and other clients still wait for their responses.
                     self._log.failure("a callback at the end of a turn failed")
-        if self._wanted_again or self.node.has_ready():
+        if self._wanted_again or node.has_ready():
             self.wake()
-        if self._announcement is None and self.node.has_unannounced_commit:
+        if self._announcement is None and node.has_unannounced_commit:
             self._schedule_announcement()
 
     def _schedule_announcement(self) -> None:

@@ -207,7 +207,7 @@ MUTANTS = (
         name="applies-before-acknowledging",
         rule="A follower acknowledges before it applies.",
         reference="our design",
-        edits=(Edit(DRIVER, "self.node.role is Role.FOLLOWER and self.node.has_unwritten", "False"),),
+        edits=(Edit(DRIVER, "node.role is Role.FOLLOWER and node.has_unwritten", "False"),),
         hints=("tests.server.test_driver",),
     ),
     Mutant(
@@ -256,7 +256,7 @@ MUTANTS = (
         edits=(
             Edit(
                 STORAGE,
-                "                self._queued_bytes -= self._with_segments(item.entries, bytes_of(item.entries))\n",
+                "                self._queued_bytes -= self._queued_sizes.popleft()\n",
                 "",
             ),
         ),
@@ -519,9 +519,7 @@ MUTANTS = (
         rule="Entries that are replaced are made void on disk first.",
         reference="section 5.3",
         edits=(
-            Edit(
-                LOG, '            self._staged.append(_Staged(RecordType.TRUNCATE, first - 1, kept_term, 0, b""))\n', ""
-            ),
+            Edit(LOG, '            self._staged.append((RecordType.TRUNCATE, first - 1, kept_term, 0, b""))\n', ""),
         ),
         hints=("tests.persistence.test_segmented_log",),
     ),
@@ -529,7 +527,7 @@ MUTANTS = (
         name="snapshot-not-recorded",
         rule="After the installation of a snapshot whose last entry is not in the log, the log begins after it.",
         reference="section 7, B45",
-        edits=(Edit(LOG, '        self._staged.append(_Staged(RecordType.RESET, index, term, 0, b""))\n', ""),),
+        edits=(Edit(LOG, '        self._staged.append((RecordType.RESET, index, term, 0, b""))\n', ""),),
         hints=("tests.persistence.test_segmented_log",),
     ),
     Mutant(

@@ -103,8 +103,8 @@ MUTANTS = (
             Edit(
                 LEADERSHIP,
                 "            and state.configuration.is_voter(state.node_id)\n"
-                "        )\n\n    @property\n    def _round_wanted",
-                "        )\n\n    @property\n    def _round_wanted",
+                "        )\n\n    @property\n    def _may_start_round",
+                "        )\n\n    @property\n    def _may_start_round",
             ),
         ),
         hints=LEASE_TESTS,
@@ -182,8 +182,8 @@ MUTANTS = (
         edits=(
             Edit(
                 NODE,
-                "state.now = now if state.now is None else max(state.now, now)",
-                "state.now = now",
+                "if state.now is None or now > state.now:",
+                "if True:",
             ),
         ),
         hints=LEASE_TESTS,

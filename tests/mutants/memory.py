@@ -157,8 +157,8 @@ MUTANTS = (
         edits=(
             Edit(
                 DRIVER,
-                "self.node.may_apply(not acknowledges_first and not self._applier.is_behind)",
-                "self.node.may_apply(not acknowledges_first)",
+                "node.may_apply(not acknowledges_first and not self._applier.is_behind)",
+                "node.may_apply(not acknowledges_first)",
             ),
         ),
         hints=("tests.server.test_driver",),

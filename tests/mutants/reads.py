@@ -37,8 +37,8 @@ MUTANTS = (
         edits=(
             Edit(
                 LEADERSHIP,
-                "return self._reads.wanted and self._has_committed_in_term()",
-                "return self._reads.wanted",
+                "return self._has_committed_in_term()",
+                "return True",
             ),
         ),
         hints=BUGS,

@@ -231,7 +231,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
 
     def test_reads_before_the_first_commit(self) -> None:
         """A new leader that answers reads before its first commit returns stale values (B29)."""
-        self.patch(LeaderState, "_round_wanted", property(lambda leadership: leadership._reads.wanted))
+        self.patch(LeaderState, "_may_start_round", True)
         self.assert_caught("linearizability", "read misses a write", within=100)
 
     def test_reads_before_apply(self) -> None:

@@ -226,7 +226,7 @@ class PeerLink:
         elif self._unsent_bytes > self._links.settings.max_unsent_bytes:
             self._report()
             return
-        if connection.output_paused:
+        else:
             self._unsent_bytes += len(lines)
         connection.send_lines(lines)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import replace
+from operator import itemgetter
 from typing import Any, Final
 
 from raftkv.errors import InvariantViolation, ProtocolViolation
@@ -209,13 +210,14 @@ def decode(value: Any, *, sender: str, to: str) -> Message:
     known = _DECODERS.get(value[0])
     if known is None:
         raise ProtocolViolation(f"unknown message type {value[0]}")
-    types, decoder = known
+    types, numbers_of, decoder = known
     # This compares the length and all types in C. bool does not pass as int, since type() is exact.
     if tuple(map(type, value)) != types:
         raise ProtocolViolation(f"wrong elements in a message of type {value[0]}")
-    for number in value:
-        if type(number) is int and not 0 <= number < _LIMIT:
-            raise ProtocolViolation(f"the number {number} in a message of type {value[0]}")
+    numbers = sorted(numbers_of(value))
+    if numbers[0] < 0 or numbers[-1] >= _LIMIT:
+        number = numbers[0] if numbers[0] < 0 else numbers[-1]
+        raise ProtocolViolation(f"the number {number} in a message of type {value[0]}")
     return decoder(value, sender, to)
 
 
@@ -394,7 +396,7 @@ def _decode_timeout_now(value: Wire, sender: str, to: str) -> Message:
     return TimeoutNow(term=value[1], sender=sender, to=to)
 
 
-_DECODERS: Final[dict[int, tuple[tuple[type, ...], Callable[[Wire, str, str], Message]]]] = {
+_FORMATS: Final[dict[int, tuple[tuple[type, ...], Callable[[Wire, str, str], Message]]]] = {
     REQUEST_VOTE: ((int, int, int, int, bool, bool, str), _decode_request_vote),
     REQUEST_VOTE_RESPONSE: ((int, int, bool, bool), _decode_request_vote_response),
     APPEND_ENTRIES: ((int, int, int, int, int, int, tuple), _decode_append_entries),
@@ -405,4 +407,8 @@ _DECODERS: Final[dict[int, tuple[tuple[type, ...], Callable[[Wire, str, str], Me
     READ_INDEX_REQUEST: ((int, int, int, bool), _decode_read_index_request),
     READ_INDEX_RESPONSE: ((int, int, int, int), _decode_read_index_response),
     TIMEOUT_NOW: ((int, int), _decode_timeout_now),
+}
+_DECODERS: Final = {
+    code: (types, itemgetter(*(place for place, each in enumerate(types) if each is int)), decoder)
+    for code, (types, decoder) in _FORMATS.items()
 }

@@ -189,7 +189,7 @@ class Reads:
 
     def gather(self) -> None:
         """Request one read index for all reads that arrived in this turn, and one for those that accept a lease."""
-        if self._node.leader is None:
+        if not (self._arrived or self._refresh_due) or self._node.leader is None:
             return
         if self._arrived:
             gathered, self._arrived = self._arrived, []
