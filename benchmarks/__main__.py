@@ -48,9 +48,9 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
     metavar="PATH",
     help="The etcd to compare with, instead of that from make components.",
 )
-@click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.5]")
-@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.2]")
-@click.option("--rounds", default=5, show_default=True, help="Number of runs of each contestant.")
+@click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.4]")
+@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.15]")
+@click.option("--rounds", default=5, show_default=True, help="Runs of each contestant in most workloads.")
 @click.option("--brief", "is_brief", is_flag=True, help="The main workloads beside etcd, in short rounds.")
 @click.option("--quick", "is_quick", is_flag=True, help="One short round with few keys, to test the benchmark.")
 @click.option(
@@ -96,9 +96,9 @@ def main(
     if update and not (json_path and Path(json_path).exists()):
         raise click.UsageError("--update needs --json with the file of an earlier run")
     if seconds is None:
-        seconds = 0.5 if is_brief or is_quick else 5.0
+        seconds = 0.4 if is_brief or is_quick else 5.0
     if warmup is None:
-        warmup = 0.2 if is_brief or is_quick else 1.0
+        warmup = 0.15 if is_brief or is_quick else 1.0
     if is_brief:
         works, peers = tuple(map(brief, works if names else BRIEF)), peers or ("raftkv", "etcd")
     if is_quick:
@@ -200,7 +200,7 @@ def measure(
                     work: stack.enter_context(Runs(work, lengths, folder, states, keeps_clusters=session.is_brief))
                     for work in (first, *(each for each in works if each.plain == first.name))
                 }
-                take_turns(session, runs, contestants, min(session.rounds, first.max_rounds or session.rounds))
+                take_turns(session, runs, contestants, 1 if session.is_quick else first.rounds(session.rounds))
         except Exception as error:
             session.failed.append(f"{first.name}: {error!r}")
         click.echo(f" {time.monotonic() - began:.0f} s", err=True)

@@ -17,10 +17,11 @@ from typing import Final
 
 import click
 
+from benchmarks.load.generator import Generator
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.processes import http_get, wait_until
-from benchmarks.runs import MIB, Generator
+from benchmarks.runs import MIB
 from raftkv.bench.load import Load
 
 _PUTS: Final = Load(

@@ -76,7 +76,7 @@ def details(line: Line) -> tuple[str, ...]:
 def remarks(session: Session) -> Iterator[str]:
     """Yield what a reader has to know about the results."""
     unit = "workload" if session.is_brief else "run"
-    yield f"Up to {session.rounds} rounds of {session.seconds:g} s, with a new cluster for each {unit}."
+    yield f"Most workloads have {session.rounds} rounds of {session.seconds:g} s, with a new cluster for each {unit}."
     if session.machine.get("optimisation") == "":
         yield UNOPTIMISED
     for revision in dict.fromkeys(session.repeated.values()):

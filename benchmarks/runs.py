@@ -6,12 +6,8 @@ are read after the warm-up and at the end.
 
 from __future__ import annotations
 
-import json
 import os
-import subprocess
-import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
@@ -24,6 +20,7 @@ from benchmarks import apiserver_load, large_state
 from benchmarks.load import wrk
 from benchmarks.load.closed import make_codec
 from benchmarks.load.fanout import WATCHERS
+from benchmarks.load.generator import LIMIT_SECONDS, Generator
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
 from benchmarks.peers.etcd import Etcd
@@ -37,7 +34,6 @@ MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
 _LARGE_START_SECONDS: Final = 900.0
 _GRPC_CONNECTIONS: Final = 16
-_GENERATOR_LIMIT_SECONDS: Final = 60.0  # beside the time that its load needs
 _PROBE_SECONDS: Final = 0.002
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
@@ -243,42 +239,6 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
         raise RuntimeError(f"{result['errors']:.0f} of {work.keys} keys could not be written before the measurement")
 
 
-class Generator:
-    """A load generator as a child process. It is killed if it hangs, so that the other workloads are measured."""
-
-    def __init__(self, load: Load) -> None:
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", "benchmarks.load", load.to_json()], stdout=subprocess.PIPE, text=True
-        )
-        limit_seconds = _GENERATOR_LIMIT_SECONDS + 2 * load.seconds + load.requests / 1000
-        self._watchdog = threading.Timer(load.warmup_seconds + limit_seconds, self._process.kill)
-        self._watchdog.daemon = True
-        self._watchdog.start()
-
-    def wait_until_begun(self) -> None:
-        """Wait for the end of the warm-up, or of the generator; :meth:`result` reports a failure."""
-        assert self._process.stdout is not None
-        self._process.stdout.readline()
-
-    @property
-    def is_running(self) -> bool:
-        """Whether it is running."""
-        return self._process.poll() is None
-
-    def result(self) -> dict[str, Any]:
-        """Wait for the generator, and return its figures.
-
-        :raises RuntimeError: it has failed; the reason is on standard error.
-        """
-        rest, _ = self._process.communicate()
-        self._watchdog.cancel()
-        lines = rest.strip().splitlines()
-        if self._process.returncode or not lines:
-            raise RuntimeError(f"the generator of load has failed with status {self._process.returncode}")
-        result: dict[str, Any] = json.loads(lines[-1])
-        return result
-
-
 def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
     """Run a generator; add the CPU time of all servers, the leader's for a request, and the memory of the largest."""
     servers, leader = cluster.servers, cluster.leader()
@@ -299,7 +259,7 @@ def _generate_during_writes(load: Load, peer: Peer, cluster: Cluster, work: Work
     if not work.writes_per_second:
         return generate(load, cluster)
     # The other generator takes longer to prepare its requests.
-    lengths = Lengths(seconds=load.warmup_seconds + load.seconds + 0.2, warmup_seconds=0.0)
+    lengths = Lengths(seconds=load.warmup_seconds + load.seconds + 0.3, warmup_seconds=0.0)
     puts = _native_load(peer, cluster, replace(work, kind="native", operation="put"), lengths)
     writer = Generator(replace(puts, rate=work.writes_per_second, outstanding=work.writes_per_second))
     figures, writes = generate(load, cluster), writer.result()
@@ -346,7 +306,7 @@ def _pages(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths:
 
 def _ask(connection: LoadConnection, key: bytes) -> None:
     """Send one request, and wait for its response."""
-    connection.socket.settimeout(_GENERATOR_LIMIT_SECONDS)
+    connection.socket.settimeout(LIMIT_SECONDS)
     connection.request([key])
     while not any(connection.receive()):
         pass

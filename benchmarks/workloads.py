@@ -15,6 +15,7 @@ Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "cas", "
 
 KEYS: Final = 10_000  #: default
 VALUE_BYTES: Final = 256
+_MINOR: Final = 0.6  # a weight
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +48,7 @@ class Workload:
     :ivar writes_per_second: puts to the same keys, which a second generator sends meanwhile.
     :ivar freezes: whether the leader of a failover is stopped instead of killed.
     :ivar seconds: the least duration of a run.
-    :ivar max_rounds: for slow workloads; 0 for no limit.
+    :ivar weight: factor for the session's number of rounds: more for noisy workloads, less for slow or minor ones.
     :ivar keys: all are used equally often.
     :ivar preloaded: whether all keys, or as many leases, are written before the measurement.
     :ivar tls: whether clients and members connect with TLS.
@@ -68,7 +69,7 @@ class Workload:
     writes_per_second: int = 0
     freezes: bool = False
     seconds: float = 0.0
-    max_rounds: int = 0
+    weight: float = 1.0
     value_bytes: int = VALUE_BYTES
     keys: int = KEYS
     preloaded: bool = False
@@ -83,6 +84,10 @@ class Workload:
     def is_large(self) -> bool:
         """Whether it starts from a :mod:`benchmarks.large_state`. It runs six times as long, to include commits."""
         return bool(self.engine) and self.kind == "native"
+
+    def rounds(self, usual: int) -> int:
+        """Return its number of rounds, which is at least one."""
+        return max(1, round(self.weight * usual))
 
 
 _RATE: Final = (Measure(figure="per_second", better="higher"),)
@@ -126,7 +131,7 @@ def _etcd_works() -> Iterator[Workload]:
         outstanding=8,
         measures=(Measure(figure="leader_cpu_us", better="lower"),),
     )
-    for work in (replace(_native("compare-and-swap from 8 hosts", "cas", 64), hosts=8), *_CHECKED):
+    for work in (replace(_native("compare-and-swap from 8 hosts", "cas", 64), hosts=8, weight=1.8), *_CHECKED):
         yield _with_protocol("grpc", "gRPC", work)
     for work in _PLAIN:
         yield _with_protocol("grpc", "gRPC, one node", replace(work, nodes=1))
@@ -135,6 +140,7 @@ def _etcd_works() -> Iterator[Workload]:
             name=f"pages-{engine}",
             title=f"gRPC, one node, `{engine}`: CPU time for an older revision's pages",
             kind="pages",
+            weight=_MINOR,
             engine=engine,
             nodes=1,
             keys=20_000,
@@ -143,24 +149,25 @@ def _etcd_works() -> Iterator[Workload]:
             measures=(Measure(figure="server_cpu_seconds", better="lower"),),
         )
     for work in _PLAIN:
-        yield _with_protocol("gateway", "JSON gateway, one node", replace(work, nodes=1))
+        yield _with_protocol("gateway", "JSON gateway, one node", replace(work, nodes=1, weight=_MINOR))
 
 
 def _main_works() -> Iterator[Workload]:
     puts = _native("puts, 1,000 outstanding", "put", 1000)
     yield puts
-    yield replace(puts, name="minute", title="the same for a minute", keys=200_000, seconds=60.0, max_rounds=1)
+    yield replace(puts, name="minute", title="the same for a minute", keys=200_000, seconds=60.0, weight=0)
     yield _PLAIN[0]
     yield replace(_PLAIN[0], name="put-connections", title="puts, 64 connections", connections=64)
     yield _native("reads, 1,000 outstanding", "get", 1000)
     single = _native("one put at a time", "put", 1, _LATENCY)
-    yield single
+    yield replace(single, weight=2.2)
     yield from _CHECKED
     yield _native("transactions", "txn", 64)
     watch = Workload(
         name="watch-1000",
         title="events at 1,000 watchers",
         kind="watch",
+        weight=_MINOR,
         operation="watch",
         outstanding=10,
         measures=_RATE,
@@ -172,6 +179,7 @@ def _main_works() -> Iterator[Workload]:
         name="client-put-64",
         title="asynchronous Python client: puts",
         kind="client",
+        weight=_MINOR,
         outstanding=64,
         measures=_RATE,
     )
@@ -185,7 +193,7 @@ def _main_works() -> Iterator[Workload]:
         preloaded=True,
     )
     for work in (single, *_PLAIN, _native("stale reads", "get-stale", 64)):
-        yield _with_protocol("http", "HTTP", work)
+        yield _with_protocol("http", "HTTP", work if work is _PLAIN[0] else replace(work, weight=_MINOR))
     for work in _PLAIN:
         secure = replace(work, kind="http", name=f"https-{work.name}", title=f"HTTPS: {work.title}", tls=True)
         yield replace(secure, plain=f"http-{work.name}", measures=(*_RATE, _TO_PLAIN))
@@ -196,7 +204,7 @@ def _node_works() -> Iterator[Workload]:
         name="failover",
         title="failover, leader killed",
         kind="failover",
-        max_rounds=3,
+        weight=_MINOR,
         measures=(Measure(figure="failover_seconds", better="lower"),),
     )
     yield failover
@@ -207,7 +215,7 @@ def _node_works() -> Iterator[Workload]:
         kind="connections",
         nodes=1,
         keys=5000,
-        max_rounds=1,  # later ones would reuse the memory
+        weight=0,  # later ones would reuse the memory
         measures=(Measure(figure="connection_kib", better="lower"),),
     )
     yield Workload(
@@ -218,7 +226,7 @@ def _node_works() -> Iterator[Workload]:
         keys=3_000_000,
         value_bytes=100,
         outstanding=256,
-        max_rounds=1,
+        weight=0,
         measures=(Measure(figure="pause_cpu_ms", better="lower"),),
     )
     yield Workload(
@@ -243,7 +251,7 @@ def _node_works() -> Iterator[Workload]:
         preloaded=True,
         outstanding=256,
         seconds=1.0,
-        max_rounds=3,
+        weight=_MINOR,
         measures=(
             Measure(figure="rate_during_to_before", better="higher", label="rate relative to before", is_ratio=True),
             Measure(figure="p99_during_to_before", better="lower", label="p99 relative to before", is_ratio=True),
@@ -258,6 +266,7 @@ def _engine_works() -> Iterator[Workload]:
             title=f"one node, {keys:,} keys of 100 bytes, engine {engine}: puts, 1,000 outstanding",
             kind="native",
             engine=engine,
+            weight=_MINOR,
             nodes=1,
             keys=keys,
             value_bytes=100,
@@ -268,7 +277,7 @@ def _engine_works() -> Iterator[Workload]:
 
 
 def _growing_works() -> Iterator[Workload]:
-    base = Workload(name="", title="", kind="native", outstanding=1000, measures=_RATE)
+    base = Workload(name="", title="", kind="native", outstanding=1000, weight=_MINOR, measures=_RATE)
     ways: tuple[tuple[str, tuple[int, ...], Callable[[int], Workload]], ...] = (
         ("keys", (1_000, 10_000, 100_000, 1_000_000), lambda n: replace(base, keys=n, preloaded=True)),
         ("value bytes", (16, 256, 4096, 65536), lambda n: replace(base, value_bytes=n, outstanding=256, keys=1000)),

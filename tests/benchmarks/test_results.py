@@ -152,7 +152,7 @@ class SessionTests(SynchronousTestCase):
         self.patch(Runs, "run", run)
         made, other = session({}), RaftKV()
         made.machine, other.name = {"python": "3", "optimisation": ""}, "other"
-        works = [PUT, replace(PUT, name="next", max_rounds=1)]
+        works = [PUT, replace(PUT, name="next", weight=0)]
         with redirect_stderr(io.StringIO()) as progress:
             list(measure(made, works, [RaftKV(), other], Lengths(), Path(), Path()))
         self.assertEqual(made.failed, ["put-1000: round 1, other: KeyError('leader')"])
