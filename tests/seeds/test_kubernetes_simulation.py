@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.etcd import kv_translation, watch_service
 from raftkv.etcd.etcd_calls import EtcdCall
-from raftkv.kvstore import client_compaction
+from raftkv.kvstore import client_compaction, commands
 from raftkv.server.watching import event_delivery
 from raftkv.server.watching.watch_hub import Watches
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
@@ -120,12 +120,7 @@ class PlantedBugTests(SynchronousTestCase):
 
     def test_compare_and_swap(self) -> None:
         """A transaction compares nothing."""
-
-        def unconditional(translate, request, *rest):
-            del request.compare[:]
-            return translate(request, *rest)
-
-        self.plant(kv_translation, "TranslatedTransaction", unconditional)
+        self.plant(commands, "put", lambda put, key, value, *expect, **options: put(key, value, **options))
         self.assert_caught("compare and swap")
 
     def test_early_compaction(self) -> None:
