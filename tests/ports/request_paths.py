@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field
+from functools import partial
 
 from raftkv.etcd.etcd_errors import etcd_error
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import CALL, GET, WRITE
+from raftkv.web.plain_keys import PlainPuts
 from tests.ports.connections import GrpcClient, RpcClient, connect
 from tests.support.served_cluster import REMOTE
 from tests.web.api_test_case import parse_responses, request
@@ -167,14 +169,17 @@ class TwistedRequest(DirectRoute):
 
 
 class PlainKeys(DirectRoute):
-    """HTTP, on connections that have had a request for a key."""
+    """HTTP, on connections that have had a request for a key; all requests arrive in one iteration of the reactor."""
 
     module = "plain_keys"
 
     def open(self, count):
+        site = self.node.site
+        usual, site.puts = site.puts, PlainPuts(self.node.api, partial(self.node.clock.callLater, 0))
         super().open(count)
         polls = self.send([get("app/none")] * count)
         self.case.wait(lambda: all(poll() for poll in polls))
+        site.puts = usual
 
 
 class Worker(DirectRoute):

@@ -190,12 +190,12 @@ class BatchTests(PathsTestCase):
     """Which requests share a write."""
 
     def test_paths(self):
-        """The puts take the path that they are meant to, and share a write on the three that combine them."""
+        """The puts take the path that they are meant to, and share a write on those that combine them."""
         writes = self.record_writes()
         for path in self.paths():
             writes.clear()
             self.assertEqual(path.outcomes(HARMLESS, put("app/b")), [OK, OK])
-            combines = path.module in ("key_batches", "rpc_connection", "call_batches")
+            combines = path.module in ("plain_keys", "key_batches", "rpc_connection", "call_batches")
             self.assertEqual([count for count, _ in writes], [2] if combines else [1, 1], path.module)
             self.assertIn(path.module, writes[0][1])
 
