@@ -20,7 +20,7 @@ MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024  #: of a response or an event; many t
 _SHOWN_BYTES: Final = 200  # of a malformed response, in messages
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # not frozen, which would take three times as long
 class Answer:
     """An HTTP response.
 

@@ -159,6 +159,10 @@ class DiscoveredRoute(Route):
         self._take_results()
         return super().candidates(now, prefer_leader=prefer_leader)
 
+    def choose(self, now: float, *, prefer_leader: bool, backoff_until: Mapping[str, float] | None = None) -> str:
+        self._take_results()
+        return super().choose(now, prefer_leader=prefer_leader, backoff_until=backoff_until)
+
     def failed(self, address: str, now: float) -> None:
         super().failed(address, now)
         self._start_lookup(now)

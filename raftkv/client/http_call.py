@@ -37,7 +37,7 @@ _IN_NAMESPACES: Final = tuple(
 _leader_address = lru_cache(leader_address)  # each response names the same one
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # not frozen, which would take three times as long
 class HTTPRequest:
     """A request to send.
 
@@ -51,7 +51,7 @@ class HTTPRequest:
     timeout_seconds: float
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Finished(Generic[T]):
     """The call succeeded."""
 
@@ -118,13 +118,7 @@ class Core:
         else:
             least_seconds = _RESPONSE_TIMES * (self._answer_seconds or 0.0)
             attempt_seconds = min(attempt_seconds, max(timeout_seconds / _ATTEMPTS, least_seconds))
-        return HTTPCall(
-            self,
-            operation,
-            timeout_seconds=timeout_seconds,
-            attempt_timeout_seconds=attempt_seconds,
-            now=now,
-        )
+        return HTTPCall(self, operation, timeout_seconds, attempt_seconds, now)
 
 
 class HTTPCall(Generic[T]):
@@ -137,13 +131,7 @@ class HTTPCall(Generic[T]):
     """
 
     def __init__(
-        self,
-        core: Core,
-        operation: Operation[T],
-        *,
-        timeout_seconds: float,
-        attempt_timeout_seconds: float,
-        now: float,
+        self, core: Core, operation: Operation[T], timeout_seconds: float, attempt_timeout_seconds: float, now: float
     ) -> None:
         self._core = core
         self._operation = operation
@@ -154,17 +142,17 @@ class HTTPCall(Generic[T]):
         self._is_repeat = False
         self._sent = now
         self._is_under_way = False
-        self._retries = RetryState(
+        self._retries = RetryState(  # keyword arguments would double the time of this call
             operation.description,
-            route=core.route,
-            policy=core.policy,
-            random=core.random,
-            is_write=operation.is_write,
-            repeatable=operation.is_repeatable,
-            prefer_leader=operation.prefer_leader,
-            started=now,
-            timeout_seconds=timeout_seconds,
-            attempt_timeout_seconds=attempt_timeout_seconds,
+            core.route,
+            core.policy,
+            core.random,
+            operation.is_write,
+            operation.is_repeatable,
+            operation.prefer_leader,
+            now,
+            timeout_seconds,
+            attempt_timeout_seconds,
         )
         self.deadline = self._retries.deadline
 
@@ -195,7 +183,7 @@ class HTTPCall(Generic[T]):
         attempt = self._retries.attempt(now)
         if isinstance(attempt, GiveUp):
             return attempt
-        self._address = attempt.address
+        self._address = base = attempt.address
         self._sent = now
         self._is_under_way = True
         operation = self._operation
@@ -203,11 +191,10 @@ class HTTPCall(Generic[T]):
         if self._sequence is not None:
             headers["X-Client-Id"] = self._session.client_id
             headers["X-Request-Seq"] = str(self._sequence)
-        if not self._keeps_token and not operation.is_login:
+        if self._core.token != self._token and not self._keeps_token and not operation.is_login:
             self._token = self._core.token or ""
         if self._token:
             headers["Authorization"] = f"Bearer {self._token}"
-        base = attempt.address
         if base.startswith("unix:"):
             base, headers["Host"] = url_of_socket(base), "localhost"
         if (namespace := self._core.credentials.namespace) and operation.target.startswith(_IN_NAMESPACES):

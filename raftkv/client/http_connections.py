@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 from urllib.parse import urlsplit
 
 import h11
@@ -28,8 +28,8 @@ _MAX_HEAD_BYTES: Final = 64 * 1024
 _MAX_CACHED_HEAD_BYTES: Final = 1024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _MAX_LENGTH_DIGITS: Final = 18
-_PLAIN_STATUSES: Final = frozenset(str(status) for status in range(200, 600) if status not in (204, 304))
-_HEADER_LINE: Final = re.compile(r"(?m)^([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ \t]*([^\0\r\n]*)\r\n")
+_PLAIN_STATUSES: Final = {b"HTTP/1.1 %d " % status: status for status in range(200, 600) if status not in (204, 304)}
+_HEADER_LINE: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ \t]*([^\0\r\n]*)")
 
 
 class Pipe(Protocol):
@@ -52,8 +52,7 @@ class Pipe(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Origin:
+class Origin(NamedTuple):
     """The server of a connection. The host of a UNIX socket is its path."""
 
     scheme: str
@@ -102,7 +101,7 @@ class Connections:
         server, target = split_url(send.url)
         origin = origin_of(server)
         data = _request(send, server, target)
-        connection = await self._connection(origin)
+        connection = self._take_idle(origin) or await self._fresh(origin)
         try:
             answer = await connection.exchange(send.method, data, progress, self._max_answer_bytes)
         except BaseException as error:
@@ -141,15 +140,15 @@ class Connections:
             for connection in connections:
                 connection.pipe.close()
 
-    async def _connection(self, origin: Origin) -> _Connection:
-        idle = self._idle.get(origin, [])
+    def _take_idle(self, origin: Origin) -> _Connection | None:
+        idle = self._idle.get(origin)
         while idle:
             # The one that was used last, so that the others can time out.
             connection = idle.pop()
             if connection.pipe.is_quiet():
                 return connection
             connection.pipe.close()
-        return await self._fresh(origin)
+        return None
 
     async def _fresh(self, origin: Origin) -> _Connection:
         try:
@@ -164,18 +163,6 @@ class Connections:
             raise ExchangeFailed(reason, maybe_received=False, is_refusal=True) from error
 
 
-@dataclass(frozen=True, slots=True)
-class _Head:
-    """The status and the headers of a response.
-
-    :ivar body_bytes: the length of the body.
-    """
-
-    status: int
-    headers: Mapping[str, str]
-    body_bytes: int
-
-
 class _Connection:
     """One connection, with one request at a time.
 
@@ -188,40 +175,51 @@ class _Connection:
 
     async def exchange(self, method: str, data: bytes, progress: Progress, max_bytes: int) -> Answer:
         """Send a request, and read the whole response."""
-        await self._send(data, progress)
-        received = await self._read()
-        while (end := received.find(b"\r\n\r\n")) < 0 and 0 < len(received) < _MAX_HEAD_BYTES:
-            piece = await self._read()
-            if not piece:
-                break
-            received += piece
-        head = None if end < 0 else _parse_head(received[: end + 2]) if end < _MAX_CACHED_HEAD_BYTES else None
-        if head is None:
-            return await self._exchange_by_h11(method, received, max_bytes)
-        if head.body_bytes > max_bytes:
-            raise ExchangeFailed("the response is too large", maybe_received=True)
-        body = received[end + 4 :]
-        if len(body) < head.body_bytes:
-            pieces = [body]
-            missing = head.body_bytes - len(body)
-            while missing > 0:
-                piece = await self._read()
+        pipe = self.pipe
+        progress.is_sent = True
+        try:
+            await pipe.write(data)
+            received = await pipe.read()
+            while (end := received.find(b"\r\n\r\n")) < 0 and 0 < len(received) < _MAX_HEAD_BYTES:
+                piece = await pipe.read()
                 if not piece:
-                    raise _ended_early()
-                pieces.append(piece)
-                missing -= len(piece)
-            body = b"".join(pieces)
-        if len(body) > head.body_bytes:
-            self.is_reusable = False  # the rest would count as the response to the next request
-            body = body[: head.body_bytes]
-        return Answer(status=head.status, headers=head.headers, body=body)
+                    break
+                received += piece
+            head = _parse_head(received[:end]) if 0 <= end < _MAX_CACHED_HEAD_BYTES else None
+            if head is None:
+                return await self._exchange_by_h11(method, received, max_bytes)
+            status, headers, body_bytes = head
+            if body_bytes > max_bytes:
+                raise ExchangeFailed("the response is too large", maybe_received=True)
+            body = received[end + 4 :]
+            if len(body) != body_bytes:
+                body = await self._whole_body(body, body_bytes)
+        except OSError as error:
+            raise ExchangeFailed(_reason(error), maybe_received=True) from error
+        return Answer(status=status, headers=headers, body=body)
 
     async def open(self, method: str, data: bytes, progress: Progress) -> _Parser:
         """Send a request, and read the headers of the response."""
-        await self._send(data, progress)
+        progress.is_sent = True
+        try:
+            await self.pipe.write(data)
+        except OSError as error:
+            raise ExchangeFailed(_reason(error), maybe_received=True) from error
         parser = _Parser(self.pipe, method, b"")
         await parser.read_head()
         return parser
+
+    async def _whole_body(self, received: bytes, body_bytes: int) -> bytes:
+        pieces, missing = [received], body_bytes - len(received)
+        while missing > 0:
+            piece = await self.pipe.read()
+            if not piece:
+                raise _ended_early()
+            pieces.append(piece)
+            missing -= len(piece)
+        if missing < 0:
+            self.is_reusable = False  # the rest would count as the response to the next request
+        return b"".join(pieces)[:body_bytes]
 
     async def _exchange_by_h11(self, method: str, received: bytes, max_bytes: int) -> Answer:
         parser = _Parser(self.pipe, method, received)
@@ -229,19 +227,6 @@ class _Connection:
         body = await parser.rest(max_bytes)
         self.is_reusable = parser.is_done
         return Answer(status=parser.status, headers=parser.headers, body=body)
-
-    async def _send(self, data: bytes, progress: Progress) -> None:
-        progress.is_sent = True
-        try:
-            await self.pipe.write(data)
-        except OSError as error:
-            raise ExchangeFailed(_reason(error), maybe_received=True) from error
-
-    async def _read(self) -> bytes:
-        try:
-            return await self.pipe.read()
-        except OSError as error:
-            raise ExchangeFailed(_reason(error), maybe_received=True) from error
 
 
 class _Parser:
@@ -360,7 +345,7 @@ def _request(send: HTTPRequest, server: str, target: str) -> bytes:
     lines = [f"{send.method} {target} HTTP/1.1"]
     if "Host" not in send.headers:
         lines.append(f"Host: {server[server.find('://') + 3 :]}")
-    lines += [f"{name}: {value}" for name, value in send.headers.items()]
+    lines += map(": ".join, send.headers.items())
     if send.body is not None or send.method in ("POST", "PUT"):
         lines.append(f"Content-Length: {len(send.body or b'')}")
     lines.append("\r\n")
@@ -371,27 +356,33 @@ def _request(send: HTTPRequest, server: str, target: str) -> bytes:
 
 
 @lru_cache
-def _parse_head(head: bytes) -> _Head | None:
-    """Parse a status line and headers, each with its line end. Most responses within a second have the same ones.
+def _parse_head(head: bytes) -> tuple[int, Mapping[str, str], int] | None:
+    """Return the status, the headers and the length of the body. Most writes within a second have the same ones.
 
-    :return: ``None`` if h11 has to parse them.
+    :param head: without the last line end.
+    :return: ``None`` if h11 has to parse it.
     """
-    status, _, lines = head.decode("utf-8", "replace").partition("\r\n")
-    found = _HEADER_LINE.findall(lines)
-    headers = {name.lower(): value.rstrip(" \t") for name, value in found}
+    first, *lines = head.split(b"\r\n")
+    status = _PLAIN_STATUSES.get(first[:13])
+    headers = dict(map(_parse_header, lines))
     length = headers.get("content-length", "")
     is_plain = (
-        status.startswith("HTTP/1.1 ")
-        and status[9:12] in _PLAIN_STATUSES
-        and status[12:13] in ("", " ")
-        and len(headers) == lines.count("\n")  # no header is repeated or malformed
+        len(headers) == len(lines)  # no header is repeated
+        and "" not in headers
         and length.isascii()
         and length.isdigit()
         and len(length) <= _MAX_LENGTH_DIGITS
         and "transfer-encoding" not in headers
         and headers.get("connection", "keep-alive").lower() == "keep-alive"
     )
-    return _Head(int(status[9:12]), headers, int(length)) if is_plain else None
+    return (status, headers, int(length)) if status and is_plain else None
+
+
+@lru_cache
+def _parse_header(line: bytes) -> tuple[str, str]:
+    """Return the name in lower case and the value; an empty name if the line is malformed."""
+    found = _HEADER_LINE.fullmatch(line.decode("utf-8", "replace"))
+    return (found[1].lower(), found[2].rstrip(" \t")) if found else ("", "")
 
 
 def _ended_early() -> ExchangeFailed:

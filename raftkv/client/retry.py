@@ -12,7 +12,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
 from random import Random
@@ -91,10 +91,12 @@ class Route:
         # The sort is stable: addresses that failed recently move to the end, in the same order.
         return sorted(ordered, key=lambda address: self._avoided_until.get(address, now) > now)
 
-    def choose(self, now: float, *, prefer_leader: bool, may_ask: Callable[[str], bool] = lambda _: True) -> str:
-        """Return the best address for which ``may_ask`` is true; the best of all if there is none."""
-        candidates = self.candidates(now, prefer_leader=prefer_leader)
-        return next(filter(may_ask, candidates), candidates[0])
+    def choose(self, now: float, *, prefer_leader: bool, backoff_until: Mapping[str, float] | None = None) -> str:
+        """Return the best address whose back-off is over; the best of all if there is none."""
+        if prefer_leader and self._leader and not backoff_until and self._leader not in self._avoided_until:
+            return self._leader
+        candidates, until = self.candidates(now, prefer_leader=prefer_leader), backoff_until or {}
+        return next((address for address in candidates if until.get(address, now) <= now), candidates[0])
 
     def heard(self, address: str, *, leader: str | None, term: int) -> None:
         """Note the leader that a response contains.
@@ -193,7 +195,7 @@ class RetryPolicy:
         return bound * (0.5 + 0.5 * random.random())
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class Attempt:
     """The next attempt."""
 
@@ -244,7 +246,6 @@ class RetryState:
     def __init__(
         self,
         description: str,
-        *,
         route: Route,
         policy: RetryPolicy,
         random: Random,
@@ -276,7 +277,7 @@ class RetryState:
             None  # the last failure without a response since then, with its address
         )
         self._was_unauthenticated = False
-        self._refusals = Refusals(route)
+        self._refusals: Refusals | None = None
         self._has_succeeded = False
         self._address = ""
         self._attempt_started = started
@@ -289,14 +290,9 @@ class RetryState:
         """
         if now >= self.deadline:
             return GiveUp(self.timed_out())
-        address = self._route.choose(
-            now, prefer_leader=self._prefer_leader, may_ask=lambda address: self._backoff_until.get(address, now) <= now
-        )
+        address = self._route.choose(now, prefer_leader=self._prefer_leader, backoff_until=self._backoff_until)
         self.attempted(address, now)
-        return Attempt(
-            address=address,
-            timeout_seconds=min(self._attempt_timeout_seconds, self.deadline - now),
-        )
+        return Attempt(address, min(self._attempt_timeout_seconds, self.deadline - now))
 
     def renew(self, now: float) -> None:
         """Reset the deadline and the failure counts after a success."""
@@ -334,9 +330,10 @@ class RetryState:
         if not worth_retrying(error):
             return GiveUp(self._final(error))
         self._back_off(now, error)
-        is_refusal = isinstance(error, CertificateRefused) and not self._has_succeeded
-        if is_refusal and self._refusals.is_final(self._address, now):
-            return GiveUp(self._final(CertificateRefused(f"{self._address}: {error}")))
+        if isinstance(error, CertificateRefused) and not self._has_succeeded:
+            self._refusals = self._refusals or Refusals(self._route)
+            if self._refusals.is_final(self._address, now):
+                return GiveUp(self._final(CertificateRefused(f"{self._address}: {error}")))
         if self._maybe_received and not self._repeatable:
             return GiveUp(self._final(error))
         resume = max(

@@ -23,7 +23,7 @@ from tests.client.fakes import A, B, FakeTreq
 def is_idle(engine: Engine) -> bool:
     """Return whether an engine holds nothing for any call."""
     parts = engine._here()
-    return engine.core.is_idle and not parts.running and parts.admission._inside == 0
+    return engine.core.is_idle and not parts.running and not parts.admission._inside
 
 
 class Cancelling(Coroutine[Any, Any, Any]):

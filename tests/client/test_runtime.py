@@ -105,6 +105,14 @@ class RuntimeTests(SynchronousTestCase):
         with worker._running:
             self.assertFalse(worker.is_caller)
 
+    def test_one_wake_up(self) -> None:
+        """Only the first of several callers wakes a sleeping worker."""
+        worker = self.blocking()._worker
+        worker._is_asleep = True
+        for _ in range(3):
+            worker.post(list)
+        self.assertEqual((worker._alarm.recv(10), len(worker._ready)), (b".", 3))
+
     def test_flavours_are_not_mixed(self) -> None:
         """The runtime of one flavour refuses the objects of another."""
         client = aio.KVClient(A)

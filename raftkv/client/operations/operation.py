@@ -21,9 +21,11 @@ T_co = TypeVar("T_co", covariant=True)
 RAW: Final = "application/octet-stream"
 JSON_HEADERS: Final[Mapping[str, str]] = {"Content-Type": "application/json"}
 Query = list[tuple[str, str | bytes]]  #: the query parameters of a request, in order
+# Including dots: "." and ".." are valid names, but a proxy could resolve them as relative paths.
+_ESCAPES: Final = tuple(quote(bytes([byte]), safe="").replace(".", "%2E") for byte in range(256))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # not frozen, which would take three times as long
 class Operation(Generic[T_co]):
     """A request, and how to read its response.
 
@@ -92,8 +94,7 @@ class Operation(Generic[T_co]):
 
 def path_segment(text: bytes) -> str:
     """Encode a name for a path."""
-    # Including dots: "." and ".." are valid names, but a proxy could resolve them as relative paths.
-    return quote(text, safe="").replace(".", "%2E")
+    return text.decode("latin-1").translate(_ESCAPES)
 
 
 def query_string(query: Query) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -250,19 +250,18 @@ class Engine:
 
     async def _carry_out(self, call: HTTPCall[Any], *, ends: bool = True, stop: Flag | None = None) -> Any:
         parts = self._parts
-        now = parts.runtime.now
-        place = parts.admission.enter(call)
+        turn = parts.admission.enter(call)
         stop = Flag() if stop is None else stop
         try:
-            if not place.turn.is_set:
-                forget = stop.on_set(place.turn.set)
+            if turn is not None and not turn.is_set:
+                forget = stop.on_set(turn.set)
                 try:
-                    await parts.runtime.wait(place.turn, call.deadline - now())
+                    await parts.runtime.wait(turn, call.deadline - parts.runtime.now())
                 finally:
                     forget()
             if self.closing.is_set or stop.is_set:
                 raise call.abandoned(under_way=False)
-            if not place.turn.is_set:
+            if turn is not None and not turn.is_set:
                 raise call.too_late()
             parts.running[stop] = None
             return await self._attempts(call, stop)
@@ -270,7 +269,7 @@ class Engine:
             parts.running.pop(stop, None)
             if ends:
                 call.end()
-            parts.admission.leave(place)
+            parts.admission.leave(call)
 
     async def _attempts(self, call: HTTPCall[Any], stop: Flag) -> Any:
         while not self._parts.core.route.addresses:
@@ -278,21 +277,34 @@ class Engine:
                 await self.rest(self._await_addresses(call), stop)
             except Stopped:
                 raise call.abandoned(under_way=False) from None
-        under_way = True
+        parts = self._parts
+        runtime = parts.runtime
         while True:
-            verdict: Finished[Any] | RetryAfter | GiveUp | None = await self._attempt(call, stop)
-            if verdict is not None:
-                if isinstance(verdict, Finished):
-                    if (node := self._parts.core.route.preferred) != self.reporter.node:
-                        self.reporter.moved(self._parts.runtime.now(), node)
-                    return verdict.value
-                if isinstance(verdict, GiveUp):
-                    raise verdict.error
-                self.reporter.retried(self._parts.runtime.now(), verdict.reason)
-                if verdict.delay_seconds <= 0 or not await self._parts.runtime.wait(stop, verdict.delay_seconds):
-                    continue
-                under_way = False
-            raise call.abandoned(under_way=under_way)
+            if call.needs_token:
+                await self._get_token(call.deadline, stop)
+            send = call.send(runtime.now())
+            if isinstance(send, GiveUp):
+                raise send.error
+            verdict: Finished[Any] | RetryAfter | GiveUp | None
+            try:
+                answer = await runtime.exchange(send, stop)
+            except Stopped:
+                verdict = None
+            except ExchangeFailed as broken:
+                verdict = self.broke(call, broken)
+            else:
+                verdict = call.answered(runtime.now(), answer)
+            if isinstance(verdict, Finished):
+                if (node := parts.core.route.preferred) != self.reporter.node:
+                    self.reporter.moved(runtime.now(), node)
+                return verdict.value
+            if verdict is None:
+                raise call.abandoned(under_way=True)
+            if isinstance(verdict, GiveUp):
+                raise verdict.error
+            self.reporter.retried(runtime.now(), verdict.reason)
+            if verdict.delay_seconds > 0 and await runtime.wait(stop, verdict.delay_seconds):
+                raise call.abandoned(under_way=False)
 
     def _await_addresses(self, call: HTTPCall[Any]) -> RetryAfter | GiveUp:
         """Return how a call proceeds before the first result of ``discover``."""
@@ -300,24 +312,6 @@ class Engine:
         if self._parts.core.route.find_addresses(now):
             return RetryAfter(0.0)
         return RetryAfter(LOOKUP_CHECK_SECONDS) if now < call.deadline else GiveUp(call.too_late())
-
-    async def _attempt(self, call: HTTPCall[Any], stop: Flag) -> Finished[Any] | RetryAfter | GiveUp | None:
-        """Make one attempt.
-
-        :return: how to proceed; ``None`` if ``stop`` was set.
-        """
-        if call.needs_token:
-            await self._get_token(call.deadline, stop)
-        send = call.send(self._parts.runtime.now())
-        if isinstance(send, GiveUp):
-            return send
-        try:
-            answer = await self._parts.runtime.exchange(send, stop)
-        except Stopped:
-            return None
-        except ExchangeFailed as broken:
-            return self.broke(call, broken)
-        return call.answered(self._parts.runtime.now(), answer)
 
     async def _get_token(self, deadline: float, stop: Flag) -> None:
         """Wait until the core has a token. One call logs in, and the others share its token or its refusal.
@@ -433,80 +427,57 @@ class _Parts:
         self.login: _Login | None = None
 
 
-class _Place:
-    """A call's place in the queue for admission.
-
-    :ivar turn: set when the call is admitted.
-    """
-
-    __slots__ = ("call", "is_inside", "is_over", "turn")
-
-    def __init__(self, call: HTTPCall[Any]) -> None:
-        self.call = call
-        self.turn = Flag()
-        self.is_inside = False
-        self.is_over = False
-
-
 class _Admission:
     """Limits concurrent calls, in order of arrival. A write that waits for a sequence number does not hold up reads."""
 
     def __init__(self, max_inside: int) -> None:
         self._max_inside = max_inside
-        self._inside = 0
-        self._waiting: deque[_Place] = deque()
-        self._waiting_for_number: deque[_Place] = deque()
+        self._inside: set[HTTPCall[Any]] = set()
+        self._waiting: OrderedDict[HTTPCall[Any], Flag] = OrderedDict()
+        self._waiting_for_number: OrderedDict[HTTPCall[Any], Flag] = OrderedDict()
         self._is_closed = False
 
-    def enter(self, call: HTTPCall[Any]) -> _Place:
-        """Queue a call. It may be admitted at once."""
-        place = _Place(call)
-        if not call.queues and call.admit():
-            place.turn.set()
-            return place
-        self._waiting.append(place)
+    def enter(self, call: HTTPCall[Any]) -> Flag | None:
+        """Admit a call and return ``None``; or queue it, and return a flag that is set when it is admitted."""
+        if not call.queues:
+            if call.admit():
+                return None
+        elif len(self._inside) < self._max_inside and not (self._waiting or self._waiting_for_number) and call.admit():
+            self._inside.add(call)
+            return None
+        turn = self._waiting[call] = Flag()
         self.admit()
-        return place
+        return turn
 
-    def leave(self, place: _Place) -> None:
+    def leave(self, call: HTTPCall[Any]) -> None:
         """Remove a call that is waiting or admitted."""
-        place.is_over = True
-        if place.is_inside:
-            place.is_inside = False
-            self._inside -= 1
-        self.admit()
+        self._inside.discard(call)
+        if self._waiting or self._waiting_for_number:
+            self._waiting.pop(call, None)
+            self._waiting_for_number.pop(call, None)
+            self.admit()
 
     def close(self) -> None:
         """Wake all waiting calls, so that they notice that the client is closed."""
         self._is_closed = True
-        for place in [*self._waiting, *self._waiting_for_number]:
-            place.turn.set()
+        for turn in [*self._waiting.values(), *self._waiting_for_number.values()]:
+            turn.set()
 
     def admit(self) -> None:
         """Admit waiting calls, up to the limit."""
-        while self._inside < self._max_inside and not self._is_closed:
-            place = self._next()
-            if place is None:
-                return
-            place.is_inside = True
-            self._inside += 1
-            place.turn.set()
+        while len(self._inside) < self._max_inside and not self._is_closed and (found := self._next()):
+            call, turn = found
+            self._inside.add(call)
+            turn.set()
 
-    def _next(self) -> _Place | None:
-        while self._waiting_for_number:
-            first = self._waiting_for_number[0]
-            if not first.is_over and not first.call.admit():
-                break
-            self._waiting_for_number.popleft()
-            if not first.is_over:
-                return first
+    def _next(self) -> tuple[HTTPCall[Any], Flag] | None:
+        if self._waiting_for_number and next(iter(self._waiting_for_number)).admit():
+            return self._waiting_for_number.popitem(last=False)
         while self._waiting:
-            place = self._waiting.popleft()
-            if place.is_over:
-                continue
-            if place.call.admit():
-                return place
-            self._waiting_for_number.append(place)
+            call, turn = self._waiting.popitem(last=False)
+            if call.admit():
+                return call, turn
+            self._waiting_for_number[call] = turn
         return None
 
 

@@ -83,9 +83,9 @@ class BlockingRuntime:
         job.check()
         return signal.is_set
 
-    async def exchange(self, send: HTTPRequest, stop: Flag) -> Answer:
+    def exchange(self, send: HTTPRequest, stop: Flag) -> Coroutine[Any, Any, Answer]:
         progress = Progress()
-        return await self._limited(self._connections.exchange(send, progress), send.timeout_seconds, stop, progress)
+        return self._limited(self._connections.exchange(send, progress), send.timeout_seconds, stop, progress)
 
     async def open(self, send: HTTPRequest, stop: Flag) -> BlockingStream:
         progress = Progress()
@@ -402,7 +402,7 @@ class _SocketPipe:
         self.deadline = math.inf
 
     async def write(self, data: bytes) -> None:
-        rest = memoryview(data)
+        rest: bytes | memoryview = data
         while True:
             try:
                 sent = self._socket.send(rest)
@@ -411,7 +411,7 @@ class _SocketPipe:
                 continue
             if sent == len(rest):
                 return
-            rest = rest[sent:]
+            rest = memoryview(rest)[sent:]
 
     async def read(self) -> bytes:
         while True:

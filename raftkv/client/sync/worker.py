@@ -24,7 +24,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
 from queue import Empty
-from types import coroutine
+from types import BuiltinFunctionType, coroutine
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
@@ -70,6 +70,7 @@ class Worker:
         for end in (self._alarm, self._bell):
             end.setblocking(False)
             self._process.owns(end)
+        self._rings_atomically = isinstance(self._bell.send, BuiltinFunctionType)  # not the method of a green socket
         self._thread = 0  # that runs the jobs, as `_identify` returns it
         self._identify = _thread.get_ident
         _workers.add(self)
@@ -82,8 +83,12 @@ class Worker:
         """Call a function in the worker; from any thread."""
         self._ready.append(function)
         if self._is_asleep:
-            with suppress(OSError):  # it is full, or the parent's
+            try:
+                # Other callers need not ring too, if no signal handler can run between these two lines.
+                self._is_asleep = not self._rings_atomically
                 self._bell.send(b".")
+            except OSError:  # it is full, or the parent's
+                pass
 
     def start(self) -> bool:
         """Start the thread if it does not run.
@@ -363,7 +368,8 @@ class Job(Generic[T]):
         self._make = _make_nothing
         if self._at_end is not None:
             self._at_end()
-        self._for_caller.put(None)
+        # At the end of the turn: a caller that is awake takes the interpreter's lock at each system call of the worker.
+        worker.post(partial(self._for_caller.put, None))
 
     def _abandon(self, ended: Mailbox) -> None:
         """Cancel the job, or revert it if it has ended. Then put an item into the queue."""
