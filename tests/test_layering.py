@@ -199,6 +199,7 @@ class LayeringTests(SynchronousTestCase):
                 "command_table",
                 "feature_levels",
                 "read_results",
+                "page_cache",
                 "callers",
                 "rights",
                 "account_commands",

@@ -14,6 +14,7 @@ from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right, scans_of
 from raftkv.kvstore.lease_rights import lease_refusal
 from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
+from raftkv.kvstore.page_cache import EncodedPage, Encoding
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
 from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
@@ -68,6 +69,11 @@ class PermittedState:
         strip = namespace.strip
         items = [(strip(key), record) for key, record in page.items]
         return RangePage(items, [*map(strip, page.folders)], None if page.next is None else strip(page.next))
+
+    def encoded_page(self, start: bytes, end: bytes, limit: int, encoding: Encoding, **options: Any) -> EncodedPage:
+        namespace = self._rights.require_range(READ, start, end)
+        encoding = encoding._replace(prefix_bytes=len(namespace.prefix))
+        return self._store.encoded_page(*namespace.range(start, end), limit, encoding, **options)
 
     def count(self, start: bytes, end: bytes | None, revision: int = 0) -> int:
         return self._store.count(*self._stored_range(start, end or b""), revision)

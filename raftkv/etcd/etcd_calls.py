@@ -49,11 +49,13 @@ class CallContext:
     :ivar token: as the client sent it; empty for none.
     :ivar requires_leader: whether the call must fail on a node without a leader, even if it could be served.
     :ivar peer: the connection.
+    :ivar is_binary: whether the transport is gRPC, which also takes an ``EncodedResponse``.
     """
 
     token: bytes = b""
     requires_leader: bool = False
     peer: ConnectionFacts = field(default_factory=ConnectionFacts)
+    is_binary: bool = False
 
 
 class ResponseSink(Protocol):

@@ -12,7 +12,7 @@ from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, succes
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, server_error
 from raftkv.etcd.level_zero import write_at_level_zero
 from raftkv.etcd.response_memory import Reservation
-from raftkv.etcd.sorted_ranges import RevisionReader
+from raftkv.etcd.sorted_ranges import RevisionReader, is_in_key_order
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import client_compaction, commands
 from raftkv.kvstore.commands import Operation
@@ -35,6 +35,8 @@ async def range_after_barrier(call: EtcdCall, request: Request, operation: Opera
     """Read a range or a key, when there is memory for the response."""
 
     async def read(reservation: Reservation) -> Response:
+        if call.context.is_binary and is_in_key_order(operation):
+            return await RevisionReader(call, reservation).encoded_range(operation)
         header = call.header()
         if operation[0] != commands.GET:
             result = await RevisionReader(call, reservation).range(operation, may_be_short=True)

@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from raftkv.config import Limits
 from raftkv.errors import Overloaded
+from raftkv.kvstore.page_cache import PageCache
 
 FREE_BYTES: Final = 2048  #: a smaller response never waits; this is also about the memory of a waiting call
 
@@ -48,6 +49,16 @@ class SizedResponse(dict[str, Any]):
         self.size_bytes = size_bytes
 
 
+class EncodedResponse(dict[str, Any]):
+    """A response without fields, for a call whose context ``is_binary``.
+
+    :ivar message: in protobuf's binary form, after room for the prefix of gRPC.
+    """
+
+    def __init__(self, message: bytearray) -> None:
+        self.message = message
+
+
 class _NoRoom(Exception):
     """The read has to begin again."""
 
@@ -57,6 +68,7 @@ class ResponseMemory:
 
     :ivar reserved_bytes: for the responses that are being collected or encoded.
     :ivar unread_bytes: returns the size of the output that waits for clients; set by the server.
+    :ivar pages: of ranges, in the memory that both leave.
     """
 
     def __init__(self, limits: Limits, clock: IReactorTime) -> None:
@@ -64,6 +76,7 @@ class ResponseMemory:
         self._clock = clock
         self.reserved_bytes = 0
         self.unread_bytes: Callable[[], int] = lambda: 0
+        self.pages = PageCache(lambda: limits.max_unread_bytes, lambda: self._others_bytes(None))
         self._first: Reservation | None = None
         # Connections take turns, so that one with thousands of reads does not hold up the others.
         self._queues: OrderedDict[int, OrderedDict[Reservation, _Resume]] = OrderedDict()
@@ -89,7 +102,8 @@ class ResponseMemory:
                     reservation.resize(0)
                 else:
                     size_bytes = reservation.size_bytes
-                    return SizedResponse(response, size_bytes) if size_bytes > FREE_BYTES else response
+                    is_sized = size_bytes > FREE_BYTES and type(response) is not EncodedResponse
+                    return SizedResponse(response, size_bytes) if is_sized else response
                 await self._wait_in_queue(reservation, request.ByteSize() + FREE_BYTES)
                 await call.barrier("stale")
         finally:
@@ -187,6 +201,7 @@ class Reservation:
             if not self._memory.has_room(size_bytes, self):
                 await self._memory.wait_for_room(self, size_bytes)
             self.resize(size_bytes)
+            self._memory.pages.trim()
 
     def resize(self, size_bytes: int) -> None:
         """Set the size without waiting."""

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import sys
+from bisect import bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from itertools import chain
+from functools import lru_cache, partial
+from itertools import accumulate, chain
 from typing import Final, TypeVar
 
 from raftkv.config import LIMIT_KEYS
-from raftkv.etcd.etcd_calls import EtcdCall, Response, successful
-from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, server_error
+from raftkv.etcd.etcd_calls import EtcdCall, Response, callback, successful
+from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
+from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
-from raftkv.etcd.response_memory import LARGE_SHARE, Reservation
+from raftkv.etcd.protobuf_schema import varint
+from raftkv.etcd.response_memory import LARGE_SHARE, EncodedResponse, Reservation
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import (
     BY_KEY,
@@ -25,6 +29,7 @@ from raftkv.kvstore.commands import (
     TXN,
     Operation,
 )
+from raftkv.kvstore.page_cache import Encoding
 from raftkv.kvstore.ranges import Item, RecordSorter, Selection
 from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
 
@@ -33,11 +38,36 @@ _T = TypeVar("_T")
 _CONVERTED_IN_STEP: Final = 1000
 _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value; and as much for a collected one
 _REMEMBERED_COUNTS: Final = 256
+_PREFIX_BYTES: Final = 5  # of a gRPC message: no compression, and its length
+_MAX_MESSAGE_BYTES: Final = 2**31 - 1024  # protobuf's limit, with room for the fields after the records
+_RESPONSE: Final = MESSAGES["RangeResponse"]
 
 
 def response_bytes(items: Iterable[Item]) -> int:
     """Return a size that records do not exceed in a response."""
     return sum([len(key) + len(record[0]) + _RECORD_BYTES for key, record in items])
+
+
+def encode_key_values(items: list[Item]) -> list[bytes]:
+    """Return each record as a field ``kvs`` of a ``RangeResponse``. Protobuf allows to concatenate such fields."""
+    create, fields = MESSAGES["KeyValue"].create, []
+    for key, (value, created, modified, version, lease) in items:
+        record = create(
+            key=key, value=value, create_revision=created, mod_revision=modified, version=version, lease=lease
+        )
+        message = record.SerializeToString()
+        fields.append(_field_head(len(message)) + message)
+    return fields
+
+
+@lru_cache(maxsize=1024)
+def _field_head(size_bytes: int) -> bytes:
+    return b"\x12" + varint(size_bytes)
+
+
+def is_in_key_order(operation: Operation) -> bool:
+    """Return whether an operation is a range that returns its records as they are read, without sorting or bounds."""
+    return operation[0] == RANGE and not operation[5] & COUNT_ONLY and Selection(*operation[7:]) == Selection()
 
 
 class SortedRange:
@@ -56,7 +86,7 @@ class SortedRange:
         self._sorter = RecordSorter(self._selection.sort_by, wanted, reverse=bool(self._flags & REVERSE))
         self._matches = self.certain_bytes = 0
         is_reversed = bool(self._flags & REVERSE) and self._selection.sort_by == BY_KEY
-        self.request = RangeRequest(start=start, end=end, reverse=is_reversed)
+        self.request = RangeRequest(start=start, end=end, reverse=is_reversed, keys_only=bool(self._flags & KEYS_ONLY))
         self.revision: int = rest[0] if rest else 0
         self.is_count_only = bool(self._flags & COUNT_ONLY)
 
@@ -173,6 +203,47 @@ class RevisionReader:
             self._remember_count((steps.revision, kvs[-1]["key"] + b"\0", found.request.end), count - len(kvs))
         return (CONVERTED_RANGE, kvs, count, found.has_more)
 
+    async def encoded_range(self, operation: Operation) -> EncodedResponse:
+        """Answer a range that :func:`is_in_key_order`; like :meth:`range` with ``may_be_short``."""
+        call, found, limit = self._call, SortedRange(operation), operation[4]
+        # One barrier can release thousands of reads.
+        await callback(lambda resume: call.member.turns.soon(partial(resume, None)))
+        await call.barrier("stale")
+        self.revision = call.store.revision()
+        steps, encoding = self._steps(found), Encoding(encode_key_values, found.request.keys_only)
+        message = bytearray(_PREFIX_BYTES) + _RESPONSE.encode({"header": call.header(self.revision)})
+        count = await self._in_steps(steps.counted())
+        max_bytes = min(self._max_bytes, _MAX_MESSAGE_BYTES)
+        short_bytes = int(LARGE_SHARE * max_bytes)
+        length, last, place = 0, b"", None
+        short = (length, last, len(message))  # the end of a page that would be refused for its size
+        while count:
+            left = limit and limit - length
+            page = steps.encoded_page(place, left, max_bytes + 1 - len(message), encoding, call.member.memory.pages)
+            if page.keys and (not length or len(message) < short_bytes):
+                fitting, size_bytes = len(page.keys), len(message) + page.size_bytes
+                if size_bytes > short_bytes:
+                    ends = list(accumulate(map(len, page.records), initial=len(message)))
+                    fitting = max(bisect_right(ends, short_bytes) - 1, int(not length))
+                    size_bytes = ends[fitting]
+                short = (length + fitting, page.keys[fitting - 1] if fitting else last, size_bytes)
+            message += b"".join(page.records)
+            length, last, place = length + len(page.keys), page.keys[-1] if page.keys else last, page.next
+            if len(message) > max_bytes:
+                if not limit or short[2] > max_bytes:
+                    raise _too_large()
+                length, last, size_bytes = short
+                del message[size_bytes:]
+                place = None
+            await self._reserve(len(message))
+            if place is None or length == (limit or count):
+                break
+            await self._pause()
+        if length < count and not found.request.reverse:
+            self._remember_count((steps.revision, last + b"\0", found.request.end), count - length)
+        message += _RESPONSE.encode({"more": length < count, "count": count})
+        return EncodedResponse(message)
+
     def _steps(self, found: SortedRange) -> RangeSteps:
         request, revision = found.request, found.revision or self.revision
         # Only the read of a page checks the caller's rights and that the revision still exists.
@@ -192,8 +263,7 @@ class RevisionReader:
     async def _reserve(self, more_bytes: int = 0, collected: int = 0) -> None:
         size_bytes = self._size_bytes + more_bytes
         if size_bytes > self._max_bytes:
-            setting = LIMIT_KEYS["max_unread_bytes"]
-            raise server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
+            raise _too_large()
         if self._reservation is not None:
             await self._reservation.grow(size_bytes + collected * _RECORD_BYTES)
 
@@ -231,6 +301,11 @@ class RevisionReader:
     async def _pause(self) -> None:
         self._records_in_turn = 0
         await self._call.pause()
+
+
+def _too_large() -> EtcdError:
+    setting = LIMIT_KEYS["max_unread_bytes"]
+    return server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
 
 
 def _counting(operation: Operation) -> Operation:

@@ -23,6 +23,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.page_cache import EncodedPage, Encoding, PageCache
 from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, TicketView
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Sessions
@@ -299,6 +300,24 @@ class Store:
             max_looks=max_looks,
             with_values=with_values,
         )
+
+    def encoded_page(
+        self,
+        start: bytes,
+        end: bytes,
+        limit: int,
+        encoding: Encoding,
+        *,
+        cache: PageCache,
+        revision: int,
+        max_bytes: int,
+    ) -> EncodedPage:
+        """Return the first records of a range for a response: like :meth:`page`, but no more than a step can read.
+
+        :param max_bytes: end the page when the encoded records have this size.
+        """
+        revision = self._revision_to_read(revision) or self._records.revision
+        return cache.page(self._records, start, end, limit, revision, encoding, max_bytes)
 
     def count(self, start: bytes, end: bytes | None, revision: int = 0) -> int:
         """Return the number of keys in a range.

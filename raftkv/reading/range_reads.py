@@ -6,12 +6,14 @@ store are not visible in the response.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftkv.errors import FutureRevision, RaftKVError
 from raftkv.interfaces import Consistency
+from raftkv.kvstore.page_cache import PAGE_LOOKS, EncodedPage, Encoding, PageCache
 from raftkv.kvstore.read_results import RangePage
 from raftkv.reading.continue_tokens import ContinueTokens, not_ours
 from raftkv.reading.turn_budget import TurnBudget
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
 STEP_RECORDS: Final = 400  #: in a step, which takes one or two milliseconds
 STEP_BYTES: Final = 64 * 1024  #: size of keys and values in a step; a single value can be larger
-STEP_LOOKS: Final = 2_000  #: keys to examine in a step, if most did not exist at the revision
+STEP_LOOKS: Final = PAGE_LOOKS  #: keys to examine in a step
 _COUNTED_BYTES: Final = 4 * 1024 * 1024  # of the records that are only counted in a step
 
 
@@ -140,6 +142,25 @@ class RangeSteps:
             delimiter=request.delimiter,
             max_bytes=max_bytes,
             max_looks=STEP_LOOKS,
+        )
+        if page.next is not None:
+            state.will_continue(self.revision)
+        return page
+
+    def encoded_page(
+        self, place: bytes | None, left: int, max_bytes: int, encoding: Encoding, cache: PageCache
+    ) -> EncodedPage:
+        """Read one step like :meth:`page`, and encode its records.
+
+        :param max_bytes: remaining size of the response; the last record may exceed it.
+        """
+        request = self.request
+        if request.reverse or request.delimiter:
+            found = self.page(place, left, min(max_bytes, 2 * STEP_BYTES))
+            return encoding.page(found.items, found.next, found.folders)
+        state, (start, end) = self._state(), request.from_place(place)
+        page = state.encoded_page(
+            start, end, left or sys.maxsize, encoding, cache=cache, revision=self.revision, max_bytes=max_bytes
         )
         if page.next is not None:
             state.will_continue(self.revision)

@@ -17,11 +17,13 @@ class BufferLimit(Generic[ConnectionT]):
     :param limit_bytes: returns the limit for all connections together.
     :param evict: releases the buffers of a connection, which is not counted any more when this is called.
     :ivar total_bytes: of all connections; above the limit only during an eviction.
+    :ivar make_room: called when a connection buffers more, so that a cache can give up its part of the limit.
     """
 
     def __init__(self, limit_bytes: Callable[[], int], evict: Callable[[ConnectionT], None]) -> None:
         self.limit_bytes = limit_bytes
         self.total_bytes = 0
+        self.make_room: Callable[[], None] = lambda: None
         self._evict = evict
         self._buffered_bytes: dict[ConnectionT, int] = {}  # in the order in which the connections began to buffer
 
@@ -38,6 +40,8 @@ class BufferLimit(Generic[ConnectionT]):
         elif before:
             del buffered_bytes[connection]
         self.total_bytes += size_bytes - before
+        if size_bytes > before:
+            self.make_room()
         while self.total_bytes > self.limit_bytes():
             oldest = next(iter(buffered_bytes))
             self.total_bytes -= buffered_bytes.pop(oldest)

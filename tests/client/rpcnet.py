@@ -19,7 +19,7 @@ from raftkv.interfaces import Identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
-from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
+from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
 from tests.client.onenode import OneNode
 
 
@@ -140,7 +140,8 @@ class RpcNetwork:
         node = self.nodes.get(address)
         if node is None:
             return fail(ConnectError(string="refused"))
-        reads = StoreCalls(cluster_id="c0", rules=RpcSettings().rules, clock=self.clock).table()
+        pages = RpcPortTotals(RpcSettings().limits).pages
+        reads = StoreCalls(cluster_id="c0", rules=RpcSettings().rules, clock=self.clock, pages=pages).table()
         server = RpcServerProtocol(
             authorizer=Authorizer(node, node, clock=self.clock, wall_seconds=self.clock.seconds),
             calls=node_calls(node),

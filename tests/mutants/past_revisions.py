@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
+CACHE = "raftkv/kvstore/page_cache.py"
 GHOSTS = "raftkv/kvstore/history.py"
 HISTORY = "raftkv/kvstore/history.py"
 HOUSEKEEPING = "raftkv/server/state/leader_tasks.py"
@@ -291,5 +292,53 @@ MUTANTS = (
         reference="B110",
         edits=(Edit("raftkv/kvstore/commit_chunks.py", "if old[2] <= self.overlay.base.revision", "if True"),),
         hints=("tests.engine.test_past_values",),
+    ),
+    Mutant(
+        name="cached-page-is-stale",
+        rule="A cached page gets the changes since its revision.",
+        reference="our design",
+        edits=(Edit(CACHE, "if revision == entry.revision:", "if revision >= entry.revision:"),),
+        hints=("tests.kvstore.test_page_cache",),
+    ),
+    Mutant(
+        name="cached-page-is-too-new",
+        rule="A cached page loses the changes after the requested revision.",
+        reference="our design",
+        edits=(Edit(CACHE, "if revision == entry.revision:", "if revision <= entry.revision:"),),
+        hints=("tests.kvstore.test_page_cache",),
+    ),
+    Mutant(
+        name="cached-page-of-another-store",
+        rule="The cache is emptied when the state is replaced.",
+        reference="our design",
+        edits=(Edit(CACHE, "if records.history is not self._history:", "if False:"),),
+        hints=("tests.kvstore.test_page_cache",),
+    ),
+    Mutant(
+        name="cached-page-promises-more",
+        rule="A cached page has a next key only while that key exists.",
+        reference="our design",
+        edits=(Edit(CACHE, "elif record is None:", "elif False:"),),
+        hints=("tests.kvstore.test_page_cache",),
+    ),
+    Mutant(
+        name="cached-page-of-open-revision",
+        rule="A page has no changes of an unfinished transaction.",
+        reference="our design",
+        edits=(Edit(CACHE, "if records.is_open or revision", "if revision"),),
+        hints=("tests.kvstore.test_page_cache",),
+    ),
+    Mutant(
+        name="cached-page-without-right",
+        rule="The right to a range is checked before its cached page is sent.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/access/permitted_state.py",
+                "self._rights.require_range(READ, start, end)\n        encoding",
+                "self._rights.existing_namespace()\n        encoding",
+            ),
+        ),
+        hints=("tests.ports.test_repeated_ranges",),
     ),
 )

@@ -8,13 +8,13 @@ from raftkv import errors
 from raftkv.kvstore import Store
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import EQUAL, TARGET_VERSION, compare, get, grant, in_session, put, transaction
+from raftkv.kvstore.page_cache import PAGE_BYTES
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import MIB, FrameLimits
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_calls import MAX_RANGE_ANSWER_BYTES
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL, MAX_STALE_MS
-from raftkv.reading.range_reads import STEP_RECORDS
 from tests.protocols.rpc_test_case import RpcTestCase
 
 
@@ -153,7 +153,7 @@ class ReadTests(CallTestCase):
 
     def test_removed_meanwhile(self) -> None:
         """A range fails if its node may no longer be read between two steps."""
-        self.fill(STEP_RECORDS + 1)
+        self.fill(3, bytes(PAGE_BYTES // 2))
         self.key_value.holds = True
         self.begin("range")
         self.key_value.confirm()
@@ -243,7 +243,7 @@ class RoomTests(CallTestCase):
 
     def test_client_gone(self) -> None:
         """B65: if the client disconnects, its running reads are cancelled and its queued ones do not start."""
-        self.fill(STEP_RECORDS + 1)
+        self.fill(3, bytes(PAGE_BYTES // 2))
         self.key_value.holds = True
         for _ in range(4):
             self.begin("range")

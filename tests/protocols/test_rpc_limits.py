@@ -224,6 +224,15 @@ class UnreadResponseTests(LimitsTestCase):
         self.assertIn("limits.maxUnreadBytes", self.lines.texts()[0])
         self.answer(1)
 
+    def test_cache_makes_room(self) -> None:
+        """Cached pages count in the limit: unread responses displace them."""
+        self.key_value.holds = False
+        self.raw((CALL, 1, "range", {}))
+        totals = self.service._totals
+        self.assertGreater(totals.pages.size_bytes, 0)
+        totals.unread.update(self.newest(), 9_900)
+        self.assertEqual(totals.pages.size_bytes, 0)
+
     def test_who_reads_begins_anew(self) -> None:
         """Responses that were read are not counted, and their client moves to the end of the order."""
         first, second = self.stuck(), self.stuck()

@@ -18,7 +18,7 @@ from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
-from raftkv.protocols.rpc_port.rpc_limits import RpcSettings
+from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
@@ -73,7 +73,8 @@ class ServedNode:
         self.authorizer, self.api, self.site = self.ports.authorizer, self.ports.api, self.ports.site
         self.authorizer.startService()
         self.calls = {**node_calls(node), **node.calls()}
-        self.reads = StoreCalls(cluster_id="c", rules=RpcSettings().rules, clock=self.clock).table()
+        pages = RpcPortTotals(RpcSettings().limits).pages
+        self.reads = StoreCalls(cluster_id="c", rules=RpcSettings().rules, clock=self.clock, pages=pages).table()
 
     def configure(self, **settings: Any) -> None:
         """Change settings, like a reload."""

@@ -68,6 +68,27 @@ class LargeReadsTests(SynchronousTestCase):
         self.assert_answered(keys, 60_000)
         self.assert_answered(ranges, 600_000)
 
+    def test_short_pages(self) -> None:
+        """A range above the limit is refused; a page is shorter instead, with ``more`` and the whole count."""
+        keys = [b"k%02d" % number for number in range(30)]
+        self.server.node.write([commands.delete_range(b"k", b"l")], lambda results: None)
+        self.server.node.write([commands.put(key, bytes(60_000)) for key in keys], lambda results: None)
+        streams = [self.begin(self.client, 1, **ALL, limit=99, sort_order=order)[0] for order in (1, 2)]
+        (refused,) = self.begin(self.client, 1, **ALL)
+        self.run_for(2, self.client)
+        found = [([kv.key for kv in page.kvs], page.more, page.count) for each in streams for page in each.responses()]
+        self.assertEqual(found, [(keys[:13], True, 30), (keys[:-14:-1], True, 30)])
+        self.assertEqual(refused.status[0], 8)
+
+    def test_cache_makes_room(self) -> None:
+        """Cached pages count in the limit: unread responses displace them."""
+        self.begin(self.client, 2, key=b"s", range_end=b"t")
+        self.run_for(0.1, self.client)
+        pages, unread = self.server.api.etcd.memory.pages, self.server.site.unread
+        self.assertGreater(pages.size_bytes, 3000)
+        unread.update(self.client.connection, 2**20 - 3000)
+        self.assertEqual(pages.size_bytes, 0)
+
     def test_unread_response(self) -> None:
         """An unread response delays large reads for ``limits.requestTimeout``, and then is dropped; not small ones."""
         self.client.opens_windows = False

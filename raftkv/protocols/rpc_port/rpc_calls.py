@@ -15,10 +15,17 @@ from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.caller_access import Access
 from raftkv.errors import BadRequest, RaftKVError, TooLarge, brief
-from raftkv.interfaces import Consistency, INode, Record
+from raftkv.interfaces import Consistency, INode
 from raftkv.kvstore.command_checks import NUMBER_LIMIT, named_range
+from raftkv.kvstore.page_cache import Encoding, PageCache
 from raftkv.protocols.rpc_port.command_rules import CommandRules
-from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCIES, MAX_STALE_MS
+from raftkv.protocols.rpc_port.rpc_messages import (
+    CONSISTENCIES,
+    MAX_STALE_MS,
+    PackedRange,
+    pack_escaped_items,
+    pack_items,
+)
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.reading.range_reads import RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
@@ -29,8 +36,8 @@ if TYPE_CHECKING:
 
 #: Handles a CALL: takes its arguments, and returns a value for msgpack or a Deferred, or raises RaftKVError.
 Call = Callable[[Mapping[str, Any]], object]
-#: Handles a CALL that reads the store as one client may.
-StoreCall = Callable[[Access, Mapping[str, Any]], object]
+#: Handles a CALL that reads the store as one client may. The flag says whether the client expects keys in UTF-8.
+StoreCall = Callable[[Access, Mapping[str, Any], bool], object]
 T = TypeVar("T")
 
 #: Arguments of all reads: the number of a consistency and, for stale reads, the maximum age of the state.
@@ -40,9 +47,8 @@ MAX_ARGUMENT_BYTES: Final = 256 * 1024  #: total of one call; enough for two key
 _PART_BYTES: Final = 8  # for each value that is neither text nor bytes, and for each array or map
 
 MAX_LISTED_AT_ONCE: Final = 1_000  #: in one response: records and folders, leases, or keys of a lease
-MAX_RANGE_ANSWER_BYTES: Final = 1024 * 1024  #: of keys and values, after which a response ends
+MAX_RANGE_ANSWER_BYTES: Final = 1024 * 1024  #: of packed records and folders, after which a response ends
 
-_STEP_BYTES: Final = 128 * 1024  # more than over HTTP, since a step encodes nothing
 _MAX_TOKEN_CHARACTERS: Final = 16 * 1024  # much more than a token with the longest key
 _RECORD_ARGUMENTS: Final = READ_ARGUMENTS | {"key", "revision"}
 _RANGE_ARGUMENTS: Final = READ_ARGUMENTS | {
@@ -169,8 +175,9 @@ class StoreCalls:
     :param rules: which keys are valid.
     """
 
-    def __init__(self, *, cluster_id: str, rules: CommandRules, clock: IReactorTime) -> None:
+    def __init__(self, *, cluster_id: str, rules: CommandRules, clock: IReactorTime, pages: PageCache) -> None:
         self._rules = rules
+        self._pages = pages
         self._limits = rules.limits
         self._tokens = ContinueTokens(lambda: cluster_id)
         self._turns = TurnBudget(clock)
@@ -181,7 +188,7 @@ class StoreCalls:
 
     # -- one key at an old revision --------------------------------------------------------------------------------
 
-    def _record(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _record(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _RECORD_ARGUMENTS)
         key = arguments.data("key", self._limits.max_key_bytes)
         self._rules.check_key(key)
@@ -198,28 +205,28 @@ class StoreCalls:
 
     # -- ranges -----------------------------------------------------------------------------------------------------
 
-    def _range(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _range(self, access: Access, found: Mapping[str, Any], expects_text_keys: bool) -> Deferred[object]:
         arguments = CallArguments(found, _RANGE_ARGUMENTS)
         query = self._query(arguments)
         ranges = RangeReads(access, self._tokens, self._turns)
         position = ranges.position_of(query)
         consistency, max_stale = arguments.consistency()
-        result: Deferred[dict[str, Any]] = Deferred(lambda _: None)
+        result: Deferred[object] = Deferred(lambda _: None)
 
         def ready(error: RaftKVError | None) -> None:
             _fire(result, error, begin)
 
-        def begin() -> dict[str, Any] | None:
+        def begin() -> object:
             steps = ranges.begin(query, position)
-            reading = self._counted(steps) if query.count_only else self._read_page(steps, query.limit)
-            return step(reading)
+            return step(
+                self._counted(steps) if query.count_only else self._read_page(steps, query.limit, expects_text_keys)
+            )
 
-        def step(reading: Generator[bytes, None, dict[str, Any]]) -> dict[str, Any] | None:
+        def step(reading: Generator[bytes, None, object]) -> object:
             try:
                 next(reading)
             except StopIteration as ended:
-                answer: dict[str, Any] = ended.value
-                return answer
+                return ended.value
             ranges.go_on(lambda error: _fire(result, error, lambda: step(reading)), is_wanted=lambda: not result.called)
             return None
 
@@ -254,37 +261,32 @@ class StoreCalls:
         count = yield from steps.counted()
         return {"count": count, "revision": steps.revision}
 
-    def _read_page(self, steps: RangeSteps, limit: int) -> Generator[bytes, None, dict[str, Any]]:
+    def _read_page(self, steps: RangeSteps, limit: int, expects_text_keys: bool) -> Generator[bytes, None, PackedRange]:
         """Read as much as one response may hold, with a pause after each step."""
         request = steps.request
         count = yield from steps.counted()
+        encoding = Encoding(pack_escaped_items if expects_text_keys else pack_items, request.keys_only)
         left = min(limit, MAX_LISTED_AT_ONCE) if limit else MAX_LISTED_AT_ONCE
-        items: list[tuple[bytes, Record]] = []
+        items: list[bytes] = []
         folders: list[bytes] = []
-        continue_at, size_bytes = steps.beginning, 0
+        continue_at, bytes_left = steps.beginning, MAX_RANGE_ANSWER_BYTES
         while True:
-            page = steps.page(continue_at, left, _STEP_BYTES)
-            found = [(key, (b"", *r[1:])) for key, r in page.items] if request.keys_only else page.items
-            items += found
+            page = steps.encoded_page(continue_at, left, bytes_left, encoding, self._pages)
+            items += page.records
             folders += page.folders
-            size_bytes += sum([len(key) + len(record[0]) for key, record in found]) + sum(map(len, page.folders))
-            left -= len(found) + len(page.folders)
+            bytes_left -= page.size_bytes + sum(map(len, page.folders))
+            left -= len(page.records) + len(page.folders)
             continue_at = page.next
-            if continue_at is None or left <= 0 or size_bytes >= MAX_RANGE_ANSWER_BYTES:
+            if continue_at is None or left <= 0 or bytes_left <= 0:
                 break
             yield b""
         position = None if continue_at is None else RangePosition(steps.revision, count, continue_at)
-        return {
-            "items": items,
-            "folders": folders,
-            "count": count,
-            "continue": None if position is None else self._tokens.seal(request.identity(), position),
-            "revision": steps.revision,
-        }
+        token = None if position is None else self._tokens.seal(request.identity(), position)
+        return PackedRange(items, {"folders": folders, "count": count, "continue": token, "revision": steps.revision})
 
     # -- leases -----------------------------------------------------------------------------------------------------
 
-    def _lease(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _lease(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _LEASE_ARGUMENTS)
         number = arguments.number("lease")
         limit = arguments.number("limit", highest=MAX_LISTED, default=LISTED)
@@ -298,7 +300,7 @@ class StoreCalls:
 
         return self._read(access, arguments, serve)
 
-    def _leases(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
+    def _leases(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _LEASES_ARGUMENTS)
         limit = min(arguments.number("limit", highest=MAX_LISTED, default=LISTED), MAX_LISTED_AT_ONCE)
         token = arguments.token()

@@ -67,7 +67,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     PING,
     RESULT,
     WRITE,
-    escaped_items,
+    PackedRange,
     escaped_result,
     pack_result,
     pack_results,
@@ -490,7 +490,7 @@ class RpcServerProtocol(HandshakeProtocol):
         while queued and len(running) < self._settings.max_reads and not self.output_paused and not self.closing:
             request_id, name, arguments, size_bytes = queued.popleft()
             self._queued_read_bytes -= size_bytes
-            started = maybeDeferred(self._reads[name], self._login.access, arguments)
+            started = maybeDeferred(self._reads[name], self._login.access, arguments, self._expects_text_keys)
             read: Deferred[None] = started.addCallback(self._read, request_id)
             read.addErrback(self._call_failed, request_id, name, outcome="not_applied")
             running[read] = None
@@ -498,9 +498,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._is_starting_reads = False
 
     def _read(self, value: object, request_id: int) -> None:
-        if self._expects_text_keys and isinstance(value, dict) and "items" in value:
-            value = {**value, "items": escaped_items(value["items"])}
-        frame = pack((RESULT, request_id, value))
+        frame = value.frame(request_id) if isinstance(value, PackedRange) else pack((RESULT, request_id, value))
         if len(frame) > self._limits.max_message_bytes:
             raise TooLarge(f"the response has {len(frame)} bytes, more than a message can hold; request less")
         if not self.closing:

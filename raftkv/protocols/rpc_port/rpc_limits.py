@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from raftkv.config import Limits
 from raftkv.errors import Overloaded
+from raftkv.kvstore.page_cache import PageCache
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
@@ -71,6 +72,7 @@ class RpcPortTotals:
     :param quota: of the connections to all ports.
     :ivar unfinished: bytes of incomplete requests.
     :ivar unread: bytes of responses that clients do not read, and of requests that wait for these.
+    :ivar pages: of ranges, in the memory that unread responses leave.
     :ivar waiting_bytes: keys of reads that wait for their barrier.
     :ivar clients: number of connections of clients.
     """
@@ -85,6 +87,8 @@ class RpcPortTotals:
         self.unread: BufferLimit[_Evictable] = BufferLimit(
             lambda: limits.max_unread_bytes, lambda connection: connection.evict_unread()
         )
+        self.pages = PageCache(self.unread.limit_bytes, lambda: self.unread.total_bytes)
+        self.unread.make_room = self.pages.trim
         self.waiting_bytes = 0
 
     def reason_to_refuse_client(self) -> str:

@@ -33,7 +33,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -73,6 +73,7 @@ RPC_LIMITS: Final = FrameLimits(max_message_bytes=8 * MIB, max_array_length=MAX_
 _WRITTEN: Final = struct.Struct(">3sQ4sQ")
 _WRITTEN_START: Final = bytes((0x93, RESULT, 0xCF))
 _WRITTEN_MIDDLE: Final = bytes((0x91, 0x92, OK, 0xCF))
+_ARRAY_16: Final = 0xDC  # msgpack's array with a length of two bytes
 
 
 def pack_result(request_id: int, results: Sequence[Result], max_bytes: int) -> bytes:
@@ -103,6 +104,32 @@ def pack_results(ids: Sequence[tuple[int, int]], results: Sequence[Result]) -> b
             for each, result in zip(ids, results, strict=True)
         ]
     )
+
+
+class PackedRange(NamedTuple):
+    """The response to ``range``.
+
+    :ivar items: each one packed by itself.
+    :ivar fields: all others.
+    """
+
+    items: list[bytes]
+    fields: dict[str, Any]
+
+    def frame(self, request_id: int) -> bytes:
+        """Return the message."""
+        head = pack((RESULT, request_id, {**self.fields, "items": None}))[:-1]  # without the nil
+        return b"".join([head, struct.pack(">BH", _ARRAY_16, len(self.items)), *self.items])
+
+
+def pack_items(items: Sequence[tuple[bytes, Any]]) -> list[bytes]:
+    """Pack each key with its record."""
+    return list(map(pack, items))
+
+
+def pack_escaped_items(items: Sequence[tuple[bytes, Any]]) -> list[bytes]:
+    """Do the same for a client that expects UTF-8."""
+    return pack_items(escaped_items(items))
 
 
 def escaped_items(items: Sequence[tuple[bytes, Any]]) -> Sequence[tuple[bytes, Any]]:

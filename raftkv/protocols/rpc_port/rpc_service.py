@@ -51,10 +51,12 @@ class RpcService(Service):
         self._authorizer = authorizer
         self._calls = calls
         self._settings = settings
-        self._reads = StoreCalls(cluster_id=identity.cluster_id, rules=settings.rules, clock=clock).table()
         self._warnings = RateLimitedLog(self._log, clock=clock)
         self._quota = quota or ConnectionQuota()
         self._totals = RpcPortTotals(settings.limits, self._quota)
+        self._reads = StoreCalls(
+            cluster_id=identity.cluster_id, rules=settings.rules, clock=clock, pages=self._totals.pages
+        ).table()
         self._port = ListeningPort(
             endpoint=endpoint,
             build=self.build_connection,

@@ -21,7 +21,7 @@ from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, request_too_large, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
-from raftkv.etcd.response_memory import SizedResponse
+from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
 from raftkv.http2.http2_session import Http2Session, Http2Stream
@@ -192,7 +192,7 @@ class GrpcCall(Http2Stream):
         connection = self._connection
         context = connection.last_context
         if token != context.token or requires_leader is not context.requires_leader:
-            context = CallContext(token=token[:MAX_TOKEN_BYTES], requires_leader=requires_leader, peer=context.peer)
+            context = CallContext(token[:MAX_TOKEN_BYTES], requires_leader, context.peer, is_binary=True)
             connection.last_context = context
         self._context = context
         self._counted_bytes = CALL_BYTES
@@ -381,6 +381,8 @@ class GrpcCall(Http2Stream):
     def _answer(self, outcome: Response | EtcdError) -> None:
         if isinstance(outcome, EtcdError):
             self.end(outcome)
+        elif type(outcome) is EncodedResponse:
+            self._send_long(outcome.message)
         elif _count_records(outcome) > self._connection.records_at_once:
             if isinstance(outcome, SizedResponse) and not self._is_over:
                 self._reserve(outcome.size_bytes)
@@ -411,11 +413,19 @@ class GrpcCall(Http2Stream):
             self._encoded_bytes = len(output)
             connection.turns.later(partial(self._encode_step, steps, output))
         else:
+            self._send_long(output)
+            return
+        connection.count_unread()
+
+    def _send_long(self, output: bytearray) -> None:
+        """End the call with an encoded response, which begins with room for its prefix."""
+        connection = self._connection
+        if not self._is_over and not connection.is_closed:
             self._sent_bytes = len(output) - _PREFIX_BYTES
             output[:_PREFIX_BYTES] = self._sent_bytes.to_bytes(_PREFIX_BYTES)
             connection.session.send(self, _HEAD, output)
             self._finish(_SUCCESS, 200)
-        connection.count_unread()
+            connection.count_unread()
 
     def _reserve(self, size_bytes: int) -> None:
         """Keep other reads from taking the memory for the part of a response that is not encoded yet."""

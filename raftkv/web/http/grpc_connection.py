@@ -92,7 +92,7 @@ class GrpcConnection(Protocol):
         """Take over a transport on which data has arrived, so that the facts of TLS are known."""
         self._tcp = cast(Any, self.transport)  # see HttpConnection
         self._tcp.registerProducer(self, True)
-        self.last_context = CallContext(peer=facts_of(self._tcp))
+        self.last_context = CallContext(peer=facts_of(self._tcp), is_binary=True)
         if self._refusal:
             self._reject(Http2Error(Http2Code.ENHANCE_YOUR_CALM, self._refusal))
         elif self._site.is_stopping:

@@ -64,6 +64,7 @@ class ApiSite(Factory):
         self.unread: BufferLimit[SiteConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
         if api.etcd is not None:
             api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
+            self.unread.make_room = api.etcd.memory.pages.trim
         after_events = getattr(reactor, "call_after_events", None)
         self.batch = ConnectionBatch(after_events, api.authorizer.at_turn_end) if after_events else None
         self.puts = PlainPuts(api, after_events)
