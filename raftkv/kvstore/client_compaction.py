@@ -1,7 +1,9 @@
-"""Remembers that a client of etcd's API compacts the history, as Kubernetes does every five minutes.
+"""Recognizes that a client of etcd's API compacts the history, as Kubernetes does every five minutes.
 
-Two sessions hold these facts, with the revision as the sequence number. Sessions are replicated and in snapshots at
+Two sessions remember its calls, with the revision as the sequence number. Sessions are replicated and in snapshots at
 every feature level, take no revision, and expire by themselves.
+
+An apiserver makes its second call only 15 minutes after its start, so Kubernetes is also recognized by one of its keys.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Command
+from raftkv.kvstore.overlay import BaseUnreadable
 
 if TYPE_CHECKING:
     from raftkv.kvstore.store import Store
@@ -18,6 +21,7 @@ REGULAR_MS: Final = 15 * 60_000  #: longest interval between the calls of a clie
 
 _ANY_CALL: Final = b"raftkv: compaction for etcd"
 _REPEATED_CALL: Final = b"raftkv: repeated compaction for etcd"
+_KUBERNETES_KEY: Final = b"/registry/namespaces/kube-system"  # created at the first start, and cannot be deleted
 
 
 def last_revision(store: Store) -> int:
@@ -25,9 +29,12 @@ def last_revision(store: Store) -> int:
     return store.session_position(_ANY_CALL)[0]
 
 
-def is_regular(store: Store, now_ms: int) -> bool:
-    """Return whether the last call was recent, and had followed another one."""
-    return _is_recent(store, _REPEATED_CALL, now_ms)
+def is_expected(store: Store, now_ms: int) -> bool:
+    """Return whether the last call was recent and had followed another one, or the store is that of Kubernetes."""
+    try:
+        return _is_recent(store, _REPEATED_CALL, now_ms) or store.get(_KUBERNETES_KEY) is not None
+    except BaseUnreadable:
+        return True  # keep the history; the node is about to replace its state
 
 
 def remembered_compaction(store: Store, revision: int) -> list[Command]:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
-from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase
+from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase, compactions
 from tests.functional.processes import Node
 
 
@@ -35,13 +34,12 @@ class KubernetesLimitsTests(KubernetesTestCase):
         self.assertNotIn("unread responses", node.log())
 
     def test_compactor(self) -> None:
-        """Once the apiserver compacts, the node keeps the revisions since its last call."""
+        """An apiserver with another prefix is recognized by its calls of Compact, and its revisions are kept."""
         node = self.start_node(history={"maxBytes": "256KiB", "ceilingBytes": "1GiB"})
-        apiserver = self.start_apiserver([node], "--etcd-compaction-interval=2s")
-        pattern = rb'raftkv_http_requests_total.*KV/Compact",status="200". ([2-9]|[0-9]{2})'
-        self.wait_until(lambda: re.search(pattern, node.request("GET", "/metrics").body), "two compactions", 60)
+        apiserver = self.start_apiserver([node], "--etcd-prefix=/other", "--etcd-compaction-interval=2s")
+        self.wait_until(lambda: compactions(node) >= 2, "two compactions", 60)
         apiserver.kill()
-        apiserver.start([node], "--etcd-compaction-interval=1h", "--watch-cache=false")
+        apiserver.start([node], "--etcd-prefix=/other", "--watch-cache=false")
         self.wait_until(apiserver.is_ready, "kube-apiserver", 180)
         version = apiserver.request("GET", CONFIG_MAPS).json["metadata"]["resourceVersion"]
         self.create(apiserver, 40)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.functional.kubernetes import KubernetesTestCase, compactions, version_of
+from tests.functional.kubernetes import KubernetesTestCase, version_of
 
 SECRETS, EVENTS = (f"/api/v1/namespaces/default/{kind}" for kind in ("secrets", "events"))
 
@@ -14,15 +14,11 @@ class LargeObjectTests(KubernetesTestCase):
 
     def test_large_secrets(self) -> None:
         """280 MB of Secrets exceed both limits. Earlier Events can still be listed, and two apiservers that start
-        together become ready."""
+        together become ready. All of this happens before an apiserver compacts for the first time."""
         node = self.make_node(electionTimeout=2, heartbeatInterval=0.2, logLevel="info")
         node.start()
         self.wait_ready(node)
-        first, second = self.start_apiserver([node], "--etcd-compaction-interval=1s"), self.make_apiserver("second")
-        self.wait_until(lambda: compactions(node) >= 2, "two compactions", 60)
-        first.kill()
-        first.start([node], "--etcd-compaction-interval=1h", "--watch-cache=false")
-        self.wait_until(first.is_ready, "kube-apiserver", 180)
+        first, second = self.start_apiserver([node], "--watch-cache=false"), self.make_apiserver("second")
         event = {"metadata": {"name": "early"}, "involvedObject": {"namespace": "default"}}
         version = version_of(first.call("POST", EVENTS, event))
         with closing(first.connect()) as connection:
@@ -34,7 +30,7 @@ class LargeObjectTests(KubernetesTestCase):
 
         first.kill()
         for each in (first, second):
-            each.start([node], "--etcd-compaction-interval=1h")  # a compaction would restart their lists
+            each.start([node])
         for each in (first, second):
             self.wait_until(each.is_ready, "kube-apiserver", 300)
             self.assertEqual(each.call("GET", f"{SECRETS}?limit=1")["metadata"]["remainingItemCount"], 2799)

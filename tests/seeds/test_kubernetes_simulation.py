@@ -125,5 +125,5 @@ class PlantedBugTests(SynchronousTestCase):
 
     def test_early_compaction(self) -> None:
         """The leader compacts although a client does."""
-        self.patch(client_compaction, "is_regular", lambda store, now_ms: False)
+        self.patch(client_compaction, "is_expected", lambda store, now_ms: False)
         self.assert_caught("early compaction")

@@ -285,6 +285,17 @@ class CompactionTests(HousekeepingTestCase):
         self.look_and_carry_out(compaction)
         self.assertEqual((self.store.history_revisions <= 5, compaction.alarms()), (True, []))
 
+    def test_kubernetes(self) -> None:
+        """The ceiling applies before the first Compact of Kubernetes, for as long as the store has its objects."""
+        compaction = self.compaction(revisions=5, ceiling_bytes=10**9)
+        self.apply(put(b"/registry/namespaces/kube-system", b"k8s"))
+        self.put_many(50)
+        self.look(compaction)
+        self.assertEqual(self.submitted, [])
+        self.apply(delete_range(b"/registry/", b"/registry0"))
+        self.look_and_carry_out(compaction)
+        self.assertEqual(self.store.history_revisions, 5)
+
     def test_no_regular_client(self) -> None:
         """The usual limits apply after calls that are far apart, and always without a ceiling."""
         for times_ms, ceiling_bytes in (((0, REGULAR_MS + 1), 10**9), ((REGULAR_MS + 2,), 0)):

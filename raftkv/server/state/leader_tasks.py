@@ -291,7 +291,7 @@ class Compaction(LeaderTask):
         """Set the limits in force, and return whether they are those of the ceiling."""
         ceiling, reached_ms = self._ceiling_bytes, self._ceiling_reached_ms
         is_left_to_client = (
-            ceiling > 0 and self._node.role is Role.LEADER and client_compaction.is_regular(store, self._now_ms())
+            ceiling > 0 and self._node.role is Role.LEADER and client_compaction.is_expected(store, self._now_ms())
         )
         limits = (max(1, ceiling // _REVISION_BYTES), ceiling, 0) if is_left_to_client else self._usual_limits
         self._max_revisions, self._max_bytes, self._max_age_ms = limits
