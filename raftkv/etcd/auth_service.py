@@ -9,8 +9,8 @@ from raftkv.errors import BadRequest, Conflict, Unauthenticated
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, result_of
 from raftkv.etcd.etcd_errors import PERMISSION_DENIED, server_error
 from raftkv.etcd.etcd_permissions import permission_of
-from raftkv.kvstore.accounts import Accounts, User
-from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, AccessRole
+from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Accounts, User
+from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole
 
 ROOT: Final = "root"  #: etcd's role with all rights, and its first user
 _SETUP_ADVICE: Final = (
@@ -39,22 +39,35 @@ async def auth_status(call: EtcdCall, request: Request) -> Response:
 
 async def list_users(call: EtcdCall, request: Request) -> Response:
     accounts, _ = await administer(call)
-    return {"header": call.header(), "users": sorted(user.name for user in accounts.users())}
+    return {"header": call.header(), "users": sorted(user.name for user in _listed_users(accounts))}
 
 
 async def get_user(call: EtcdCall, request: Request) -> Response:
     """Return the roles of a user. Each user may ask for its own."""
     await call.read()
     user = call.store.rights.user if call.store.rights.permissions() else None
-    if user is None or user.name != request.name:
-        accounts, _ = await administer(call)
-        user = find_user(accounts, request.name)
-    return {"header": call.header(), "roles": sorted(user.roles)}
+    if user is not None and user.name == request.name and call.store.rights.refusal(ADMIN):
+        return {"header": call.header(), "roles": sorted(user.roles)}
+    accounts, _ = await administer(call)
+    roles = find_user(accounts, request.name).roles
+    return {"header": call.header(), "roles": sorted(_etcd_name(accounts, role) for role in roles)}
 
 
 async def list_roles(call: EtcdCall, request: Request) -> Response:
+    """Return the roles, but a built-in one only while a user has it: programs expect that they can remove each."""
     accounts, _ = await administer(call)
-    return {"header": call.header(), "roles": sorted(role.name for role in accounts.roles())}
+    unused = BUILT_IN_ROLES.keys() - {role for user in _listed_users(accounts) for role in user.roles}
+    names = (_etcd_name(accounts, role.name) for role in accounts.roles() if role.name not in unused)
+    return {"header": call.header(), "roles": sorted(names)}
+
+
+def _listed_users(accounts: Accounts) -> list[User]:
+    """Return the users, without ``anonymous`` if its roles only say whether authentication is enabled."""
+    return [user for user in accounts.users() if user.name != OPEN_ANONYMOUS.name or {*user.roles} - {ALL_ROLE.name}]
+
+
+def _etcd_name(accounts: Accounts, role: str) -> str:
+    return ROOT if role == ADMIN_ROLE.name and not accounts.role(ROOT) else role
 
 
 async def get_role(call: EtcdCall, request: Request) -> Response:

@@ -117,6 +117,9 @@ $ROOT user delete job
 $ROOT user delete job
 $ROOT auth disable
 get k
+user list
+role list
+user get root
 """
 LOGINS = {"ROOT": "--user=root:first-password", "APP": "--user=app:first-password"}
 
@@ -132,21 +135,13 @@ class AccountTests(EtcdctlTestCase):
         return self.etcdctl([node], *shlex.split(command), data=data.replace(";", "\n"))
 
     def test_like_etcd(self) -> None:
-        """Commands print the same as with a real etcd, apart from the built-in users and roles."""
+        """Commands print the same as with a real etcd, apart from the permissions of ``root``."""
         (node,), etcd = self.make_cluster(1, auth={"etcdOpenAccounts": True}), self.start_etcd("--bcrypt-cost=4")
         outputs = [(line, self.ask(node, line), self.ask(etcd, line)) for line in ACCOUNT_SCRIPT.strip().splitlines()]
         self.assertEqual([(line, ours, theirs) for line, ours, theirs in outputs if ours != theirs], [])
-        for line, ours, theirs in (
-            ("user list", "anonymous app root", "app root"),
-            ("role list", "admin all app", "app root"),
-            ("user get root", "User: root Roles: admin", "User: root Roles: root"),
-            (
-                "role get root",
-                "Role root KV Read: [\0, <open ended> KV Write: [\0, <open ended>",
-                "Role root KV Read: KV Write:",
-            ),
-        ):
-            self.assertEqual([self.ask(each, line).split() for each in (node, etcd)], [ours.split(), theirs.split()])
+        ours, theirs = (self.ask(each, "role get root").split() for each in (node, etcd))
+        self.assertEqual(" ".join(ours), "Role root KV Read: [\0, <open ended> KV Write: [\0, <open ended>")
+        self.assertEqual(" ".join(theirs), "Role root KV Read: KV Write:")
 
     def test_certificate(self) -> None:
         """A client with a certificate creates root and closes the cluster; a user without rights finds it healthy."""

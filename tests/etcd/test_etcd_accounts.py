@@ -65,7 +65,7 @@ class SetupTests(AccountTestCase):
         self.enable()
         self.assertEqual(self.call("auth/disable"), "user name is empty")
         self.log_in("root")
-        self.assertEqual(self.do("user/get", name="root")["roles"], ["admin"])
+        self.assertEqual(self.do("user/get", name="root")["roles"], ["root"])
         self.do("disable")
         self.assertTrue(self.leader.authorizer.is_open)
 
@@ -91,6 +91,16 @@ class SetupTests(AccountTestCase):
         self.assertEqual(write(callers[0]), commands.FORBIDDEN)
         self.close()
         self.assertEqual(write(callers[1]), commands.FORBIDDEN)
+
+    def test_remove_all(self):
+        """The lists of a new cluster are empty, and a program can remove all that they show later."""
+        self.node.configure(etcd_open_accounts=True)
+        self.assertEqual([[*self.do(f"{kind}/list")] for kind in ("user", "role")], [["header"]] * 2)
+        self.create_root()
+        self.do("role/add", name="app")
+        self.assertEqual([self.do("user/list")["users"], self.do("role/list")["roles"]], [["root"], ["app", "root"]])
+        self.do("user/delete", name="root")
+        self.assertEqual(self.do("role/list")["roles"], ["app"])
 
     def test_only_accounts_of_etcd(self):
         """Neither a certificate nor the setting gives a right in raftkv's own API."""
@@ -216,9 +226,18 @@ class ChangeTests(AccountTestCase):
         self.do("user/grant", user="app", role="root")
         self.do("user/revoke", name="app", role="root")
         self.do("user/changepw", name="app", password="another password")
-        self.assertEqual(self.do("user/list")["users"], ["anonymous", "app", "root"])
+        self.assertEqual(self.do("user/list")["users"], ["app", "root"])
         self.log_in("app", "another password")
         self.assertNotIn("roles", self.do("user/get", name="app"))
+
+    def test_built_in_names(self):
+        """The lists hide no right that was given through raftkv's API, and show no role under the name of another."""
+        self.control("PUT /v1/auth/roles/root", {})
+        self.control("PUT /v1/auth/users/anonymous", {"roles": ["app"]})
+        self.control("PUT /v1/auth/users/app", {"roles": ["all", "root"]})
+        self.assertEqual(self.do("user/list")["users"], ["anonymous", "app", "root"])
+        self.assertEqual(self.do("role/list")["roles"], ["admin", "all", "app", "root"])
+        self.assertEqual(self.do("user/get", name="root")["roles"], ["admin"])
 
     def test_errors(self):
         """Errors have etcd's texts; what only raftkv refuses is explained. None changes anything."""

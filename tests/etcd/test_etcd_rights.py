@@ -181,9 +181,9 @@ class RightsTests(EtcdTestCase):
     def test_accounts(self) -> None:
         """An administrator sees users and roles in etcd's terms."""
         self.assertEqual((self.call("AuthStatus").enabled, self.call("Status").dbSize), (True, 7))
-        self.assertEqual(self.call("UserList").users, ["anonymous", "app", "idle", "root"])
-        self.assertEqual(self.call("RoleList").roles, ["admin", "all", "app"])
-        self.assertEqual(self.call("UserGet", name="root").roles, ["admin"])
+        self.assertEqual(self.call("UserList").users, ["app", "idle", "root"])
+        self.assertEqual(self.call("RoleList").roles, ["app", "root"])
+        self.assertEqual(self.call("UserGet", name="root").roles, ["root"])
         found = [(each.permType, each.key, each.range_end) for each in self.call("RoleGet", role="app").perm]
         self.assertEqual(found, [(2, b"app/", b"app0"), (1, b"drop", b"")])
         self.assert_fails(9, "user name not found", "UserGet", name="unknown")
