@@ -135,9 +135,12 @@ class EtcdSnapshot:
     def _changes(self) -> Iterator[tuple[bytes, int, int]]:
         """Yield the key of each change, and the offset and length of its record; the length of a deletion is 0."""
         done = reported = 0
+        compacted = self.revision
         for name, value, offset, _ in self._bolt.items(b"key"):
             is_deletion = name[REVISION.size :] == b"t"
             revision = self._revision_of(name[:-1] if is_deletion else name, offset)
+            if not value and not is_deletion and revision <= compacted:
+                continue  # written by "etcdutl snapshot restore --bump-revision", and kept by all later compactions
             found = self._decode(STORED["KeyValue"], value, offset)
             is_put = 0 < found.create_revision <= found.mod_revision == revision and 0 < found.version <= _MAX_REVISION
             if not found.key or not (is_deletion or is_put):

@@ -13,7 +13,7 @@ from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.kvstore import Restorer
 from raftkv.offline.archive_replay import StoredFile
 from raftkv.offline.etcd_import import import_state
-from raftkv.offline.etcd_snapshot import open_etcd_snapshot
+from raftkv.offline.etcd_snapshot import REVISION, open_etcd_snapshot
 from raftkv.persistence.disk import LocalDisk
 from tests.offline.etcd_files import PAGE_BYTES, EtcdDatabase, meta_page, with_checksum
 
@@ -67,6 +67,14 @@ class EtcdSnapshotTests(SynchronousTestCase):
         self.database.compact()
         with self.opened(self.database.image()) as source:
             self.assertEqual(source.revision, 26)
+
+    def test_bumped_revision(self):
+        """``etcdutl snapshot restore --bump-revision`` leaves an empty record, and marks its revision as compacted."""
+        self.database.buckets[b"key"][REVISION.pack(1026, b"_", 0)] = b""
+        self.assert_damaged(self.database.image(), "revision 1026 is malformed")
+        self.database.buckets[b"meta"][b"scheduledCompactRev"] = REVISION.pack(1026, b"_", 0)
+        with self.opened(self.database.image()) as source:
+            self.assertEqual((source.revision, dict(source.records(""))), (1026, self.database.records))
 
     def test_empty(self):
         """An etcd that was never used gives an open store without keys, at feature level 0."""
