@@ -18,7 +18,14 @@ from urllib.parse import urlsplit
 
 import orjson
 
-from raftkv.etcd.etcd_errors import CANCELLED, DEADLINE_EXCEEDED, UNAUTHENTICATED, UNAVAILABLE, UNIMPLEMENTED
+from raftkv.etcd.etcd_errors import (
+    CANCELLED,
+    DEADLINE_EXCEEDED,
+    INVALID_ARGUMENT,
+    UNAUTHENTICATED,
+    UNAVAILABLE,
+    UNIMPLEMENTED,
+)
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
 from raftkv.tls import ClientTls, pending_alert
 
@@ -116,7 +123,14 @@ class _GatewayChannel:
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
         with self._errors(self._connection):
             self._post(self._connection, method, request, token)
-            return self._decode(method, self._connection.getresponse().read())
+            response = self._connection.getresponse()
+            body = response.read()
+        try:
+            return self._decode(method, body)
+        except _NoGateway:
+            if response.status == http.client.REQUEST_ENTITY_TOO_LARGE:  # a repeat would get the same answer
+                raise EndpointError(INVALID_ARGUMENT, f"{self._url}: the request is too large for a proxy") from None
+            raise
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
         connection = self._new_connection()
