@@ -20,13 +20,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from itertools import repeat
 from operator import mul
 from typing import Any, Final, Generic, TypeVar
 
 import msgpack
 
 from raftkv.checksums import extend
+from raftkv.checksums import value as crc32c
 
 Record = tuple[bytes, int, int, int, int]  #: value, create_revision, mod_revision, version, lease (0: none)
 
@@ -71,12 +71,21 @@ def weight(record: Record) -> int:
 
 
 def records_sum(keys: Sequence[bytes], records: Sequence[Record]) -> int:
-    """Return the sum of ``token * weight`` of many records. By field, it needs fewer products of large numbers."""
-    tokens = [extend(0, key) + TOKEN_OFFSET for key in keys]
+    """Return the sum of ``token * weight`` of many records. By field, it needs few products of large numbers.
+
+    :raises TypeError: a field has the wrong type; :exc:`ValueError` if a record has more or fewer.
+    """
+    if not records:
+        return 0
+    key_checksums = list(map(crc32c, keys))
     values, *fields = zip(*records, strict=True)
-    total: int = sum(map(mul, tokens, map(extend, repeat(0), values)))
-    for factor, numbers in zip((CREATED, MODIFIED, VERSION, LEASE), fields, strict=True):
-        total += factor * sum(map(mul, tokens, numbers))
+    total = 0
+    for factor, numbers in zip(
+        (1, CREATED, MODIFIED, VERSION, LEASE), (list(map(crc32c, values)), *fields), strict=True
+    ):
+        # The plain sum comes first. It refuses a string, which a product would repeat billions of times.
+        offsets = TOKEN_OFFSET * sum(numbers)
+        total += factor * (offsets + (sum(map(mul, key_checksums, numbers)) if any(numbers) else 0))
     return total
 
 

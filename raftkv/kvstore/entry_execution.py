@@ -288,6 +288,7 @@ class EntryExecution:
         self.applied_index = index
         if records.revision > self._grown_revision:  # the history retains nothing of other entries
             records.history.grow(size_bytes)
+            records.make_room()
             self._grown_revision = records.revision
         if self.cluster_time_ms >= self.revision_times.next_ms:
             self.revision_times.note(self.cluster_time_ms, records.revision)

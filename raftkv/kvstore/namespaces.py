@@ -7,8 +7,9 @@ it proposes them, and their results before it answers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from raftkv.key_text import NAMESPACE_MARK, is_text
@@ -207,6 +208,16 @@ class NamespaceUsage:
     def restore(self, rows: list[tuple[bytes, int, int]]) -> None:
         """Replace all numbers by those of :meth:`rows`."""
         self._by_prefix = {prefix: [keys, size_bytes] for prefix, keys, size_bytes in rows}
+
+    def add_all(self, keys: Sequence[bytes], records: Sequence[tuple[Any, ...]]) -> None:
+        """Count new stored keys with their records."""
+        if keys and max(keys) < NAMESPACE_MARK:
+            sums = self._by_prefix.setdefault(b"", [0, 0])
+            sums[0] += len(keys)
+            sums[1] += sum(map(len, keys)) + sum(map(len, map(itemgetter(0), records)))
+        else:
+            for key, record in zip(keys, records, strict=True):
+                self.change(key, None, record)
 
     def change(self, key: bytes, old: tuple[Any, ...] | None, new: tuple[Any, ...] | None) -> None:
         """Count the change of a stored key from one record to another; ``None`` for a missing key."""

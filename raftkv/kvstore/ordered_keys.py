@@ -13,7 +13,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from itertools import compress, islice, pairwise
+from operator import ge
 from typing import Final
 
 BLOCK_KEYS: Final = 512  #: keys in a new block; it is split at twice this size
@@ -110,11 +111,9 @@ class OrderedKeys:
         """
         i = self._last_merged_block(None)
         last = self._blocks[i]
-        previous = last[-1] if last else None
-        for key in keys:
-            if previous is not None and key <= previous:
-                raise ValueError(f"key {key!r} does not follow {previous!r}")
-            previous = key
+        joined = [*last[-1:], *keys]
+        if wrong := next(compress(pairwise(joined), map(ge, joined, joined[1:])), None):
+            raise ValueError(f"key {wrong[1]!r} does not follow {wrong[0]!r}")
         last = self._own(i)
         position = 0
         while position < len(keys):

@@ -14,7 +14,7 @@ There is at most one for each key. Without a snapshot this costs one comparison.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, repeat
+from itertools import chain, compress, repeat
 from operator import itemgetter
 from typing import cast
 
@@ -37,6 +37,7 @@ from raftkv.kvstore.history import History, Tombstones
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage, is_binary_key
 from raftkv.kvstore.ordered_keys import OrderedKeys
+from raftkv.kvstore.record_tables import FIRST_TABLE_KEYS, RecordTable, ShardedRecordTable
 from raftkv.kvstore.revision_slots import (
     LargeRevision,
     Previous,
@@ -53,17 +54,6 @@ _MODIFIED = digest.MODIFIED
 _VERSION = digest.VERSION
 _CREATED_NOW = digest.CREATED + digest.MODIFIED  # of a new record, whose two revisions are equal
 _BULK_KEYS = 3  # fewer are deleted faster one by one
-
-
-class _ByKey(dict[bytes, Record]):
-    """The records by key, in a dictionary that the garbage collector can be made to ignore (``gc.freeze``).
-
-    A full collection stops tracking a plain dictionary with such values, and the next write makes the collector track
-    it again as a young object. Then each of the following collections would visit all records. A subclass of ``dict``
-    is always tracked, so it stays frozen.
-    """
-
-    __slots__ = ()
 
 
 class Records:
@@ -97,7 +87,7 @@ class Records:
         self._open_growth = (0, 0)  # keys and bytes that these blocks add
         self._leases = leases
         self._usage: NamespaceUsage | None = None
-        self._by_key = _ByKey()
+        self._by_key: RecordTable | ShardedRecordTable = RecordTable()
         self._keys = OrderedKeys()
         self.tombstones = Tombstones()
         # The current snapshot: its revision (-1 without one), the last key that it has read, and the records from that
@@ -483,7 +473,12 @@ class Records:
         if old[2] <= self._captured_revision and key >= self._frontier:
             self._preserved[key] = old
 
-    # -- freeing memory ------------------------------------------------------------------------------------------
+    # -- memory --------------------------------------------------------------------------------------------------
+
+    def make_room(self) -> None:
+        """Prepare for more keys, so that adding them causes no pause; called between entries."""
+        if type(self._by_key) is RecordTable and len(self._by_key) >= FIRST_TABLE_KEYS:
+            self._by_key = ShardedRecordTable(self._by_key)
 
     def tidy(self, limit: int) -> bool:
         """Free the memory of about ``limit`` compacted revisions; return whether more are left."""
@@ -506,7 +501,7 @@ class Records:
         return self.history.capture()
 
     def _draw(self, blocks: Iterator[list[bytes]]) -> Iterator[tuple[bytes, Record]]:
-        live, revision = self._by_key, self._captured_revision
+        live, revision = self._by_key, self._captured_revision  # if it is sharded meanwhile, its keys stay in it
         for key in chain.from_iterable(blocks):
             self._frontier = key
             # The record is either unchanged, or was kept when it was replaced or deleted.
@@ -528,15 +523,16 @@ class Records:
         :raises ValueError: the keys are not in order, or the numbers of keys and records differ.
         :raises TypeError: a value has the wrong type.
         """
-        weight = 0
-        for key, record in zip(keys, records, strict=True):
-            if self._usage is not None:
-                self._usage.change(key, None, record)
-            weight += digest.token(key) * digest.weight(record)
-            if record[4]:
-                self._leases.attach(record[4], key)
+        if len(keys) != len(records):
+            raise ValueError(f"{len(keys)} keys have {len(records)} records")
+        weight = digest.records_sum(keys, records)
+        if self._usage is not None:
+            self._usage.add_all(keys, records)
+        for key, record in compress(zip(keys, records, strict=True), map(itemgetter(4), records)):
+            self._leases.attach(record[4], key)
         self._append(keys, records)
         self.weight += weight
+        self.make_room()
 
     def _append(self, keys: Sequence[bytes], records: Sequence[Record]) -> None:
         self._keys.extend(keys)

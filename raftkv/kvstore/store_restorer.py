@@ -47,7 +47,7 @@ from raftkv.kvstore.snapshot_chunks import (
     account_tables,
 )
 from raftkv.kvstore.store import Store
-from raftkv.kvstore.work_steps import PORTION_KEYS, ShardedDict
+from raftkv.kvstore.work_steps import PORTION_KEYS, SHARDS, ShardedDict
 
 
 class Restorer:
@@ -230,8 +230,9 @@ class HistoryRestorer:
 
         :raises ValueError: they do not follow the previous ones; likewise :exc:`TypeError`.
         """
-        slots, segment, expected, oldest = self._slots, self._segment, self._expected, self._oldest
-        large_bytes = self._records.large_bytes
+        # The usual change needs only one call of a Python function, since this loop is a large part of a restart.
+        slots, segment, oldest = self._slots, self._segment, self._oldest
+        shards, get, large_bytes = self._expected.shards, self._records.get, self._records.large_bytes
         for change in changes:
             revision = change[0]
             if revision != self._current or not slots or len(change) == 1:
@@ -250,18 +251,19 @@ class HistoryRestorer:
             elif len(slots) == PORTION_KEYS:
                 self._end_block()
             _, key, previous, deleted = change
-            since = expected.pop(key) or self._records.get(key)
+            expected = shards[hash(key) % SHARDS]
+            since = expected.pop(key, None) or get(key)
             record = since if deleted is False and type(since) is tuple and since[2] == revision else None
             if record is None:
                 self._check_deletion(revision, key, since, deleted)
+            elif type(value := record[0]) is bytes and len(value) < large_bytes:
+                self._segment_bytes += len(value)
             else:
-                size_bytes = value_bytes(record)
-                self._segment_bytes += size_bytes
-                if size_bytes >= large_bytes:
-                    record = without_value(record, large_bytes)
-            if type(previous) is tuple and len(previous[0]) >= large_bytes:
-                previous = without_value(previous, large_bytes)
+                self._segment_bytes += value_bytes(record)
+                record = without_value(record, large_bytes)
             if previous is not None or record is None or record[3] != 1:
+                if type(previous) is tuple and len(previous[0]) >= large_bytes:
+                    previous = without_value(previous, large_bytes)
                 if not _can_precede(previous, record, revision):
                     raise ValueError(f"before revision {revision}, {key!r} cannot have been {previous!r}")
                 if (previous if type(previous) is int else previous[2]) >= oldest:

@@ -16,7 +16,7 @@ Steps = Generator[None, None, _T]  #: yields between two steps, and returns the 
 STEP_KEYS: Final = 1024  #: keys that are read or deleted in one step: a few milliseconds
 PORTION_KEYS: Final = 256  #: keys that are handled together, between two checks of the budget
 BYTES_AS_KEY: Final = 4096  #: reading so many bytes, or computing their checksum, takes about as long as a key
-_SHARDS: Final = 64
+SHARDS: Final = 64  #: of a :class:`ShardedDict`
 
 
 class WorkBudget:
@@ -76,37 +76,39 @@ class ShardedDict(Generic[_T]):
     """A dictionary in parts that grow one at a time. A single one takes 35 ms or more to grow at 700,000 keys.
 
     The order of its keys differs between processes.
+
+    :ivar shards: a key is in that with the index ``hash(key) % SHARDS``.
     """
 
-    __slots__ = ("_shards",)
+    __slots__ = ("shards",)
 
     def __init__(self) -> None:
-        self._shards: list[dict[bytes, _T]] = [{} for _ in range(_SHARDS)]
+        self.shards: list[dict[bytes, _T]] = [{} for _ in range(SHARDS)]
 
     def __iter__(self) -> Iterator[bytes]:
-        return chain.from_iterable(self._shards)
+        return chain.from_iterable(self.shards)
 
     def __setitem__(self, key: bytes, value: _T) -> None:
-        self._shards[hash(key) % _SHARDS][key] = value
+        self.shards[hash(key) % SHARDS][key] = value
 
     def get(self, key: bytes) -> _T | None:
         """Return the value of a key, or ``None``."""
-        return self._shards[hash(key) % _SHARDS].get(key)
+        return self.shards[hash(key) % SHARDS].get(key)
 
     def pop(self, key: bytes) -> _T | None:
         """Remove a key, and return its value, or ``None``."""
-        return self._shards[hash(key) % _SHARDS].pop(key, None)
+        return self.shards[hash(key) % SHARDS].pop(key, None)
 
     def set_all(self, keys: Iterable[bytes], value: _T) -> None:
         """Set several keys to one value."""
-        shards = self._shards
+        shards = self.shards
         for key in keys:
-            shards[hash(key) % _SHARDS][key] = value
+            shards[hash(key) % SHARDS][key] = value
 
     def discard(self, limit: int) -> bool:
         """Remove up to ``limit`` keys; return whether more are left."""
-        for shard in self._shards:
+        for shard in self.shards:
             while shard and limit > 0:
                 shard.popitem()
                 limit -= 1
-        return any(self._shards)
+        return any(self.shards)

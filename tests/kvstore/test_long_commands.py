@@ -8,7 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import BadRequest, Compacted, InvariantViolation, NoLeader
-from raftkv.kvstore import Restorer, Store, history, ordered_keys, overlay
+from raftkv.kvstore import Restorer, Store, history, ordered_keys, overlay, records
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
@@ -86,6 +86,7 @@ class RandomLogTests(SynchronousTestCase):
 
     def test_in_memory(self) -> None:
         """Small steps change no result, and neither readers nor a running snapshot see a part of a command."""
+        self.patch(records, "FIRST_TABLE_KEYS", 100)
         for seed in range(2):
             self.compare(seed, None)
 

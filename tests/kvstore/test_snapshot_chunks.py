@@ -242,6 +242,7 @@ class RestoreTests(SynchronousTestCase):
             (1, 3, 0, 0, b"other"),
             (1, 3, 0, 4, 1),
             (1, 3, 0, [b"short", 1, 1, 1]),
+            (1, 3, 0, 1, b"a string as a revision"),
             (1, 3, []),
             (1, 3, 7),
             (9, 1, 1),

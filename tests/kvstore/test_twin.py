@@ -11,7 +11,7 @@ from collections.abc import Callable
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.interfaces import Command
-from raftkv.kvstore import Restorer, SnapshotView, Store, history, snapshot_chunks
+from raftkv.kvstore import Restorer, SnapshotView, Store, history, records, snapshot_chunks
 from raftkv.kvstore import ordered_keys as keys_module
 from raftkv.kvstore.commands import compact, expire, in_session
 from raftkv.simulation.client_operations import MIXES, Operations, SharedKnowledge
@@ -97,6 +97,7 @@ class TwinTests(SynchronousTestCase):
         for module in (history, __import__("raftkv.kvstore.store_restorer", fromlist=["_"])):
             self.patch(module, "SEGMENT_REVISIONS", 7)
         self.patch(keys_module, "BLOCK_KEYS", 4)
+        self.patch(records, "FIRST_TABLE_KEYS", 5)
         self.patch(keys_module, "CHANGES_LIMIT", 3)
         self.patch(history, "INTERVAL_MS", 100)
         self.patch(__import__("raftkv.kvstore.entry_execution", fromlist=["_"]), "_FREED_AT_ONCE", 0)

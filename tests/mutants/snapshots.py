@@ -334,4 +334,18 @@ MUTANTS = (
         edits=(Edit(SENDING, "        if wait > 0:\n", "        if False:\n"),),
         hints=("tests.protocols.test_snapshot_transfer",),
     ),
+    Mutant(
+        name="restored-into-one-dictionary",
+        rule="A large state is restored into many dictionaries, so that none grows with a pause.",
+        reference="our design",
+        edits=(Edit(RECORDS, "        self.make_room()\n", ""),),
+        hints=("tests.kvstore.test_record_tables",),
+    ),
+    Mutant(
+        name="key-in-two-dictionaries",
+        rule="A key of a large store stays in its dictionary when it is overwritten.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/record_tables.py", "key in shard or key not in self._first", "True"),),
+        hints=("tests.kvstore.test_record_tables",),
+    ),
 )
