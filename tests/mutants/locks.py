@@ -94,17 +94,7 @@ MUTANTS = (
         name="restored-leases-have-no-keys",
         rule="Restored leases have their keys.",
         reference="B48",
-        edits=(
-            Edit(
-                RECORDS,
-                (
-                    "            if record[4]:\n"
-                    "                self._leases.attach(record[4], key)\n"
-                    "        self._append(keys, records)"
-                ),
-                "        self._append(keys, records)",
-            ),
-        ),
+        edits=(Edit(RECORDS, "map(itemgetter(4), records)", "()"),),
         hints=LEASE_TESTS,
     ),
     Mutant(
