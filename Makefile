@@ -77,11 +77,11 @@ mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate e
 	@mkdir -p _trial_temp
 	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp/mutants.jsonl
 
-bench: $(VENV)/.installed ## Compare with etcd, PySyncObj and Redis on this machine, without other load (BENCH="--only put-1000")
+bench: $(VENV)/.installed ## Compare with etcd in 13 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[bench]' || \
-		echo "the other systems cannot be installed; missing ones are skipped"
+		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
-	@$(BIN)/python -m benchmarks --data data --json docs/performance.json --chart docs/performance.svg \
+	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart docs/performance.svg \
 		--page docs/performance.md $(BENCH)
 
 docs: $(VENV)/.installed ## Build the manual into docs/_build
