@@ -187,7 +187,7 @@ class SwapCodec(GrpcCodec):
     def _swap(self, load_key: bytes) -> bytes:
         key, revision = self._revisions.popleft()
         self._sent[self._next - 1] = key
-        compare = b"\x10\x02%b\x30%b" % (field(3, key), varint(revision))  # target MOD; key; mod_revision
+        compare = b"\x10\x02%b\x30%b" % (field(3, key), bytes(varint(revision)))  # MOD, key, mod_revision
         named = field(1, key)
         put = named + field(2, self._value_of(load_key))
         return field(1, compare) + field(2, field(2, put)) + field(3, field(1, named))
