@@ -7,6 +7,7 @@ the nodes through their control sockets or HTTP ports, and has no state of its o
 from __future__ import annotations
 
 import json
+import math
 import os
 import shlex
 import shutil
@@ -35,6 +36,7 @@ from raftkv.node_urls import DEFAULT_ADDRESSES
 _EXAMPLES = ("conf/node1.yaml", "conf/node2.yaml", "conf/node3.yaml")
 _DATA_DIR = "raftkv-data"
 _POLL_SECONDS = 0.25
+_SETTLING_SECONDS = 30.0  # the longest wait for the other nodes after there is a leader
 _STOP_LIMIT_SECONDS = 75.0
 Ask = Callable[[NodeConfig], dict[str, Any] | None]
 _TIMEOUT_SECONDS = 0.5
@@ -105,13 +107,16 @@ class _LocalCluster:
         self._signals += 1
 
     def _wait_for_leader(self) -> bool:
-        """Return whether there is a leader; ``False`` after a signal."""
+        """Wait for a leader, and for all nodes to catch up with it; return ``False`` after a signal."""
+        give_up = math.inf
         self._report("starting", f"starting {', '.join(node.config.node_id for node in self._nodes)} …")
         while not self._signals:
             for node in self._nodes:
                 if node.ended():
                     raise click.ClickException(f"{node.config.node_id} did not start: {node.reason()}")
             if self._watch.look() is not None:
+                give_up = min(give_up, time.monotonic() + _SETTLING_SECONDS)
+            if self._watch.is_settled or time.monotonic() > give_up:
                 return True
             time.sleep(_POLL_SECONDS)
         return False
@@ -340,11 +345,13 @@ class LocalLeaderWatch:
         self.is_closed = False
         self._known: tuple[int, str] | None = None
         self._statuses: list[dict[str, Any]] = []
+        self._answers = 0
+        self._leader_index = 0  # the last index of the leader when it was first seen
 
     def look(self) -> str | None:
         """Ask all nodes; return a sentence if the leader or its term has changed since the last call."""
         answers = [status for status in map(self._ask, self._configs) if status is not None]
-        self._statuses = [status for status in answers if status]
+        self._statuses, self._answers = [status for status in answers if status], len(answers)
         self.is_closed = any(not status or status.get("open") is False for status in answers)
         if {} in answers and self._known is None:
             self._known = (0, "")
@@ -354,7 +361,14 @@ class LocalLeaderWatch:
         if not leaders or (self._known is not None and max(leaders) <= self._known):
             return None
         self._known = max(leaders)
+        self._leader_index = next(each["last_index"] for each in self._statuses if each["node_id"] == self._known[1])
         return self._sentence()
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether there is a leader, and all nodes have applied its log. Until then, a restarted store looks empty."""
+        has_applied = all(status["applied_index"] >= self._leader_index for status in self._statuses)
+        return self._known is not None and self._answers == len(self._configs) and has_applied
 
     def summary(self) -> str:
         """Return a sentence with the leader and the size of the store."""

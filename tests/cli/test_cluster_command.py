@@ -20,9 +20,10 @@ class LeaderWatchTests(SynchronousTestCase):
         self.said: dict[str, Any] = {}
         self.watch = LocalLeaderWatch(configs, lambda config: self.said.get(config.node_id))
 
-    def says(self, name: str, role: str, term: int) -> None:
+    def says(self, name: str, role: str, term: int, applied_index: int = 0) -> None:
         """Set the status of a node."""
         self.said[name] = {"node_id": name, "role": role, "term": term, "revision": term * 10, "keys": term}
+        self.said[name] |= {"last_index": 7, "applied_index": applied_index}
 
     def test_changes_are_told_once(self) -> None:
         """Each new leader is reported once."""
@@ -42,6 +43,15 @@ class LeaderWatchTests(SynchronousTestCase):
         self.assertEqual(self.watch.look(), "b leads in term 3")
         del self.said["b"]
         self.assertIsNone(self.watch.look())
+
+    def test_settled(self) -> None:
+        """The start is over when all nodes answer, and have applied the log of the leader."""
+        settled = []
+        for said in (("a", "leader", 1, 7), ("b", "follower", 1, 6), ("b", "follower", 1, 7)):
+            self.says(*said)
+            self.watch.look()
+            settled.append(self.watch.is_settled)
+        self.assertEqual(settled, [False, False, True])
 
     def test_summary(self) -> None:
         """The summary shows the store of the most up-to-date node."""
