@@ -194,7 +194,13 @@ function History({ record, onRestore }) {
 export function KeyView({ name, mayWrite, onChanged }) {
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
-  useEffect(() => watch({ key: name, prev_kv: false }, (type) => (type === "put" || type === "delete") && reload()), [name]);
+  useEffect(() => {
+    let hasBegun = false; // a change between the first read and the start of a watch has no event
+    return watch({ key: name, prev_kv: false }, (type) => {
+      if (type !== "progress" || !hasBegun) reload();
+      hasBegun = type !== "compacted";
+    });
+  }, [name]);
   if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
   const title = html`<h2 class="key-name"><${Text} value=${name} /></h2>`;
