@@ -25,6 +25,7 @@ from raftkv.errors import NoLeader, RaftKVError
 from raftkv.kvstore import Store, commands
 from raftkv.testing import MemoryStore
 from raftkv.web.http.error_responses import error_response
+from tests.functional.processes import free_port
 
 Trouble = Literal[
     *("lose request", "lose answer", "cut answer", "no leader", "no leader for long", "hang"),
@@ -171,7 +172,8 @@ class FakeCluster:
     # -- nodes ---------------------------------------------------------------------------------------------------------
 
     def _listen(self, node: int) -> socket.socket:
-        listener = socket.create_server(("127.0.0.1", 0))
+        # After close(), clients keep dialling. An ephemeral port could belong to another process's cluster by then.
+        listener = socket.create_server(("127.0.0.1", free_port()))
         self._start(self._accept, node, listener)
         return listener
 

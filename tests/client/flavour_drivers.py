@@ -7,10 +7,12 @@ client that hangs fails its test (B66) rather than the run.
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, InvalidStateError, ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -84,11 +86,11 @@ class DeferredDriver(Driver):
             told.add_done_callback(
                 lambda done: self.reactor.callFromThread(running.cancel) if done.cancelled() else None
             )
-            running.addCallbacks(lambda value: told.cancelled() or told.set_result(value), fail)
+            running.addBoth(end)
 
-        def fail(failure: Failure) -> None:
-            if not told.cancelled():
-                told.set_exception(failure.value)
+        def end(result: Any) -> None:
+            with suppress(InvalidStateError):  # the test's thread can cancel the future at any moment
+                told.set_exception(result.value) if isinstance(result, Failure) else told.set_result(result)
 
         self.reactor.callFromThread(begin)
         return told
@@ -133,6 +135,8 @@ class FlavouredTestCase(SynchronousTestCase):
     driver_class: type[Driver]
 
     def setUp(self) -> None:
+        gc.disable()  # a full collection stops all threads for longer than the short time limits of these tests
+        self.addCleanup(gc.enable)
         self.cluster = self.new_cluster()
         self.driver = self.driver_class()
         self.addCleanup(self.driver.stop)

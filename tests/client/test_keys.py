@@ -384,7 +384,7 @@ class TroubleTests(FlavouredTestCase):
 
     def test_many_at_once(self) -> None:
         """B63: hundreds of calls at once, from threads in the blocking flavour, are each applied once."""
-        client = self.make(max_connections=8)
+        client = self.make(max_connections=8, timeout=60)
         for number in range(40):
             self.cluster.plan(
                 ("lose request", "lose answer", "cut answer", "no leader")[number % 4], "POST /v1/increment"

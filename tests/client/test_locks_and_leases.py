@@ -186,10 +186,10 @@ class RegistrationTests(FlavouredTestCase):
 
     def test_never_deleted_meanwhile(self) -> None:
         """A registration whose responses are lost is not revoked: the key stays once it is there."""
-        registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT, timeout=0.3))
-        self.cluster.advance(SHORT)
-        for _ in range(6):
+        registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT, timeout=SHORT))
+        for _ in range(100):
             self.cluster.plan("lose answer", "PUT /v1/kv/worker")
+        self.cluster.advance(SHORT)
         self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
         revision = self.cluster.store.revision
         time.sleep(2.5)
