@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 import select
 import shutil
 import subprocess
@@ -24,6 +25,8 @@ _FLAGS = (
     "--disable-sync",
     "--remote-debugging-pipe",
 )
+#: The errors of a script that was sent while the page was being replaced.
+_PAGE_REPLACED = re.compile("target navigated|context was destroyed|Cannot find (default execution )?context")
 
 
 class Browser:
@@ -71,7 +74,10 @@ class Browser:
             time.sleep(0.05)
 
     def run(self, script: str) -> Any:
-        """Evaluate a script in the page and return its value; a promise is awaited."""
+        """Evaluate a script in the page and return its value; a promise is awaited.
+
+        If the page is replaced meanwhile, as after a login, the script runs in the new one.
+        """
         answer = self._call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in answer:
             raise AssertionError(f"{script}: {answer['exceptionDetails']}")
@@ -114,6 +120,8 @@ class Browser:
         while True:
             message = self._next_message()
             if message.get("id") == self._number:
+                if method == "Runtime.evaluate" and _PAGE_REPLACED.search(str(message.get("error"))):
+                    return self._call(method, **parameters)
                 if "error" in message:
                     raise AssertionError(f"{method}: {message['error']}")
                 result: dict[str, Any] = message["result"]

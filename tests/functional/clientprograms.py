@@ -120,7 +120,7 @@ def interrupted() -> Any:
             limits += 1
     for thread in threads:
         thread.join()
-    before = int(client.get("calls") or 0)
+    before = count()  # unlike a read, it follows an interrupted increment that is still on its way to the disk
     return {
         "interrupted": limits > 0,
         "threads": all(reads),

@@ -12,8 +12,9 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
 
-from raftkv.client import KVClient
+from raftkv.client import Compare, KVClient, Put
 from raftkv.errors import RaftKVError
+from raftkv.web.http.http_server import FAREWELL_SECONDS
 from tests.functional.processes import Node, sleep
 
 
@@ -127,7 +128,10 @@ class Register:
             while True:
                 try:
                     # The same value again where the outcome is unknown: the next one may only follow it.
-                    await self._client(turn)[1].set("register", str(value))
+                    # With the condition, an abandoned attempt that arrives late cannot bring an old value back.
+                    await self._client(turn)[1].transaction(
+                        compare=[Compare("register", "version", "=", value - 1)], success=[Put("register", str(value))]
+                    )
                 except RaftKVError:
                     turn += 1
                     if self._stopping:
@@ -164,7 +168,7 @@ class PlainWriter(threading.Thread):
 
     :ivar times: time of each acknowledged write.
     :ivar failed: all other responses, and connections that ended without one.
-    :ivar refused: attempts to connect that were refused.
+    :ivar refused: attempts to connect that were refused, and requests that came too late for a stopping node.
     """
 
     def __init__(self, node: Node, number: int) -> None:
@@ -180,15 +184,17 @@ class PlainWriter(threading.Thread):
     def run(self) -> None:
         """Write until :meth:`stop` is called."""
         connection: http.client.HTTPConnection | None = None
-        count = 0
+        count, began = 0, time.monotonic()
         while not self._stopping:
             count += 1
+            previous, began, sent = began, time.monotonic(), None
             try:
                 if connection is None:
                     connection = http.client.HTTPConnection("127.0.0.1", self._node.http_port, timeout=10)
                     connection.connect()
                 body = json.dumps({"key": f"plain/{self._node.name}/{self._number}", "value": str(count)})
                 connection.request("POST", "/set", body)
+                sent = time.monotonic()
                 answer = connection.getresponse()
                 content = answer.read()
             except ConnectionRefusedError:
@@ -197,7 +203,11 @@ class PlainWriter(threading.Thread):
                 time.sleep(0.05)
                 continue
             except (OSError, http.client.HTTPException) as error:
-                self.failed.append(f"{self._node.name}: {error!r}")
+                # A stopping node closes idle connections, and a busy machine can delay this thread for that long.
+                if isinstance(error, ConnectionError) and (sent or time.monotonic()) - previous > FAREWELL_SECONDS:
+                    self.refused += 1
+                else:
+                    self.failed.append(f"{self._node.name}: {error!r}")
                 connection = None
                 continue
             if answer.status == 200:

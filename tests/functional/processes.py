@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import fnmatch
 import http.client
 import itertools
 import json
@@ -37,6 +38,8 @@ RAFTKV = [sys.executable, "-m", "raftkv.cli"]
 #: Settings for a test that needs one leader throughout: a stall of a busy machine starts no election. The first
 #: election takes that much longer.
 STEADY: Mapping[str, Any] = {"electionTimeout": 2.0, "heartbeatInterval": 0.1}
+#: How long a test waits for something that must happen. On a crowded machine, a node takes half a minute to start.
+PATIENCE_SECONDS = 90
 
 _TOP_LEVEL = {setting.key.partition(".")[0] for setting in SETTINGS}
 
@@ -83,6 +86,11 @@ def environment(extra: Mapping[str, str] | None = None, first_path: str | None =
     """Return the environment for a child process that imports the same modules as this one."""
     path = [first_path] if first_path else []
     return {**os.environ, "PYTHONPATH": os.pathsep.join([*path, str(ROOT)]), "PYTHONUNBUFFERED": "1", **(extra or {})}
+
+
+def files_in(folder: Path, pattern: str = "*") -> list[Path]:
+    """Return the files below a folder. Unlike ``rglob``, it does not fail if a process removes a folder meanwhile."""
+    return [Path(parent, name) for parent, _, names in os.walk(folder) for name in fnmatch.filter(names, pattern)]
 
 
 def sleep(seconds: float) -> Deferred[None]:
@@ -195,7 +203,7 @@ class Node:
         self.signal(signal.SIGTERM)
         return self.wait()
 
-    def wait(self, limit_seconds: float = 30) -> int:
+    def wait(self, limit_seconds: float = PATIENCE_SECONDS) -> int:
         """Wait for the end of the process, and return its exit status."""
         if self.process is None:
             raise AssertionError(f"{self.name} was never started")
@@ -257,7 +265,7 @@ class FunctionalTestCase(TestCase):
     ``RAFTKV_KEEP_DATA`` is set.
     """
 
-    timeout = 120
+    timeout = 300
     etcd_version: str | None = None  #: of the etcd and etcdctl that the test starts, see :func:`etcd_program`
 
     def setUp(self) -> None:
@@ -329,7 +337,7 @@ class FunctionalTestCase(TestCase):
         self.wait_until(lambda: "ready to serve client requests" in etcd.log(), "etcd")
         return etcd
 
-    def wait_ready(self, *nodes: Node, limit_seconds: float = 30) -> None:
+    def wait_ready(self, *nodes: Node, limit_seconds: float = PATIENCE_SECONDS) -> None:
         """Wait until nodes are ready; if there are several, also until none of them waits for its promotion.
 
         A founder that starts late joins as a learner. Until it votes, a cluster of three survives no failure.
@@ -339,7 +347,7 @@ class FunctionalTestCase(TestCase):
         for node in nodes if len(nodes) > 1 else ():
             self.wait_until(lambda node=node: not _awaits_promotion(node), f"{node.name} to vote", limit_seconds)
 
-    def wait_until(self, condition: Callable[[], Any], what: str, limit_seconds: float = 30) -> Any:
+    def wait_until(self, condition: Callable[[], Any], what: str, limit_seconds: float = PATIENCE_SECONDS) -> Any:
         """Wait until a condition returns a true value, and return that."""
         give_up = time.monotonic() + limit_seconds
         while True:
@@ -367,7 +375,7 @@ class FunctionalTestCase(TestCase):
         return "\n".join(parts)
 
     def run_twistd(
-        self, *arguments: str, limit_seconds: float = 30, first_path: str | None = None
+        self, *arguments: str, limit_seconds: float = PATIENCE_SECONDS, first_path: str | None = None
     ) -> subprocess.CompletedProcess[str]:
         """Run twistd until it ends; as a daemon, until its parent process ends."""
         return subprocess.run(
@@ -408,19 +416,23 @@ class FunctionalTestCase(TestCase):
 
     def leaked_secrets(self) -> list[str]:
         """Return the passwords, tokens and private keys in all logs and data directories, and hashes in logs (B71)."""
-        logs = {*(node.output for node in self.nodes), *self.folder.rglob("*.log")}
+        logs = {*(node.output for node in self.nodes), *files_in(self.folder, "*.log")}
         data = {
-            path for meta in self.folder.rglob("meta") for path in meta.parent.rglob("*") if path.name != RESERVE_FILE
+            path
+            for meta in files_in(self.folder, "meta")
+            for path in files_in(meta.parent)
+            if path.name != RESERVE_FILE
         }
         files = sorted(path for path in logs | data if path.is_file())
         return [found for path in files for found in secrets_in_file(path, allows_hashes=path not in logs)]
 
     def _daemons(self) -> Iterator[int]:
         """Yield the processes named by pid files and locks of this test's daemons."""
-        for path in (*self.folder.rglob("*.pid"), *self.folder.rglob("lock")):
-            text = path.read_text(errors="replace").strip()
-            if text.isdigit() and self._is_ours(int(text)):
-                yield int(text)
+        for path in (*files_in(self.folder, "*.pid"), *files_in(self.folder, "lock")):
+            with contextlib.suppress(FileNotFoundError):  # the daemon has just ended
+                text = path.read_text(errors="replace").strip()
+                if text.isdigit() and self._is_ours(int(text)):
+                    yield int(text)
 
     def _is_ours(self, pid: int) -> bool:
         try:

@@ -8,7 +8,7 @@ import shlex
 
 from tests.functional import canaries
 from tests.functional.commands import CommandTestCase
-from tests.functional.processes import RAFTKV, Node
+from tests.functional.processes import RAFTKV, STEADY, Node
 
 PASSWORD = f"{canaries.PASSWORD} ö \n"
 
@@ -131,7 +131,7 @@ class ClosedClusterTests(CommandTestCase):
 
     def test_operation(self) -> None:
         """``status``, ``doctor``, ``snapshot`` and ``bench`` work with a login, and say what is missing without."""
-        nodes = self.make_cluster(tls=True)
+        nodes = self.make_cluster(tls=True, **STEADY)
         self.close(nodes[0], self.certs.authority_path)
         save = f"snapshot save {self.folder}/backup"
         for where in ("", self.control):

@@ -102,8 +102,8 @@ class BackupTests(BackupTestCase):
         time.sleep(0.05)
         for number in range(10):
             self.assertEqual(nodes[0].request("DELETE", f"/delete?key=k{number}").status, 200)
-        archived = nodes[0].request("POST", "/v1/archive").json
-        self.assertGreaterEqual(archived["archived_index"], 160)
+        # A follower archives only what it has, and the last deletes may have been committed without it.
+        self.wait_until(lambda: nodes[0].request("POST", "/v1/archive").json["archived_index"] >= 160, "the archive")
         self.assertEqual(nodes[0].status()["alarms"], [])
         for node in nodes:
             node.kill()

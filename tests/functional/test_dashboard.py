@@ -36,6 +36,7 @@ class DashboardTests(DashboardTestCase):
 
         # An edit keeps the ends of lines, and does not overwrite what another client has written since.
         self.click("motd")
+        self.see_no("<b>bold</b>")  # the previous key has the same buttons
         self.click("Edit")
         self.fill("Value", "one\ntwo\nthree")
         node.set("motd", "other")
@@ -129,7 +130,9 @@ class LoginTests(DashboardTestCase):
             self.administer("POST", f"/ns/shop/v1/locks/{name}", {"ttl": 600, "label": "<i>web-1</i>"})
         self.click("Audit trail")
         self.see("salaries", "clerk", "bob")
+        browser.run("window.isOld = true")
         self.click("Log out")
+        self.wait_for("!window.isOld")  # the old page may show the form, too
 
         self.log_in("bob")
         self.see("cart/1", "motd")

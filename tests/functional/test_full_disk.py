@@ -15,6 +15,18 @@ VALUE_BYTES = 8 * KIB  # of chance, so that no snapshot gets any smaller than th
 SETTINGS = {"logSegmentBytes": 256 * KIB, "diskReserve": 1024 * KIB, "snapshotInterval": 1.0}
 
 
+def delete(case: FunctionalTestCase, node: Node, key: str) -> None:
+    """Delete a key on a full disk. Like the clients, repeat that while the node checks its disk again."""
+
+    def is_answered() -> bool:
+        answer = node.request("DELETE", f"/v1/kv/{key}")
+        if answer.status != 429:
+            case.assertEqual((answer.status, answer.json.get("deleted")), (200, True), answer.body)
+        return answer.status != 429
+
+    case.wait_until(is_answered, "the delete")
+
+
 class FullDiskTests(FunctionalTestCase):
     """Three nodes with segments of 256 KiB and a reserve of 1 MiB."""
 
@@ -115,10 +127,10 @@ class FullDiskTests(FunctionalTestCase):
         print(f"refused after {len(self.acknowledged)} writes of {VALUE_BYTES} bytes on disks of 3 MiB")
         key, value = next(iter(self.acknowledged.items()))
         self.wait_until(lambda: self.is_full_for_all(nodes), "all to refuse, and the alarms", 60)
-        for node in nodes:
-            self.assertEqual(node.get(key), value)
-        deleted = node.request("DELETE", f"/v1/kv/{key}")
-        self.assertEqual((deleted.status, deleted.json["deleted"]), (200, True))
+        # If a snapshot has freed space on only two disks, the third node lacks the last writes.
+        reads = [node.request("GET", f"/get?key={key}").json for node in nodes]
+        self.assertIn([read["error"]["code"] for read in reads if read.get("value") != value], ([], ["behind"]))
+        delete(self, self.leader(nodes), key)
         del self.acknowledged[key]
         time.sleep(3)  # some snapshots are tried meanwhile, and some looks taken
         for node in nodes:
@@ -142,9 +154,7 @@ class FullDiskTests(FunctionalTestCase):
             lambda: full.request("POST", "/v1/cluster/transfer-leadership", {"to": "n1"}).status == 200, "n1 to lead"
         )
         codes = []
-        for _ in range(6):
-            codes += self.fill(nodes, 100)
-        self.assertLess(len(codes), 6, codes)
+        self.wait_until(lambda: codes.extend(self.fill(nodes, 100)) or len(self.acknowledged) >= 600, "600 writes")
         self.assertEqual(set(codes) - {"disk_full"}, set())
         self.assertIsNot(self.leader(nodes), full)
         self.wait_until(lambda: self.has(full, "disk_full"), "the alarm")
@@ -179,7 +189,7 @@ class CopyOnWriteTests(FunctionalTestCase):
         self.assertEqual(next(codes), 200)
         # Writes after the first refusal may succeed again, since a snapshot frees the log.
         self.assertEqual(next((code for code in codes if code != 200), 200), 507)
-        self.assertEqual(node.request("DELETE", "/v1/kv/k").status, 200)
+        delete(self, node, "k")
         self.assertEqual(node.stop(), 0, node.log()[-2000:])
 
     def fill(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -17,7 +18,8 @@ class OpenApiTests(ClosedNodeTestCase):
 
     def test_conforms(self) -> None:
         """A node answers an administrator's generated requests, valid and invalid ones, as its description says."""
-        node = self.closed_node()
+        # No lease ends during the test, and no request waits for a lock: the next requests depend on the responses.
+        node = self.closed_node(limits={"minLeaseTTL": 3600, "maxLockWait": 0.1})
         self.certs.add_user("alice")  # unlike a token or password, a certificate survives the generated requests
         certificate = self.certs.user_path("alice")
         done = subprocess.run(
@@ -32,6 +34,7 @@ class OpenApiTests(ClosedNodeTestCase):
                 *("--request-cert-key", certificate.with_suffix(".key")),
             ],
             cwd=self.folder,
+            env={**os.environ, "PYTHONHASHSEED": "0"},
             capture_output=True,
             text=True,
             timeout=600,

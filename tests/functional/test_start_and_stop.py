@@ -12,7 +12,8 @@ import yaml
 from twisted.trial.unittest import SkipTest
 
 from tests.functional.broken_sync import BROKEN_SYNC
-from tests.functional.processes import ROOT, TWISTD, FunctionalTestCase, Node, free_port, is_ready
+from tests.functional.processes import ROOT, TWISTD, FunctionalTestCase, Node, free_port
+from tests.functional.worker_test_case import is_alive
 
 APPLICATION = """
 from twisted.application import service
@@ -24,6 +25,13 @@ options.parseOptions(["--config", "node.yaml"])
 application = service.Application("raftkv")
 makeService(options).setServiceParent(application)
 """
+
+
+def stop_daemon(case: FunctionalTestCase, pidfile: Path) -> None:
+    """Stop a daemon, and wait for the end of its process, which still logs after it has removed the pid file."""
+    pid = int(pidfile.read_text())
+    os.kill(pid, signal.SIGTERM)
+    case.wait_until(lambda: not is_alive(pid), "the end of the daemon")
 
 
 class StopTests(FunctionalTestCase):
@@ -313,11 +321,11 @@ class UserTests(FunctionalTestCase):
             self.wait_ready(node)
             self.fill_segment(node)
             pidfile = self.folder / "mine.pid" if more else node.data_dir / "raftkv.pid"
-            owners = {path: path.stat().st_uid for path in (*node.data_dir.rglob("*"), *self.folder.glob("mine.*"))}
+            owners = {path: path.stat().st_uid for path in (pidfile, node.data_dir / "control.sock")}
+            stop_daemon(self, pidfile)  # a running node renames files
+            owners |= {path: path.stat().st_uid for path in (*node.data_dir.rglob("*"), *self.folder.glob("mine.*"))}
             self.assertEqual({path for path, uid in owners.items() if uid != 65534}, set())
-            os.kill(int(pidfile.read_text()), signal.SIGTERM)
-            self.wait_until(lambda path=pidfile: not path.exists() or not path.read_text(), "the end of the daemon")
-            self.wait_until(lambda: not is_ready(node), "the daemon to close its port")
+            self.assertFalse(pidfile.exists() and pidfile.read_text())
 
     def test_files_of_root(self) -> None:
         """A data directory with files of root is refused, with the command that corrects it (field-A2)."""
@@ -344,11 +352,10 @@ class DaemonTests(FunctionalTestCase):
         self.assertEqual((done.returncode, done.stderr), (0, ""))
         self.wait_ready(node)
 
-    def end(self, node: Node, pidfile: Path) -> None:
-        """Stop a daemon by its pid file, and wait for its end."""
-        os.kill(int(pidfile.read_text()), signal.SIGTERM)
-        self.wait_until(lambda: not pidfile.exists(), f"{pidfile} to disappear")
-        self.wait_until(lambda: not is_ready(node), "the daemon to close its port")
+    def end(self, pidfile: Path) -> None:
+        """Stop a daemon, which must remove its pid file."""
+        stop_daemon(self, pidfile)
+        self.assertFalse(pidfile.exists())
 
     def test_daemon(self) -> None:
         """A daemon writes its log and its pid file to its data directory, and stops on SIGTERM."""
@@ -356,7 +363,7 @@ class DaemonTests(FunctionalTestCase):
         self.daemonize(node)
         self.assertEqual(node.set("k", "v").status, 200)
         self.assertIn("leader", (node.data_dir / "raftkv.log").read_text())
-        self.end(node, node.data_dir / "raftkv.pid")
+        self.end(node.data_dir / "raftkv.pid")
         self.assertIn("Server Shut Down", (node.data_dir / "raftkv.log").read_text())
         self.assertFalse((self.folder / "twistd.pid").exists())
         self.assertFalse((self.folder / "twistd.log").exists())
@@ -371,7 +378,7 @@ class DaemonTests(FunctionalTestCase):
         log.rename(node.data_dir / "moved")
         os.kill(int(pidfile.read_text()), signal.SIGUSR1)
         self.wait_until(log.exists, "a new log file")
-        self.end(node, pidfile)
+        self.end(pidfile)
         self.assertIn("Server Shut Down", log.read_text())
 
     def test_stale_pid_file(self) -> None:
@@ -382,7 +389,7 @@ class DaemonTests(FunctionalTestCase):
         for content in (str(os.getpid()), "rubbish"):
             pidfile.write_text(content)
             self.daemonize(node)
-            self.end(node, pidfile)
+            self.end(pidfile)
 
     def test_explicit_files_win(self) -> None:
         """--pidfile and --logfile take precedence."""
@@ -390,13 +397,13 @@ class DaemonTests(FunctionalTestCase):
         self.daemonize(node, "--pidfile=mine.pid", "--logfile=mine.log")
         self.assertIn("leader", (self.folder / "mine.log").read_text())
         self.assertFalse((node.data_dir / "raftkv.pid").exists())
-        self.end(node, self.folder / "mine.pid")
+        self.end(self.folder / "mine.pid")
 
     def test_standard_pid_file_when_named(self) -> None:
         """--pidfile is respected even if it is twistd's default."""
         node = self.make_node()
         self.daemonize(node, "--pidfile=twistd.pid")
-        self.end(node, self.folder / "twistd.pid")
+        self.end(self.folder / "twistd.pid")
 
     def test_data_directory_in_use_by_a_daemon(self) -> None:
         """The lock of the data directory remains after the daemon's fork."""
@@ -404,4 +411,4 @@ class DaemonTests(FunctionalTestCase):
         self.daemonize(node)
         second = self.make_node("n2", dataDir="data/n1")
         self.assert_refused(self.run_twistd("raftkv", "--config", second.path.name), "is in use by another process")
-        self.end(node, node.data_dir / "raftkv.pid")
+        self.end(node.data_dir / "raftkv.pid")
