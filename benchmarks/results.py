@@ -88,7 +88,8 @@ class Session:
         self.repeated = earlier["repeated"] | dict.fromkeys(sorted(again), self.machine["revision"])
         self.machine, self.versions = earlier["machine"], earlier["versions"] | dict(self.versions)
         self.samples = [Sample.from_dict(each) for each in earlier["samples"] if each["work"] not in again]
-        self.failed = [text for text in earlier["failed"] if text.partition(":")[0] not in again]
+        others = {work.name for work in works} - again
+        self.failed = [text for text in earlier["failed"] if text.partition(":")[0] in others]
         names = again | {sample.work for sample in self.samples}
         self.works = [work for work in works if work.name in names]
 

@@ -155,7 +155,7 @@ def _etcd_works() -> Iterator[Workload]:
 def _main_works() -> Iterator[Workload]:
     puts = _native("puts, 1,000 outstanding", "put", 1000)
     yield puts
-    yield replace(puts, name="minute", title="the same for a minute", keys=200_000, seconds=60.0, weight=0)
+    yield replace(puts, name="minute", title=f"{puts.title}, for a minute", keys=200_000, seconds=60.0, weight=0)
     yield _PLAIN[0]
     yield replace(_PLAIN[0], name="put-connections", title="puts, 64 connections", connections=64)
     yield _native("reads, 1,000 outstanding", "get", 1000)
@@ -219,17 +219,6 @@ def _node_works() -> Iterator[Workload]:
         measures=(Measure(figure="connection_kib", better="lower"),),
     )
     yield Workload(
-        name="pause",
-        title="longest pause while growing to 3,000,000 keys, CPU time",
-        kind="growth",
-        nodes=1,
-        keys=3_000_000,
-        value_bytes=100,
-        outstanding=256,
-        weight=0,
-        measures=(Measure(figure="pause_cpu_ms", better="lower"),),
-    )
-    yield Workload(
         name="footprint",
         title="200,000 keys",
         kind="footprint",
@@ -290,7 +279,19 @@ def _growing_works() -> Iterator[Workload]:
             yield replace(at(place), name=name, title=f"puts, {place:,} {axis}", chart=(axis, place))
 
 
-WORKLOADS: Final = (*_etcd_works(), *_main_works(), *_node_works(), *_engine_works(), *_growing_works())
+#: The last one, since its duration varies most, and an interrupted session keeps what it has measured.
+_PAUSE: Final = Workload(
+    name="pause",
+    title="longest pause while growing to 3,000,000 keys, CPU time",
+    kind="growth",
+    nodes=1,
+    keys=3_000_000,
+    value_bytes=100,
+    outstanding=256,
+    weight=0,
+    measures=(Measure(figure="pause_cpu_ms", better="lower"),),
+)
+WORKLOADS: Final = (*_etcd_works(), *_main_works(), *_node_works(), *_engine_works(), *_growing_works(), _PAUSE)
 #: For a brief run: the main workloads, large values, and five nodes.
 BRIEF: Final = tuple(
     work

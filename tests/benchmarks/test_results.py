@@ -164,7 +164,7 @@ class SessionTests(SynchronousTestCase):
         other = replace(PUT, name="other")
         earlier = session({"raftkv": [1.0]})
         earlier.samples += session({"raftkv": [2.0]}, other).samples
-        earlier.machine, earlier.failed = {"revision": "old"}, ["put-1000: a", "other: b"]
+        earlier.machine, earlier.failed = {"revision": "old"}, ["put-1000: a", "other: b", "interrupted"]
         later = session({})
         later.machine = {"revision": "new"}
         later.continue_from(json.loads(json.dumps(earlier.to_dict())), [other, PUT, replace(PUT, name="neither")])
