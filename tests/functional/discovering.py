@@ -89,12 +89,12 @@ class DiscoveryTestCase(CommandTestCase):
         """Start nodes, and wait until they are ready."""
         for node in nodes:
             node.start()
-        self.wait_ready(*nodes, limit_seconds=60)
+        self.wait_ready(*nodes)
 
     def wait_for_reason(self, node: Node, reason: str) -> None:
         """Wait until a node reports in its log and in ``/health/ready`` why it waits."""
         self.wait_until(
-            lambda: reason in node.log() and reason.encode() in node.request("GET", "/health/ready").body, reason, 45
+            lambda: reason in node.log() and reason.encode() in node.request("GET", "/health/ready").body, reason
         )
 
     async def found_and_move(self, source: str, *, tls: bool = False) -> list[Node]:

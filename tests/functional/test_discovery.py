@@ -38,7 +38,7 @@ class SourceTests(DiscoveryTestCase):
         done = self.raftkv("incr", "n", "--timeout", "40")
         self.assertEqual(done.stdout, "1\n", done.stderr)
         self.assertEqual(node.stop(), 0)
-        self.wait_until(lambda: "it lists no nodes" in self.raftkv("get", "n").stderr, "the node's removal", 20)
+        self.wait_until(lambda: "it lists no nodes" in self.raftkv("get", "n").stderr, "the node's removal")
 
 
 class ClientTests(DiscoveryTestCase):

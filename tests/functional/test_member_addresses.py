@@ -27,7 +27,7 @@ class ForwardedPortTests(CommandTestCase):
             node.start()
         self.wait_ready(*nodes)
         follower = next(node for node in nodes if node is not self.leader(nodes))
-        self.wait_until(lambda: "no answer" not in self.call(f"status -a {follower.url}"), "all members", 10)
+        self.wait_until(lambda: "no answer" not in self.call(f"status -a {follower.url}"), "all members")
         self.assertEqual(self.bench(follower, "--via", "http"), ("http", f"127.0.0.1:{follower.http_port}"))
 
     def test_other_cluster_at_the_addresses(self) -> None:

@@ -165,7 +165,7 @@ class WatchTests(FunctionalTestCase):
         self.wait_until(lambda: len(watcher.events) == 1, "the first event")
         follower.signal(signal.SIGSTOP)
         leader.set("k2", "v")
-        self.wait_until(lambda: len(watcher.events) == 2, "the second event, from another node", 15)
+        self.wait_until(lambda: len(watcher.events) == 2, "the second event, from another node")
         follower.signal(signal.SIGCONT)
         leader.set("k3", "v")
         self.wait_until(lambda: len(watcher.events) == 3, "the third event")
