@@ -55,7 +55,6 @@ class NodeCounter:
 
     def _next_step(self, number: int, frame: FrameType | None) -> None:
         self._step += 1
-        sys.settrace(self._called if self._step == 2 else None)
         counts = [
             (f"{Path(code.co_filename).stem}: {code.co_qualname}", *each) for code, each in list(self._counts.items())
         ]
@@ -66,6 +65,7 @@ class NodeCounter:
         written = self._folder / str(os.getpid())
         written.write_text(json.dumps(counts))
         written.rename(written.with_suffix(f".{self._step}"))
+        sys.settrace(self._called if self._step == 2 else None)
 
     def _called(self, frame: FrameType, event: str, argument: object) -> Any:
         if frame.f_code.co_filename == __file__ or self._step != 2:

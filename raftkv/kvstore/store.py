@@ -8,7 +8,8 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterator
 from heapq import nsmallest
 from itertools import chain, islice
-from typing import TYPE_CHECKING
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any
 
 from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeader
 from raftkv.kvstore import ranges
@@ -34,6 +35,11 @@ from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget, complete
 if TYPE_CHECKING:
     from raftkv.config import Limits
     from raftkv.kvstore.command_checks import CommandLimits
+
+
+def _read_only(path: str) -> Any:
+    """Return a property for an attribute of a part. It has no Python frame, since each request reads several."""
+    return property(attrgetter(path))
 
 
 class Store:
@@ -128,30 +134,18 @@ class Store:
 
     # -- status ------------------------------------------------------------------------------------------------------
 
-    @property
-    def revision(self) -> int:
-        """The revision of the last change; 0 before the first one."""
-        return self._records.revision
-
-    @property
-    def compact_revision(self) -> int:
-        """The oldest revision that can be read; 0 if nothing was compacted."""
-        return self._state.compact_revision
-
-    @property
-    def applied_index(self) -> int:
-        """The last applied entry of the log."""
-        return self._state.applied_index
-
-    @property
-    def cluster_time_ms(self) -> int:
-        """The cluster time in milliseconds, from the log; it never decreases."""
-        return self._state.cluster_time_ms
-
-    @property
-    def feature_level(self) -> int:
-        """The level of the replicated format, see :mod:`raftkv.kvstore.feature_levels`."""
-        return self._state.feature_level
+    #: The revision of the last change; 0 before the first one.
+    revision: int = _read_only("_records.revision")
+    #: The oldest revision that can be read; 0 if nothing was compacted.
+    compact_revision: int = _read_only("_state.compact_revision")
+    #: The last applied entry of the log.
+    applied_index: int = _read_only("_state.applied_index")
+    #: The cluster time in milliseconds, from the log; it never decreases.
+    cluster_time_ms: int = _read_only("_state.cluster_time_ms")
+    #: The level of the replicated format, see :mod:`raftkv.kvstore.feature_levels`.
+    feature_level: int = _read_only("_state.feature_level")
+    #: Users, roles, tokens and namespaces; only for reading.
+    accounts: Accounts = _read_only("_state.accounts")
 
     @property
     def alarms(self) -> tuple[tuple[int, int], ...]:
@@ -162,11 +156,6 @@ class Store:
     def key_count(self) -> int:
         """Number of keys."""
         return len(self._records) - self._records.open_growth()[0]
-
-    @property
-    def accounts(self) -> Accounts:
-        """Users, roles, tokens and namespaces; only for reading."""
-        return self._state.accounts
 
     @property
     def authors(self) -> RevisionAuthors:

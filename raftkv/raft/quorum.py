@@ -39,15 +39,9 @@ def agreed_until(voters: Collection[str], outgoing: Collection[str], until: Call
 
 
 def _agreed(voters: Collection[str], outgoing: Collection[str], value: Callable[[str], _Number]) -> _Number:
-    agreed = _majority_value(voters, value)
-    return min(agreed, _majority_value(outgoing, value)) if outgoing else agreed
-
-
-def _majority_value(voters: Collection[str], value: Callable[[str], _Number]) -> _Number:
-    if not voters:
-        return 0
     # In descending order, the element at position len // 2 is the smallest one of a majority.
-    return sorted(map(value, voters), reverse=True)[len(voters) // 2]
+    agreed = sorted(map(value, voters), reverse=True)[len(voters) // 2] if voters else 0
+    return min(agreed, _agreed(outgoing, (), value)) if outgoing else agreed
 
 
 def vote_result(voters: Collection[str], outgoing: Collection[str], votes: Mapping[str, bool]) -> VoteResult:

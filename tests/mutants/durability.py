@@ -16,6 +16,7 @@ REACTOR = "raftkv/daemon/node_reactor.py"
 RECORD = "raftkv/persistence/log_record.py"
 REPAIR = "raftkv/persistence/log_repair.py"
 SEGMENT = "raftkv/persistence/log_segment.py"
+STATE = "raftkv/raft/state.py"
 STORAGE = "raftkv/persistence/storage.py"
 WORKER = "raftkv/persistence/worker.py"
 
@@ -675,5 +676,19 @@ MUTANTS = (
         reference="B3, B45",
         edits=(Edit(STORAGE, "        if snapshot.term > current.term:\n", "        if False:\n"),),
         hints=STORES,
+    ),
+    Mutant(
+        name="hard-state-wants-no-write",
+        rule="A new term or vote is written even if no entry follows.",
+        reference="Figure 2, B1",
+        edits=(Edit(STATE, "= hard_state\n        self.durability.write_wanted = True\n", "= hard_state\n"),),
+        hints=("tests.raft.test_bugs",),
+    ),
+    Mutant(
+        name="snapshot-wants-no-write",
+        rule="An installed snapshot is written to the log even if no entry follows.",
+        reference="Figure 13",
+        edits=(Edit(STATE, "= snapshot\n        self.durability.write_wanted = True\n", "= snapshot\n"),),
+        hints=("tests.raft.test_bugs",),
     ),
 )

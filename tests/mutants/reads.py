@@ -174,4 +174,17 @@ MUTANTS = (
         edits=(Edit(SERVER_READS, "done(None if is_readable else NoLeader())", "done(None)"),),
         hints=("tests.server.test_reads",),
     ),
+    Mutant(
+        name="later-reads-not-forwarded",
+        rule="Reads that arrive during a follower's request get the next request.",
+        reference="thesis 6.4",
+        edits=(
+            Edit(
+                "raftkv/raft/reads.py",
+                "self.wanted = bool(self._waiting)\n        return contexts",
+                "self.wanted = False\n        return contexts",
+            ),
+        ),
+        hints=("tests.interaction.test_scripts",),
+    ),
 )

@@ -65,7 +65,7 @@ MUTANTS = (
         edits=(
             Edit(
                 QUORUM,
-                "return min(agreed, _majority_value(outgoing, value)) if outgoing else agreed",
+                "return min(agreed, _agreed(outgoing, (), value)) if outgoing else agreed",
                 "return agreed",
             ),
         ),

@@ -378,6 +378,7 @@ class IncomingPeerProtocol(HandshakeProtocol):
         self._service = service
         self._snapshot: IncomingSnapshot | None = None
         self._sender = ""
+        self._carries_raft = False  # by its hello
         self._received: list[Message] = []  # in the current read
 
     def check_peer(self, hello: Hello) -> None:
@@ -409,25 +410,30 @@ class IncomingPeerProtocol(HandshakeProtocol):
         elif hello.purpose is Purpose.SNAPSHOT:
             self._snapshot = self._service.receive_snapshot(self, hello.identity)
         else:
+            self._carries_raft = True
             self._service.peer_connected(self, hello.identity)
 
     def messages_received(self, messages: list[Any]) -> None:
         """Handle the messages of one read; Raft messages take a short path."""
-        if self.peer_hello is None or self.peer_hello.purpose is not Purpose.RAFT:
+        if not self._carries_raft:
             super().messages_received(messages)
             return
-        sender, to, received = self._sender, self._identity.node_id, self._received
         for message in messages:
-            received.append(_decoded(message, sender, to))
+            decoded = decode(message, sender=self._sender, to=self._identity.node_id)
+            if type(decoded) is InstallSnapshot:
+                # Only IncomingSnapshot creates this message, after it has stored the file. Without one, Raft would drop
+                # its log.
+                raise ProtocolViolation("an InstallSnapshot without a file")
+            self._received.append(decoded)
 
     def handle_message(self, message: Any) -> None:
         """Handle one message after the handshake."""
-        if self.peer_hello is not None and self.peer_hello.purpose is Purpose.PROBE:
-            raise ProtocolViolation("a message after a state probe")
-        if self._snapshot is not None:
+        if self._carries_raft:
+            self.messages_received([message])  # it came in one read with the hello
+        elif self._snapshot is not None:
             self._snapshot.message_received(message)
-            return
-        self._received.append(_decoded(message, self._sender, self._identity.node_id))
+        else:
+            raise ProtocolViolation("a message after a state probe")
 
     def read_finished(self) -> None:
         """Pass on the Raft messages of one read."""
@@ -441,15 +447,6 @@ class IncomingPeerProtocol(HandshakeProtocol):
         if self._snapshot is not None:
             self._snapshot.connection_lost()
         self._service.peer_disconnected(self)
-
-
-def _decoded(message: Any, sender: str, to: str) -> Message:
-    decoded = decode(message, sender=sender, to=to)
-    if type(decoded) is InstallSnapshot:
-        # Only IncomingSnapshot creates this message, after it has stored the file. Without one, Raft would drop its
-        # log.
-        raise ProtocolViolation("an InstallSnapshot without a file")
-    return decoded
 
 
 def _abort(connection: MessageLineReceiver) -> None:
