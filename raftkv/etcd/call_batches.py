@@ -79,7 +79,7 @@ class CallBatches:
         if command is None:
             return False
         peer = context.peer
-        caller = (method, context.token, peer.host, peer.is_tls, peer.is_control, peer.user_names)
+        caller = (method, context.token, context.is_binary, peer.host, peer.is_tls, peer.is_control, peer.user_names)
         batch = self._open.get(caller)
         if batch is None or not batch.room_calls or size_bytes > batch.room_bytes:
             if self._pending_calls >= self._member.limits.max_pending_writes:

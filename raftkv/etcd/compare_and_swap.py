@@ -69,6 +69,7 @@ def as_transaction(command: Command) -> Command:
 def swapped(command: Command, revision: int, header: Response) -> Response:
     """Return the ``TxnResponse`` of a conditional write whose compare has held."""
     inner = {"revision": revision}
+    response: Response
     if command[0] == PUT:
         response = {"response_put": {"header": inner}}
     else:

@@ -1,18 +1,33 @@
-"""Plain puts and reads that arrive in the same turn."""
+"""Plain puts, reads, compare-and-swaps and keepalives that arrive in the same turn."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 from typing import Any
 
 from raftkv.config import Limits
+from raftkv.etcd import call_batches
 from raftkv.etcd.etcd_errors import EtcdError
-from raftkv.kvstore import commands
+from raftkv.kvstore import account_commands, commands
+from tests.etcd.etcd_model import BY_NAME
 from tests.etcd.simulated_etcd import EtcdTestCase
 
 
-class CallBatchTests(EtcdTestCase):
-    """A follower that knows the caller."""
+def swap(key, revision, *success, failure=None, **compare):
+    """Return the fields of Kubernetes' transaction."""
+    return {
+        "compare": [{"key": key, **(compare or {"target": 2, "mod_revision": revision})}],
+        "success": success or [{"request_put": {"key": key, "value": b"new"}}],
+        "failure": [{"request_range": {"key": key}}] if failure is None else failure,
+    }
+
+
+class BatchTestCase(EtcdTestCase):
+    """A follower that knows the caller.
+
+    :ivar sizes: the number of commands of each write.
+    """
 
     limits = Limits(max_batch_commands=8, max_batch_bytes=4096)
 
@@ -31,6 +46,10 @@ class CallBatchTests(EtcdTestCase):
         calls = [self.begin(method, **each) for each in requests]
         self.wait(lambda: all(calls))
         return [outcome.code if isinstance(outcome, EtcdError) else outcome for (outcome,) in calls]
+
+
+class CallBatchTests(BatchTestCase):
+    """Puts and reads."""
 
     def test_own_outcomes(self) -> None:
         """Each call gets its own revision, record or error."""
@@ -58,10 +77,10 @@ class CallBatchTests(EtcdTestCase):
         usual = self.context
         facts = ({"host": "192.0.2.1"}, {"is_tls": True}, {"is_control": True}, {"user_names": ("dns:a",)})
         others = [replace(usual, peer=replace(usual.peer, **each)) for each in facts]
-        for self.context in (usual, usual, replace(usual, token=b"t"), *others):
+        for self.context in (usual, usual, replace(usual, token=b"t"), replace(usual, is_binary=True), *others):
             self.begin("Put", key=b"k")
         self.run_for(1)
-        self.assertEqual(self.sizes, [2, 1, 1, 1, 1, 1])
+        self.assertEqual(self.sizes, [2, 1, 1, 1, 1, 1, 1])
 
     def test_linearizable(self) -> None:
         """Reads see a write that another node has just acknowledged, also while earlier reads are pending."""
@@ -72,9 +91,134 @@ class CallBatchTests(EtcdTestCase):
             for found in self.together("Range", {"key": b"old"}, {"key": b"old"}):
                 self.assertEqual(found["kvs"][0]["value"], b"v%d" % number)
 
+    def test_read_with_limit(self) -> None:
+        """Kubernetes' read of a key shares the barrier of other reads; one with another option is served alone."""
+        replica, barriers = self.replica(self.node), []
+        barrier = replica.barrier
+        self.patch(replica, "barrier", lambda *more, **named: barriers.append(barrier(*more, **named)))
+        options = ({}, {"limit": 1}, {"limit": 1, "keys_only": True})
+        found = self.together("Range", *({"key": b"old", **each} for each in options))
+        self.assertEqual(([each["kvs"][0]["value"] for each in found], len(barriers)), ([b"1", b"1", b""], 2))
+
     def test_no_majority(self) -> None:
         """Without a majority, every call of a batch fails with status 14."""
         for name in sorted(set(self.cluster.nodes) - {self.node}):
             self.cluster.crash(name, power_loss=False)
         for method in ("Put", "Range"):
             self.assertEqual(self.together(method, {"key": b"a"}, {"key": b"old"}), [14, 14])
+
+
+class SwapTests(BatchTestCase):
+    """Transactions in the shape of Kubernetes."""
+
+    limits = Limits()
+
+    def outcome(self, build, *, exists):
+        """Return the response to a transaction and the record after it, with revisions counted from the key's."""
+        before = [commands.delete(b"k"), commands.put(b"k" if exists else b"other", b"old")]
+        written, state = [], self.replica(self.node).state()
+        self.replica(self.node).write(before, written.extend)
+        self.wait(lambda: written)
+        base = state.revision
+        (found,) = self.together("Txn", build(base))
+
+        def relative(message):
+            if type(message) is int:
+                return message
+            return [
+                (field.name, value - base)
+                if field.name.endswith("revision")
+                else (field.name, [*map(relative, [value] if hasattr(value, "ListFields") else value)])
+                if field.message_type
+                else (field.name, value)
+                for field, value in message.ListFields()
+            ]
+
+        response = found if type(found) is int else BY_NAME["Txn"].response.create(**found)
+        return relative(response), relative(self.call("Range", key=b"k"))
+
+    def check_variants(self) -> None:
+        self.node = self.cluster.leader()
+        self.call("LeaseGrant", ID=7, TTL=10_000)
+        put, delete, get = "request_put", "request_delete_range", "request_range"
+        writes = [{put: {"key": b"k", "value": b"v", "lease": lease}} for lease in (0, 7, 8)] + [
+            {delete: {"key": b"k"}}
+        ]
+        builds = [
+            lambda base, write=write, offset=offset: swap(b"k", 0 if offset is None else base + offset, write)
+            for write, offset in product(writes, (None, 0, -1))
+        ]
+        others = [
+            *({"target": target, "result": result} for target, result in product(range(5), range(4))),
+            {"target": 0, "version": 1},
+            {"target": 2, "mod_revision": -1},
+            {"target": 2, "range_end": b"p"},
+        ]
+        builds += [lambda base, compare=compare: swap(b"k", 0, **compare) for compare in others]
+        reads = ({"key": b"k", "keys_only": True}, {"key": b"z0"}, {"key": b"k", "revision": 2**40})
+        failures = ([], [{get: {"key": b"k"}}] * 2, [writes[0]], *([{get: each}] for each in reads))
+        builds += [lambda base, failure=failure: swap(b"k", 1, failure=failure) for failure in failures]
+        options = ({"prev_kv": True}, {"ignore_value": True}, {"ignore_lease": True}, {"lease": -1}, {"key": b"z"})
+        odd = [{put: {"key": b"k", **each}} for each in options] + [{delete: {"key": b"k", "prev_kv": True}}]
+        builds += [lambda base, write=write: swap(b"k", base, write) for write in odd]
+        for (number, build), exists in product(enumerate(builds), (True, False)):
+            short = self.outcome(build, exists=exists)
+            patch = self.patch(call_batches, "conditional_write", lambda request, checker: None)
+            self.assertEqual(short, self.outcome(build, exists=exists), (number, exists))
+            patch.restore()
+
+    def test_like_any_transaction(self) -> None:
+        """Response and effect are those of the general path, in this shape and near it."""
+        self.check_variants()
+
+    def test_like_any_transaction_with_accounts(self) -> None:
+        """The same holds when the rights of a write are checked."""
+        self.cluster.starts_empty = False  # switches off the reference store, which has no accounts
+        self.native(account_commands.set_user("ann"))
+        self.check_variants()
+
+    def test_one_winner(self) -> None:
+        """Swaps share a write. Those that lose get the record of the winner, and the feature level stays 0."""
+        won, lost, created = self.together("Txn", swap(b"old", 2), swap(b"old", 2), swap(b"new", 0))
+        self.assertEqual(([each["succeeded"] for each in (won, lost, created)], self.sizes), ([True, False, True], [3]))
+        self.assertEqual(lost["responses"][0]["response_range"]["kvs"][0]["mod_revision"], won["header"]["revision"])
+        self.assertEqual(self.replica(self.node).state().feature_level, 0)
+
+    def test_compare_holds_again(self) -> None:
+        """A create that has met a key is not reported as failed at a revision at which the key is gone."""
+        delete = {"request_delete_range": {"key": b"old"}}
+        created, deleted = self.together("Txn", swap(b"old", 0), swap(b"old", 2, delete))
+        self.assertEqual(
+            [(each["succeeded"], each["header"]["revision"]) for each in (deleted, created)], [(1, 3), (1, 4)]
+        )
+
+    def test_hosts_share_an_entry(self) -> None:
+        """The batches of several hosts are in one log entry."""
+        self.node, usual = self.cluster.leader(), self.context
+        contexts = [replace(usual, peer=replace(usual.peer, host=f"192.0.2.{number}")) for number in range(4)]
+        for self.context in contexts:
+            self.call("Range", key=b"old")
+        state, calls = self.replica(self.node).state(), []
+        before = state.applied_index
+        for number, self.context in enumerate(contexts * 2):
+            calls.append(self.begin("Txn", **swap(b"%d" % number, 0)))
+        self.wait(lambda: all(calls))
+        self.assertEqual((state.applied_index - before, state.key_count), (1, 9))
+
+
+class KeepaliveTests(BatchTestCase):
+    """The keepalives of one stream."""
+
+    def test_shared_write(self) -> None:
+        """Those of one turn share writes within the limit of an entry, and each gets the TTL of its lease."""
+        for lease in (1, 2):
+            self.call("LeaseGrant", ID=lease, TTL=100 * lease)
+        stream, leases = self.open("LeaseKeepAlive"), [-1, *[1, 2, 3] * 3]
+        self.sizes.clear()
+        for lease in leases:
+            stream.request(ID=lease)
+        stream.requests.half_close()
+        self.wait(lambda: stream.ends)
+        expected = [(lease, {1: 100, 2: 200}.get(lease, 0)) for lease in leases]
+        self.assertCountEqual([(each.ID, each.TTL) for each in stream.responses], expected)
+        self.assertEqual((self.sizes, stream.ends), ([8, 1], [None]))

@@ -88,6 +88,13 @@ class RightsTests(EtcdTestCase):
             self.assertEqual(self.refusal(name), DENIED, name)
         self.assertNotIn(7, [each.ID for each in self.call("LeaseLeases").leases])
 
+    def test_swap_reads(self) -> None:
+        """A compare-and-swap needs the right to read its key, also for a known caller, whose calls form batches."""
+        self.use("app")
+        self.call("Put", key=b"app/k")
+        create = {"compare": [{"key": b"drop", "target": 2}], "success": [{"request_put": {"key": b"drop"}}]}
+        self.assert_fails(7, DENIED, "Txn", **create)
+
     def test_other_namespace(self) -> None:
         """Not even an administrator reaches the keys and leases of another namespace."""
         self.native(account_commands.set_namespace("team"))

@@ -8,6 +8,7 @@ CALL = "raftkv/web/http/grpc_call.py"
 CONNECTION = "raftkv/web/http/grpc_connection.py"
 MEMORY = "raftkv/etcd/response_memory.py"
 RANGES = "raftkv/etcd/sorted_ranges.py"
+SWAP = "raftkv/etcd/compare_and_swap.py"
 LARGE_READS = "tests.web.test_grpc_large_reads"
 LIMITS = "tests.web.test_grpc_limits"
 
@@ -17,6 +18,30 @@ def _mutant(name: str, rule: str, edit: Edit, hint: str) -> Mutant:
 
 
 MUTANTS = (
+    _mutant(
+        "swap-without-right-to-read",
+        "A compare-and-swap needs the right to read its key, also in a batch.",
+        Edit("raftkv/etcd/call_batches.py", " and access.checks_rights:", " and False:"),
+        "tests.etcd.test_etcd_rights",
+    ),
+    _mutant(
+        "failed-swap-reads-stale",
+        "A compare-and-swap that has failed reads its key after a barrier.",
+        Edit(SWAP, "await call.barrier()", 'await call.barrier("stale")'),
+        "tests.etcd.test_call_batches",
+    ),
+    _mutant(
+        "swap-fails-although-compare-holds",
+        "A compare-and-swap fails only at a revision at which its compare is false.",
+        Edit(SWAP, "return await kv_service.transact(call, request)", "pass"),
+        "tests.etcd.test_call_batches",
+    ),
+    _mutant(
+        "held-ping-keeps-window-small",
+        "The ping that measures the bandwidth is answered as soon as data waits.",
+        Edit("raftkv/http2/http2_session.py", "if self._queued_bytes:", "if False:"),
+        LIMITS,
+    ),
     _mutant(
         "batched-reads-do-not-wait",
         "A read of one large value waits for memory, also in a batch.",

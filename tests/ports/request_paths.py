@@ -110,6 +110,22 @@ def transaction(keys, value="v", compared=None):
     return Request(("POST", "/v1/txn", json.dumps(document).encode()), _write(command), (KV + "Txn", fields))
 
 
+def swap(key, value="v"):
+    """Put a key if it exists, in the shape of Kubernetes' transactions."""
+    document = {
+        "compare": [{"key": key, "target": "mod_revision", "op": ">", "value": 0}],
+        "success": [{"op": "put", "key": key, "value": value}],
+    }
+    fields = {
+        "compare": [{"key": key.encode(), "target": 2, "result": 1}],
+        "success": [{"request_put": {"key": key.encode(), "value": value.encode()}}],
+    }
+    compare = commands.compare(commands.TARGET_MOD_REVISION, commands.GREATER, key.encode(), 0)
+    command = commands.transaction([compare], [commands.put(key.encode(), value.encode())])
+    http = "POST", "/v1/txn", json.dumps(document).encode()
+    return Request(http, _write(command), (KV + "Txn", fields), {"failure": [{"request_txn": {}}]})
+
+
 class DirectRoute:
     """HTTP, with a new connection for each request. The other paths use it for requests that they cannot express.
 
@@ -222,7 +238,7 @@ def _etcd_outcome(code, text):
 
 
 class EtcdBatch(DirectRoute):
-    """gRPC; plain puts and reads form a batch."""
+    """gRPC; plain puts, reads and swaps form a batch."""
 
     module = "call_batches"
 

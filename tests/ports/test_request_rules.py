@@ -21,6 +21,7 @@ from tests.ports.request_paths import (
     put_in_session,
     put_with_ttl,
     read_in_session,
+    swap,
     transaction,
 )
 
@@ -54,6 +55,7 @@ def _quota(field):
     return "/v1/namespaces/default", {field: 1}
 
 
+SWAP = swap("app/a")
 OVERLOADED, TOO_LARGE, INVALID = errors.Overloaded(), errors.TooLarge(), errors.BadRequest()
 AT_LIMIT, OVER_SHARE = errors.LimitReached(), errors.ShareExceeded()
 RATE = "requests_per_second"
@@ -143,6 +145,14 @@ CASES = {
         names="limits.maxTransactionOperations",
     ),
     "full_disk": Case(put("app/b"), errors.DiskFull(), delete("app/none"), is_disk_full=True),
+    # compare-and-swap, which etcd's API logs in a shorter form
+    "swap_without_right": Case(swap("other"), MISSING_RIGHT, SWAP),
+    "swap_over_quota": Case(
+        swap("app/b", "v" * 200), errors.QuotaExceeded(), SWAP, account=("/v1/namespaces/default", {"max_bytes": 100})
+    ),
+    "swap_over_rate": Case(swap("app/b"), OVERLOADED, SWAP, account=USER_RATE, admits_one=True, names=RATE),
+    "swap_of_large_value": Case(swap("app/b", "v" * 101), TOO_LARGE, SWAP, limits={"max_value_bytes": 100}),
+    "large_swap": Case(swap("app/b", "v" * 95), TOO_LARGE, SWAP, limits={"max_transaction_bytes": 100}),
 }
 
 

@@ -115,6 +115,25 @@ class ViolationTests(GrpcTestCase):
             self.client.send_raw(PING + window(0, 5) + window(number, 5) + reset(number))
         self.assertIsNone(self.client.goaway)
 
+    def test_bandwidth_ping(self) -> None:
+        """Go's ping for the bandwidth is answered within a second, and at once if data waits for a window."""
+        payload = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+
+        def replies() -> int:
+            return self.client.frames.count((frames.PING, 0, payload))
+
+        self.client.h2.ping(payload)
+        self.assert_serves(self.client)
+        self.assertEqual(replies(), 0)
+        self.wait(1)
+        self.assertEqual(replies(), 1)
+        self.client.h2.ping(payload)
+        self.client.opens_windows = False
+        self.client.call(RANGE, key=b"k")
+        self.calls[-1].reply({"kvs": [{"value": bytes(100_000)}]})
+        self.client.exchange()
+        self.assertEqual(replies(), 2)
+
     def test_headers(self) -> None:
         """The header block, its decoded fields, their number and the table are limited."""
         self.check(frame(HEADERS, 0, 1) + frame(CONTINUATION, 0, 1, bytes(16000)) * 3, "32768 bytes")
