@@ -23,7 +23,7 @@ from raftkv.client import (
     missing,
 )
 from raftkv.client.native import decoding, encoding
-from raftkv.kvstore import commands
+from raftkv.kvstore import commands, page_cache
 from raftkv.protocols.rpc_port.rpc_calls import MAX_LISTED_AT_ONCE
 from tests.client.native_cases import A, AgreementTestCase, NativeTestCase
 
@@ -272,6 +272,7 @@ class ModelTests(NativeTestCase):
             barrier(consistency, done, **bounds)
 
         self.patch(self.node, "barrier", change)
+        self.patch(page_cache, "PAGE_RECORDS", 400)
         page = self.run_long(self.client.page())
         self.assertEqual(self.node.store.key_count, 0)
         # Steps of 400 records, three for each part, of which the first is as consistent as was asked for.
