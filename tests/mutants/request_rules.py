@@ -7,6 +7,7 @@ from tests.mutants.mutant import Edit, Mutant
 ACCESS = "raftkv/access/caller_access.py"
 CALL_BATCHES = "raftkv/etcd/call_batches.py"
 KEY_BATCHES = "raftkv/workers/key_batches.py"
+PLAIN_KEYS = "raftkv/web/plain_keys.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
 RPC = "raftkv/protocols/rpc_port/rpc_connection.py"
 RULES = "tests.ports.test_request_rules"
@@ -47,6 +48,22 @@ MUTANTS = (
         "A write that is repeated alone counts once against a rate.",
         Edit(PROPOSALS, "self._authorization.uncount(write)  #", "pass  #"),
         RULES,
+    ),
+    _mutant(
+        "plain-puts-refused-for-all",
+        "Each of the puts that HTTP connections combine has its own outcome.",
+        Edit(
+            PLAIN_KEYS,
+            "write_each(puts, [command for _, command in puts], self._written)",
+            "write([command for _, command in puts], partial(self._written, puts))",
+        ),
+        RULES,
+    ),
+    _mutant(
+        "plain-put-without-session",
+        "A put in a session is applied once, also on the short path.",
+        Edit(PLAIN_KEYS, "in_session(*session, command) if session else command", "command"),
+        "tests.web.test_plain_keys",
     ),
     _mutant(
         "worker-batch-refused-for-all",
