@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import threading
+from types import SimpleNamespace
 
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -11,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.client import KVClient, aio, sync
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import Flag
+from raftkv.client.sync import worker as worker_module
 from raftkv.client.sync.runtime import BlockingRuntime, run
 from tests.client.fakes import A, FakeTreq
 
@@ -63,6 +66,20 @@ class RuntimeTests(SynchronousTestCase):
 
         with self.assertRaises(RuntimeError):
             self.blocking().run(program)
+
+    def test_thread_begins_before_the_call_ends(self) -> None:
+        """A thread that has not begun when the program ends crashes Python before 3.11.6."""
+        timers, worker = [], worker_module.Worker()
+        self.patch(worker_module, "SECONDS_TO_END", 60)
+
+        def start_late(function, arguments):
+            timers.append(threading.Timer(0.02, lambda: (timers.clear(), function(*arguments))))
+            timers[0].start()
+
+        self.patch(worker_module, "_thread", SimpleNamespace(**{**vars(_thread), "start_new_thread": start_late}))
+        self.patch(worker_module, "is_green", lambda function: False)
+        self.addCleanup(worker.end)
+        self.assertEqual((worker.start(), timers), (True, []))
 
     def test_one_program_at_a_time(self) -> None:
         """Between two waits, no other coroutine of the same client runs, in any thread."""

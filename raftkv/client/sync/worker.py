@@ -99,10 +99,16 @@ class Worker:
             return False
         if not self._running.locked():
             self._host = _thread.get_native_id() if is_green(_thread.start_new_thread) else None
+            begun = _thread.allocate_lock()
+            begun.acquire()
             try:
-                _thread.start_new_thread(self._run, ())  # if two callers do this, one of both threads ends at once
+                _thread.start_new_thread(self._run, (begun,))  # if two callers do this, one thread ends at once
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 return False
+            if self._host is None:
+                # The previous thread may have finished the job, and the program may end next. Python before 3.11.6
+                # crashes if a thread begins during its shutdown.
+                begun.acquire(timeout=SECONDS_TO_END)
         return not self._is_in_caller
 
     def mailbox(self) -> Mailbox:
@@ -171,7 +177,8 @@ class Worker:
             job.wake()
         connected.close()
 
-    def _run(self) -> None:
+    def _run(self, begun: _thread.LockType) -> None:
+        begun.release()
         while self._running.acquire(False):
             self._take_over()
             try:
