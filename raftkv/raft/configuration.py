@@ -159,8 +159,6 @@ class ConfigurationHistory:
     A server uses the latest configuration in its log, committed or not (section 6). If its entry is truncated, the
     previous one is in force again. After a compaction, the last one of the compacted entries is kept (B21).
 
-    :ivar current: the configuration in force.
-    :ivar current_index: index of its entry; 0 for the initial one.
     :ivar changed: whether the configuration in force has changed since a reader set this to false.
     """
 
@@ -170,13 +168,17 @@ class ConfigurationHistory:
         :param index: index of its entry; 0 for the initial one, which has no entry.
         """
         self._history: list[tuple[int, Configuration]] = [(index, configuration)]
-        self.current_index, self.current = index, configuration
         self.changed = False
 
-    def _change(self, history: list[tuple[int, Configuration]]) -> None:
-        self._history = history
-        self.current_index, self.current = history[-1]
-        self.changed = True
+    @property
+    def current(self) -> Configuration:
+        """The configuration in force."""
+        return self._history[-1][1]
+
+    @property
+    def current_index(self) -> int:
+        """Index of the entry with the configuration in force; 0 for the initial one."""
+        return self._history[-1][0]
 
     def at(self, index: int) -> tuple[Configuration, int]:
         """Return the last configuration in the log up to ``index``, and the index of its entry.
@@ -197,7 +199,8 @@ class ConfigurationHistory:
         """Add a configuration, whose entry was appended at ``index``. It is in force at once."""
         if index <= self.current_index:
             raise InvariantViolation(f"configuration {index} cannot follow configuration {self.current_index}")
-        self._change([*self._history, (index, configuration)])
+        self._history.append((index, configuration))
+        self.changed = True
 
     def truncate_from(self, index: int) -> None:
         """Remove the configurations whose entries are truncated."""
@@ -205,7 +208,8 @@ class ConfigurationHistory:
         if not kept:
             raise InvariantViolation(f"the configuration {self._history[0][0]} would be truncated at {index}")
         if len(kept) < len(self._history):
-            self._change(kept)
+            self._history = kept
+            self.changed = True
 
     def compact(self, index: int) -> None:
         """Remove the configurations before the last one up to ``index``."""
@@ -214,4 +218,5 @@ class ConfigurationHistory:
 
     def restore(self, configuration: Configuration, index: int) -> None:
         """Replace all configurations by the committed one of a snapshot."""
-        self._change([(index, configuration)])
+        self._history = [(index, configuration)]
+        self.changed = True
