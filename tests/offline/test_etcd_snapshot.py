@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import tracemalloc
 from pathlib import Path
 from random import Random
 
@@ -34,10 +35,10 @@ class EtcdSnapshotTests(SynchronousTestCase):
         database.enable_authentication()
         self.image = database.image()
 
-    def opened(self, image):
+    def opened(self, image, progress=lambda *_: None):
         self.path.write_bytes(image)
         place = StoredFile(disk=LocalDisk(self.path.parent, read_only=True), file=self.path.name)
-        return open_etcd_snapshot(place, lambda *_: None)
+        return open_etcd_snapshot(place, progress)
 
     def read(self, image):
         """Return the store that a node would load after an import."""
@@ -75,6 +76,21 @@ class EtcdSnapshotTests(SynchronousTestCase):
         self.database.buckets[b"meta"][b"scheduledCompactRev"] = REVISION.pack(1026, b"_", 0)
         with self.opened(self.database.image()) as source:
             self.assertEqual((source.revision, dict(source.records(""))), (1026, self.database.records))
+
+    def test_large_file(self):
+        """Each stage of an import reports its progress, and none holds the values in memory."""
+        for number in range(400):
+            self.database.put(b"large/%d" % number, bytes(50_000))
+        stages = []
+        opening = self.opened(self.database.image(), lambda stage, *_: stages.append(stage))
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        with opening as source:
+            store = import_state(source, limits=Limits(), unsupported=self.fail).store
+            self.assertGreater(sum(map(len, store.capture())), 20_000_000)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 10_000_000)
+        for stage in ("verifying the checksum", "reading the revisions", "checking the keys", "writing the keys"):
+            self.assertGreater(stages.count(stage), 10, stage)
 
     def test_empty(self):
         """An etcd that was never used gives an open store without keys, at feature level 0."""
