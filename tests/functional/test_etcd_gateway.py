@@ -23,7 +23,7 @@ class GatewayTests(FunctionalTestCase):
 
     def test_like_etcd(self) -> None:
         """B104: raftkv, a real etcd and the model of the simulated tests give the same JSON for random requests."""
-        etcd, model = self.start_etcd(), EtcdModel()
+        etcd, model = self.start_etcd("--unsafe-no-fsync"), EtcdModel()
         requests = RandomRequests(Random(1), model)
         for _ in range(400):
             name, request = requests.draw()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from tests.functional.canaries import PASSWORD
+from tests.functional.processes import STEADY
 from tests.released.programs import NEWEST_RELEASE, MixedClusterTestCase
 
 TTL_SECONDS = 12
@@ -21,11 +22,17 @@ class MixedTests(MixedClusterTestCase):
         return {"Authorization": f"Bearer {token}"}, time.time() + TTL_SECONDS
 
     def works(self, node, headers):
-        return node.request("POST", "/v3/kv/range", {"key": "YQ=="}, headers=headers).status == 200
+        """Return whether a node accepts a token. Other errors, as during an election, say nothing about that."""
+
+        def status():
+            found = node.request("POST", "/v3/kv/range", {"key": "YQ=="}, headers=headers).status
+            return found in (200, 401) and found
+
+        return self.wait_until(status, "a verdict on the token") == 200
 
     def test_beside_release(self) -> None:
         """The release applies renewals and accepts the token. As a leader, it lets the token end at its time."""
-        old, new, other = nodes = self.make_mixed_cluster(auth={"sessionTTL": TTL_SECONDS})
+        old, new, other = nodes = self.make_mixed_cluster(auth={"sessionTTL": TTL_SECONDS}, **STEADY)
         self.make_leader(new)
         new.control("PUT", "/v1/auth/users/root", {"roles": ["admin"], "password": PASSWORD})
         operator = new.control("POST", "/v1/auth/tokens", {"user": "root"}).json["token"]

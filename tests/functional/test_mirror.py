@@ -12,11 +12,12 @@ from unittest import skipUnless
 from raftkv.client.discovered_route import Discovery, client_source
 from raftkv.discovery.source_model import SourceFailed
 from raftkv.mirror.etcd_endpoint import RemoteEndpoint
+from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import RAFTKV, Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
 
 
-class MirrorCommandTests(ProxyTestCase):
+class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
     """The command, with a real etcd on one side."""
 
     def start_mirror(self, *options: str) -> Node:
@@ -87,7 +88,7 @@ class MirrorCommandTests(ProxyTestCase):
         etcd, node = self.start_etcd("--enable-grpc-gateway=false"), self.make_node(tls=True)
         node.start()
         for command in ("user add root:pass:word", "auth enable"):
-            subprocess.run(["etcdctl", f"--endpoints={etcd.url}", *command.split()], capture_output=True, check=True)
+            self.assertNotIn("Error", self.etcdctl([etcd], *command.split()))
         login, ca = self.folder / "login", str(self.certs.authority_path)
         login.write_text("root:pass:word\r\n", encoding="utf-8-sig")
         self.wait_ready(node)
