@@ -260,6 +260,13 @@ MUTANTS = (
         hints=HOUSEKEEPING_TESTS,
     ),
     Mutant(
+        name="kubernetes-overtaken",
+        rule="The history is kept for Kubernetes before its first Compact.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/client_compaction.py", " or store.get(_KUBERNETES_KEY) is not None", ""),),
+        hints=HOUSEKEEPING_TESTS,
+    ),
+    Mutant(
         name="followers-compact",
         rule="Only the leader proposes compactions.",
         reference="B34",
