@@ -55,6 +55,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "offline": ("tests.server",),
     "access": ("tests.access",),
     "web": ("tests.web",),
+    "http2": ("tests.http2", "tests.web"),
     "etcd": ("tests.etcd", "tests.ports"),
     "workers": ("tests.workers", "tests.ports"),
     "errors.py": ("tests.ports",),
