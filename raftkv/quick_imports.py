@@ -12,7 +12,6 @@ import gc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial
-from types import FunctionType
 from typing import Any, Final
 
 # The private function of ``dataclasses`` that compiles one method. Python 3.13 has none, and compiles a class at once.
@@ -53,10 +52,10 @@ class _LazyMethod:
 
     def __init__(self, name: str, *args: object, **kwargs: object) -> None:
         self.__name__ = name
-        self._make: Callable[[], FunctionType] = partial(_compile, name, *args, **kwargs)
+        self._make: Callable[[], Any] = partial(_compile, name, *args, **kwargs)
 
     @cached_property
-    def _function(self) -> FunctionType:
+    def _function(self) -> Any:
         return self._make()
 
     def __get__(self, instance: object, owner: type) -> Any:

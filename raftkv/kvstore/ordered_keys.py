@@ -5,20 +5,21 @@ list of changes beside it. When this list is long, or when the block is read, th
 sorting it, which is fast for sorted parts. So many writes share the cost of changing a block, and no step is longer
 than one block. ``docs/decisions/key-value-model.md`` has the measurements.
 
-For a snapshot, :meth:`OrderedKeys.share` returns the blocks themselves. Until the snapshot ends, a block is copied
-before its first change.
+A snapshot reads the blocks themselves, and gets a copy of one only before that changes. The copy is a tuple, which the
+garbage collector visits once; with a new list for each block, one collection would visit all keys.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
-from itertools import compress, islice, pairwise
+from itertools import compress, islice, pairwise, starmap
 from operator import ge
 from typing import Final
 
-BLOCK_KEYS: Final = 512  #: keys in a new block; it is split at twice this size
+BLOCK_KEYS: Final = 512  #: average keys in a new block; it is split at twice this size
 CHANGES_LIMIT: Final = 128  #: changes beside a block before they are merged
+_SIZE_STRIDE: Final = 197  # any odd number visits all sizes
 _FEW: Final = 16  # up to so many changes are inserted one by one, which is faster than sorting the block
 
 
@@ -48,13 +49,15 @@ class OrderedKeys:
         self._separators: list[bytes] = [b""]
         self._changes: list[list[bytes]] = [[]]  # for each block: the keys that were added or removed
         self._removals: set[bytes] = set()  # the removed keys in the changes of all blocks
-        self._shared: set[int] = set()  # ids of blocks that a snapshot is reading, which keeps them alive
+        # By the id of each block that a snapshot has yet to read: it, its changes, and how many of these there were.
+        self._shared: dict[int, tuple[Sequence[bytes], Sequence[bytes], int]] = {}
 
     def add(self, key: bytes) -> None:
         """Add a key, which must be absent; this is not checked."""
         i = bisect_right(self._separators, key) - 1
         changes = self._changes[i]
         if self._removals and key in self._removals:
+            self._own(i)
             self._removals.remove(key)
             changes.remove(key)
             return
@@ -67,6 +70,7 @@ class OrderedKeys:
         i = bisect_right(self._separators, key) - 1
         changes = self._changes[i]
         if key in changes:
+            self._own(i)
             changes.remove(key)
             return
         changes.append(key)
@@ -117,10 +121,10 @@ class OrderedKeys:
         last = self._own(i)
         position = 0
         while position < len(keys):
-            if len(last) >= BLOCK_KEYS:
+            if len(last) >= self._new_block_keys():
                 last = []
                 self._insert_behind(len(self._blocks) - 1, last, keys[position])
-            taken = keys[position : position + BLOCK_KEYS - len(last)]
+            taken = keys[position : position + self._new_block_keys() - len(last)]
             last.extend(taken)
             position += len(taken)
 
@@ -173,15 +177,15 @@ class OrderedKeys:
     def share(self) -> Iterator[list[bytes]]:
         """Return the current keys in order, as lists that are created when they are read.
 
-        The current blocks do not change until :meth:`unshare`.
+        Later changes do not affect them until :meth:`unshare`.
         """
-        blocks = self._blocks.copy()
-        self._shared = set(map(id, blocks))
-        return map(_changed, blocks, [changes.copy() for changes in self._changes])
+        pairs = zip(self._blocks, self._changes, strict=True)
+        shared = self._shared = {id(block): (block, changes, len(changes)) for block, changes in pairs}
+        return starmap(_changed, map(shared.pop, list(shared)))
 
     def unshare(self) -> None:
         """End the use of the lists from :meth:`share`."""
-        self._shared = set()
+        self._shared = {}
 
     def drain(self) -> Iterator[list[bytes]]:
         """Yield all keys in order, as lists, and free them meanwhile. The set must not be used afterwards."""
@@ -214,11 +218,11 @@ class OrderedKeys:
         return i
 
     def _own(self, i: int) -> list[bytes]:
-        """Return block ``i`` for a change, after copying it if a snapshot reads it."""
+        """Return block ``i``. This must precede each change of it, and of its changes except for appending."""
         block = self._blocks[i]
-        if id(block) in self._shared:
-            # The id can stay in the set: the snapshot keeps the old block alive, so no other one gets its id.
-            block = self._blocks[i] = block.copy()
+        if self._shared and (shared := self._shared.get(id(block))) and shared[0] is block:
+            _, changes, count = shared
+            self._shared[id(block)] = (tuple(block), tuple(changes), count)
         return block
 
     def _merge(self, i: int) -> None:
@@ -243,10 +247,14 @@ class OrderedKeys:
             self._join(i, block)
 
     def _split(self, i: int, block: list[bytes]) -> None:
-        for at in range(BLOCK_KEYS, len(block), BLOCK_KEYS):
-            i += 1
-            self._insert_behind(i - 1, block[at : at + BLOCK_KEYS], block[at])
-        del block[BLOCK_KEYS:]
+        while len(block) >= 2 * BLOCK_KEYS:
+            at = len(block) - self._new_block_keys()
+            self._insert_behind(i, block[at:], block[at])
+            del block[at:]
+
+    def _new_block_keys(self) -> int:
+        """Return a varying size. With evenly spread keys, equal blocks would all merge and split at the same time."""
+        return BLOCK_KEYS // 2 + len(self._blocks) * _SIZE_STRIDE % BLOCK_KEYS
 
     def _insert_behind(self, i: int, block: list[bytes], separator: bytes) -> None:
         self._blocks.insert(i + 1, block)
@@ -262,6 +270,11 @@ class OrderedKeys:
         del self._blocks[left + 1], self._separators[left + 1], self._changes[left + 1]
 
 
-def _changed(block: list[bytes], changes: list[bytes]) -> list[bytes]:
-    """Return the keys of a block with its changes."""
-    return sorted(set(block).symmetric_difference(changes)) if changes else block
+def _changed(block: Sequence[bytes], changes: Sequence[bytes], count: int) -> list[bytes]:
+    """Return the keys of a block with its first changes."""
+    keys = [*block, *changes[:count]]
+    if count:
+        if removed := set(changes[:count]).intersection(block):
+            keys = [key for key in keys if key not in removed]
+        keys.sort()
+    return keys

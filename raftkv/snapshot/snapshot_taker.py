@@ -158,6 +158,7 @@ class _Taking:
         self._next_slice: IDelayedCall | None = None
         self._due = clock.seconds()  # planned start of the next slice
         self._slice_ended = self._due
+        self._gaps: list[float] = []  # the seconds before each of the last three slices
         self._pause_seconds = settings.pause_seconds
         self._gentle_slices = 0  # slices on time until the reactor counts as idle
         self._ending = False  # the file is being finished or removed
@@ -198,7 +199,9 @@ class _Taking:
         settings, began = self._settings, self._clock.seconds()
         is_busy = self._is_reactor_busy(began)
         share = self._share() if is_busy else 0.0
-        earned_seconds = settings.earned_seconds(began - self._slice_ended, share)
+        # The median, or each long pause of the reactor would be followed by a slice of up to twice its length.
+        self._gaps = [*self._gaps[-2:], began - self._slice_ended]
+        earned_seconds = settings.earned_seconds(sorted(self._gaps)[len(self._gaps) // 2], share)
         end = began + (earned_seconds if is_busy else settings.slice_seconds)
         while self._has_room:
             try:

@@ -100,6 +100,36 @@ class OrderedKeysTests(SmallBlocks):
             self.assertEqual([key for block in blocks for key in block], then)
             keys.unshare()
 
+    @SETTINGS
+    @given(st.randoms(use_true_random=True))
+    def test_shared_blocks_read_between_changes(self, rng) -> None:
+        """Each kind of change leaves the shared keys as they were, whether their block was read already or not."""
+        keys, present, names = OrderedKeys(), set(), [b"%02d" % n for n in range(60)]
+        for key in rng.choices(names, k=80):
+            self.toggle(keys, present, key)
+        then, read = expected(present), []
+        for block in keys.share():
+            for key in rng.choices(names, k=rng.randrange(8)):
+                self.toggle(keys, present, key)
+            some = names[(start := rng.randrange(60)) : start + rng.choice((0, 0, 12))]
+            if rng.random() < 0.5:
+                keys.add_sorted([key for key in some if key not in present])
+                present.update(some)
+            else:
+                keys.remove_sorted([key for key in some if key in present])
+                present.difference_update(some)
+            read += block
+        self.assertEqual((read, flat(keys)), (then, expected(present)))
+
+    def test_sharing_keeps_the_blocks(self) -> None:
+        """A write changes the same list as without a snapshot, since the collector would visit all new ones at once."""
+        keys = OrderedKeys()
+        keys.extend([b"a", b"c"])
+        (block,), shared = keys._blocks, keys.share()
+        keys.add(b"b")
+        self.assertEqual((flat(keys), list(shared)), ([b"a", b"b", b"c"], [[b"a", b"c"]]))
+        self.assertIs(keys._blocks[0], block)
+
     def test_changes_between_runs(self) -> None:
         """A range that is read during changes returns all unchanged keys, once and in order."""
         keys = OrderedKeys()
@@ -159,6 +189,18 @@ class OrderedKeysTests(SmallBlocks):
         waiting = sum(map(len, keys._changes))
         self.assertEqual(flat(keys, b"5", b"51"), expected(present, b"5", b"51"))
         self.assertGreater(sum(map(len, keys._changes)), waiting - 20)
+
+
+class GrowthTests(SynchronousTestCase):
+    def test_splits_are_spread(self) -> None:
+        """While evenly spread keys are added to restored ones, no small part of the writes splits most blocks."""
+        keys, names = OrderedKeys(), [b"%05d" % (n * 40503 % 65536) for n in range(48_000)]
+        keys.extend(sorted(names[:16_000]))
+        for start in range(16_000, len(names), 1000):
+            before = len(keys._blocks)
+            for name in names[start : start + 1000]:
+                keys.add(name)
+            self.assertLess(len(keys._blocks), 1.3 * before)
 
 
 class PrefixEndTests(SynchronousTestCase):

@@ -160,6 +160,22 @@ class TakingTests(SliceTestCase):
             self.turns(20)
             self.failureResultOf(taken, CancelledError)
 
+    def test_long_turn_not_doubled(self) -> None:
+        """One long turn of the reactor, such as a garbage collection, is not followed by a long slice."""
+        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_chunks=64))
+        view, made = View(self.clock, 4000), []
+        taken = taker.take(view, meta_at(7), 70, lambda: 1 / 2)
+        self.turns(5)
+        for other_seconds in [0.008] * 10 + [0.04] + [0.008] * 3:
+            before = view.made
+            self.clock.work(other_seconds)
+            self.clock.advance(0)
+            made.append(view.made - before)
+        self.assertIn(max(made), range(8, 20))
+        taker.cancel()
+        self.turns(20)
+        self.failureResultOf(taken, CancelledError)
+
     def test_bounded_in_bytes(self) -> None:
         """While the disk hangs, large chunks wait in smaller numbers."""
         taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_bytes=14))
