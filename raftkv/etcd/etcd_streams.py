@@ -25,7 +25,6 @@ from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 
-_LEADER_CHECK_SECONDS: Final = 1.0
 _REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
 _GUARANTEED_BYTES: Final = 2048  # of a stream's queue, even if other streams have used up the node's limit
 _REQUESTS_IN_TURN: Final = 16  # also bounds the recursion of callbacks that are called at once
@@ -168,7 +167,9 @@ class EtcdStream:
         if error is not None:
             self.fail(error)
         elif self._sink is not None:
-            self._leader_check = self.call.member.clock.callLater(_LEADER_CHECK_SECONDS, self._check_leader)
+            # At whole seconds, so that the streams share one wake-up: Kubernetes has one for each kind of object.
+            clock = self.call.member.clock
+            self._leader_check = clock.callLater(1.5 - (clock.seconds() + 0.5) % 1, self._check_leader)
 
     def _check_leader(self) -> None:
         if self.call.member.node.leadership().leader is None:

@@ -63,6 +63,19 @@ class WatchTests(TrioTestCase):
             self.assertTrue(self.cluster.clock.run_while(lambda answers=answers: not answers, limit_seconds=10))
             self.assertNotIsInstance(answers[0], RaftKVError)
 
+    def test_events_with_responses(self) -> None:
+        """A few events are ready when the responses of their turn are sent; many do not delay these."""
+        leader = self.cluster.leader()
+        listener, replica, counts = self.watch(leader), self.replica(leader), []
+        self.run_for(1)
+        for count in (2, 50):
+            replica.write(
+                [put(b"k", b"%d of %d" % (number, count)) for number in range(count)],
+                lambda results: replica.at_turn_end(lambda: counts.append(len(listener.values))),
+            )
+            self.run_for(1)
+        self.assertEqual((counts, len(listener.values)), ([2, 2], 52))
+
     def test_each_node_tells_the_same(self) -> None:
         """Every node sends the event of a write through any node, at its revision."""
         listeners = [self.watch(name) for name in NAMES]
