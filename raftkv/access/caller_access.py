@@ -14,6 +14,7 @@ from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
@@ -31,6 +32,8 @@ def write_each(
     commands: Sequence[Command],
     done: _EachWritten[_Request],
     count_of: Callable[[_Request], int] = lambda request: 1,
+    *,
+    is_alone: bool = False,
 ) -> None:
     """Write the commands of independent requests together, and each request alone if one may cause a refusal of all.
 
@@ -39,18 +42,25 @@ def write_each(
     :param requests: any values that stand for them.
     :param done: gets requests with the results of their commands, or with their error; each request exactly once.
     :param count_of: returns the number of commands of a request.
+    :param is_alone: write each request alone from the start.
     """
 
-    def written(outcome: Sequence[Result] | RaftKVError) -> None:
-        if not isinstance(outcome, RaftKVError) or len(requests) == 1 or not may_concern_one(outcome):
-            done(requests, outcome)
-            return
+    def write_alone() -> None:
         stop = 0
         for request in requests:
             start, stop = stop, stop + count_of(request)
             write(commands[start:stop], partial(done, (request,)))
 
-    write(commands, written)
+    def written(outcome: Sequence[Result] | RaftKVError) -> None:
+        if isinstance(outcome, RaftKVError) and len(requests) > 1 and may_concern_one(outcome):
+            write_alone()
+        else:
+            done(requests, outcome)
+
+    if is_alone:
+        write_alone()
+    else:
+        write(commands, written)
 
 
 class Access:
@@ -126,7 +136,9 @@ class Access:
         count_of: Callable[[_Request], int] = lambda request: 1,
     ) -> None:
         """Write several requests, of which each gets the outcome that it would get alone; see :func:`write_each`."""
-        write_each(self.write, requests, commands, done, count_of)
+        # During a long command, a write of keepalives is answered early only if all its leases exist.
+        is_alone = self._key_value.state().is_applying and only_renews(commands)
+        write_each(self.write, requests, commands, done, count_of, is_alone=is_alone)
 
     def _scan_refusal(self, commands: Sequence[Command]) -> RaftKVError | None:
         try:

@@ -118,6 +118,11 @@ class Limits:
     watch_stall_seconds: float = 30.0
     watch_buffer_bytes: int = 64 * KIB
 
+    @property
+    def max_combined_commands(self) -> int:
+        """How many commands a port may combine in one write, which is neither split nor accepted in part."""
+        return min(self.max_batch_commands, self.max_pending_writes)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:

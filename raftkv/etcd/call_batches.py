@@ -47,7 +47,7 @@ class CallBatch:
         self.context = context
         self.calls: list[_Call] = []
         limits = member.limits
-        self.room_calls = min(MAX_CALLS, limits.max_batch_commands, limits.max_pending_writes)
+        self.room_calls = min(MAX_CALLS, limits.max_combined_commands)
         self.room_bytes = min(limits.max_batch_bytes, limits.max_pending_bytes)
 
 

@@ -237,8 +237,7 @@ class _Renewals:
         if impossible := [each for each in renewals if each[0] <= 0]:
             self._written(impossible, LeaseNotFound(impossible[0][0]))
             renewals = [each for each in renewals if each[0] > 0]
-        limits = self._member.limits
-        size = min(_RENEWED_TOGETHER, limits.max_batch_commands, limits.max_pending_writes)
+        size = min(_RENEWED_TOGETHER, self._member.limits.max_combined_commands)
         for start in range(0, len(renewals), size):
             part = renewals[start : start + size]
             self._stream.call.store.write_each(part, [commands.keepalive(lease) for lease, _ in part], self._written)

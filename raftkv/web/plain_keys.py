@@ -44,7 +44,6 @@ _PLAIN_HEADERS: Final = frozenset(
         *(b"x-client-id", b"x-request-seq"),
     )
 )
-_MAX_COMBINED_PUTS: Final = 256
 _PERCENT: Final = ord("%")
 _OK: Final = STATUS_LINES[200] + b"%b"
 _LENGTH: Final = b"Content-Length: %d\r\n"
@@ -78,9 +77,11 @@ class PlainPuts:
             self._after_events(partial(self._write_waiting, access))
 
     def _write_waiting(self, access: Access) -> None:
-        puts = self._waiting.pop(access)
-        for start in range(0, len(puts), _MAX_COMBINED_PUTS):
-            self._write(access, puts[start : start + _MAX_COMBINED_PUTS])
+        puts, limits = self._waiting.pop(access), self._api.limits
+        fitting = min(limits.max_batch_bytes, limits.max_pending_bytes) // (BATCHED_BYTES + limits.max_key_bytes)
+        size = min(limits.max_combined_commands, fitting) or 1
+        for start in range(0, len(puts), size):
+            self._write(access, puts[start : start + size])
 
     def _write(self, access: Access, puts: list[tuple[_Request, Command]]) -> None:
         try:

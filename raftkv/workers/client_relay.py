@@ -207,7 +207,7 @@ class LinkToNode(LinkEnd[ClientRelay]):
         """Use the node's settings."""
         limits = config.limits
         self.parser = None if config.http_access_log else KeyRequestParser(limits)
-        self._max_requests = min(_MAX_BATCH_REQUESTS, limits.max_batch_commands, limits.max_pending_writes)
+        self._max_requests = min(_MAX_BATCH_REQUESTS, limits.max_combined_commands)
         self._max_bytes = min(_MAX_BATCH_BYTES, limits.max_batch_bytes)
 
     def on_configure(self, version: str, settings: dict[str, Any], limits: dict[str, Any]) -> None:

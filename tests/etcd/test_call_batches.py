@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import product
 from typing import Any
+from unittest import mock
 
 from raftkv.config import Limits
 from raftkv.etcd import call_batches
@@ -222,3 +223,16 @@ class KeepaliveTests(BatchTestCase):
         expected = [(lease, {1: 100, 2: 200}.get(lease, 0)) for lease in leases]
         self.assertCountEqual([(each.ID, each.TTL) for each in stream.responses], expected)
         self.assertEqual((self.sizes, stream.ends), ([8, 1], [None]))
+
+    def test_during_long_command(self) -> None:
+        """Then each is written alone, so that a lease that has ended does not delay the responses for the others."""
+        self.call("LeaseGrant", ID=1, TTL=100)
+        stream, replica = self.open("LeaseKeepAlive"), self.replica(self.node)
+        self.sizes.clear()
+        busy = mock.Mock(wraps=replica.state(), is_applying=True)
+        access = stream.requests.call.store
+        self.patch(access, "_key_value", mock.Mock(wraps=replica, state=lambda: busy))
+        for lease in (1, 2):
+            stream.request(ID=lease)
+        self.wait(lambda: len(stream.responses) == 2)
+        self.assertEqual((self.sizes, [each.TTL for each in stream.responses]), ([1, 1], [100, 0]))

@@ -22,7 +22,7 @@ MUTANTS = (
     _mutant(
         "overload-splits-batches",
         "Writes that a general overload has refused are not repeated.",
-        Edit(ACCESS, " or not may_concern_one(outcome):", ":"),
+        Edit(ACCESS, " and may_concern_one(outcome):", ":"),
         RULES,
     ),
     _mutant(

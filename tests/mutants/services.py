@@ -258,7 +258,7 @@ MUTANTS = (
         name="full-disk-refuses-all-writes",
         rule="Writes that need no space are accepted, even beside others that are refused.",
         reference="B50",
-        edits=(Edit("raftkv/access/caller_access.py", " or len(requests) == 1 or ", " or True or "),),
+        edits=(Edit("raftkv/access/caller_access.py", " and len(requests) > 1 and ", " and False and "),),
         hints=("tests.protocols.test_rpc",),
     ),
     Mutant(

@@ -13,7 +13,6 @@ from twisted.internet.protocol import connectionDone
 from raftkv.config import Limits
 from raftkv.errors import NoLeader, OutcomeUnknown, SequenceReused
 from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, put
-from raftkv.web import plain_keys
 from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch
 from raftkv.web.plain_keys import PlainPuts
 from tests.web.api_test_case import ApiTestCase, Transport, parse_responses, request
@@ -137,12 +136,15 @@ class CombinedPutTests(ApiTestCase):
         self.assertEqual([[*each.json().values()] for each in self.responses()], [["a", 1], ["c", 3]])
 
     def test_bounds(self) -> None:
-        """A large value is written at once, and a write has a limited number of puts."""
-        self.patch(plain_keys, "_MAX_COMBINED_PUTS", 1)
-        self.put(b"1", b"2" * (BATCHED_BYTES + 1), b"3")
-        self.assertEqual(self.sizes(), [1])
-        self.calls.pop()()
-        self.assertEqual((self.sizes(), [each.status for each in self.responses()]), ([1, 1, 1], [200] * 3))
+        """A large value is written at once, and a write stays within the limits of an entry and of pending writes."""
+        for name in ("max_batch_commands", "max_batch_bytes", "max_pending_writes", "max_pending_bytes"):
+            self.write.reset_mock()
+            self.patch(self.direct.api, "limits", Limits(**{name: 1}))
+            self.put(b"1", b"2" * (BATCHED_BYTES + 1), b"3")
+            self.assertEqual(self.sizes(), [1])
+            self.calls.pop()()
+            self.assertEqual(self.sizes(), [1, 1, 1], name)
+        self.assertEqual([each.status for each in self.responses()], [200] * 12)
 
     def test_internal_error(self) -> None:
         """After an error of the program, each put is answered with 500."""
