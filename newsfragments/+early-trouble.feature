@@ -1,1 +1,0 @@
-A lost or replaced ``encryption.keyFile`` raises the alarm ``key_file`` while the data can still be exported. ``raftkv config check`` warns about the files that a configuration names, and a node with a storage engine makes a trial commit at its start. LMDB works with small address spaces.

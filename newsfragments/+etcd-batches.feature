@@ -1,1 +1,0 @@
-etcd's API takes less CPU time for Kubernetes' compare-and-swap and reads, for keepalives, and for clients written in Go.

@@ -1,1 +1,0 @@
-Ranges over gRPC and the native protocol take less CPU time, especially if they are read repeatedly, also during writes. A node caches such ranges in at most a sixteenth of `limits.maxUnreadBytes` for each port.

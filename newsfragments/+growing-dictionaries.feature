@@ -1,1 +1,0 @@
-A store that grows to millions of keys no longer pauses when its dictionary doubles.

@@ -1,1 +1,0 @@
-Locks and elections have a label, by default host and process id, which the API, `raftkv lock --list` and the dashboard show. In a new cluster, the first label raises the feature level to 4; in an upgraded one, only a label that you choose does.

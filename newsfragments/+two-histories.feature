@@ -1,1 +1,0 @@
-With ``raft.foundingNeedsAllPeers``, which the files in ``deploy/`` set, lost disks cannot become a new, empty cluster. Without it, nodes of two histories refuse each other instead of mixing their logs, raise the alarm ``other_history``, and ``raftkv doctor`` names the way out.

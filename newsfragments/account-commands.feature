@@ -1,1 +1,0 @@
-``raftkv login``, ``user``, ``role``, ``token``, ``namespace``, ``auth`` and ``audit`` manage accounts. Commands that talk to a cluster accept ``--ca``, ``--cert``, ``--token-file``, ``--namespace`` and ``unix:`` addresses. ``raftkv cluster --tls`` creates the certificates of a local cluster.

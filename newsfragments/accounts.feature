@@ -1,1 +1,0 @@
-A cluster can be closed: users log in with passwords, tokens or certificates, and roles grant rights to ranges of keys and to the cluster. Namespaces (``/ns/NAME``) separate applications, with quotas and rates. ``GET /v1/audit`` and ``audit.file`` show who did what. Existing clusters stay open.

@@ -1,1 +1,0 @@
-Keys can be any bytes that do not begin with 0xFF, so ``etcdctl check perf`` passes. JSON has such a key in ``key_base64``. The first one raises the feature level to 4; clients of earlier releases see it with escapes.

@@ -1,1 +1,0 @@
-``cache`` of the Python clients keeps a local copy of all keys with a prefix: ``async with client.cache("flags/") as flags: flags["dark"]``. It is kept current by a watch, gets over outages, compactions and restores, and can limit the age of what it returns.

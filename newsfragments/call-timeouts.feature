@@ -1,1 +1,0 @@
-Every call of the Python clients takes ``timeout``, which replaces the client's for that call. For a watch it limits the wait for each event. ``next_batch`` of a watch returns all events that have arrived.

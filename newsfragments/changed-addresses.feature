@@ -1,1 +1,0 @@
-A cluster recovers after the addresses of all nodes have changed: nodes also try the addresses in ``raft.peers`` for members that they cannot reach, and name these members in the log and in ``/health/ready``.

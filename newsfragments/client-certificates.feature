@@ -1,1 +1,0 @@
-A user's ``certificates`` can have a common name (``cn:NAME``, feature level 4). ``tls.requireClientCert`` demands a certificate without accounts, ``tls.nodeName`` can be a network, and ``tls.preferHTTP2`` serves gRPC behind Traefik with TLS.

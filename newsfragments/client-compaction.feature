@@ -1,1 +1,0 @@
-In the store of Kubernetes, and while another client compacts regularly through etcd's API, the leader keeps history up to ``history.ceilingBytes`` (1 GiB of memory), unless ``history.*`` is configured.

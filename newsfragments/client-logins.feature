@@ -1,1 +1,0 @@
-All Python clients take ``ca``, ``cert``, ``key``, ``user``, ``password``, ``token`` and ``namespace``, and log in again when a login ends. ``KVClient`` also takes ``unix:`` addresses, and calls any route with ``request``.

@@ -1,1 +1,0 @@
-``raftkv config check FILE`` lists all errors of a configuration file with their lines, and warns about settings such as an even number of members or addresses that other machines cannot reach. ``raftkv config show FILE`` prints all settings that a node uses, and where each comes from.

@@ -1,1 +1,0 @@
-``raftkv doctor`` checks the members, ports, versions, alarms, clocks, disks and open files of a cluster, and says what to do about each problem. With ``--config`` it also checks the machine of a node before its first start.

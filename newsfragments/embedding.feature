@@ -1,1 +1,0 @@
-``raftkv.embedding.embed_node`` runs a node inside a Twisted application. Signals, log and garbage collector remain the application's, ports can be 0, and a callback reports when the node has stopped itself.

@@ -1,1 +1,0 @@
-The node reports etcd 3.6 (``etcdVersion``), and serves ``/health``, ``/livez``, ``/readyz``, gRPC's health check, ``/v3beta``, MemberRemove and MemberPromote. Values may have 1.5 MiB by default, as Kubernetes needs.

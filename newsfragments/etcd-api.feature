@@ -1,1 +1,0 @@
-Programs written for etcd v3, such as etcdctl, Patroni and OpenStack's tooz, work without changes: every node serves etcd's API on its HTTP port, as gRPC and as JSON. ``etcdApi: false`` switches it off.

@@ -1,1 +1,0 @@
-Locks, leases and candidacies of the Python client can be acquired again after they have ended. ``SequenceReused``, ``DiskFull``, ``NotFound`` and ``Forbidden`` can be imported from ``raftkv.client``.

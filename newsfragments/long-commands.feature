@@ -1,1 +1,0 @@
-Deleting a large range, ending a lease with many keys, and transactions on large ranges do not stop the nodes: heartbeats and replication continue, and the change is still one revision. `limits.maxTransactionScanKeys` can refuse transactions that would delay other writes for long.

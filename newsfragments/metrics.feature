@@ -1,1 +1,0 @@
-``/metrics`` has the new metrics ``raftkv_node_info`` (node, cluster and version) and ``raftkv_log_write_duration_seconds`` (time of disk writes). All HELP texts were rewritten, and ``promtool check metrics`` accepts the output. The manual has a line for each metric and alarm, with what to do.

@@ -1,1 +1,0 @@
-A namespace can have the quotas ``max_sessions``, ``max_leases``, ``max_locks``, ``max_lock_bytes`` and ``max_watches``, which need feature level 4. ``raftkv namespace`` and the metrics ``raftkv_namespace_usage`` and ``raftkv_namespace_quota`` show what it holds. In the Python clients, the ``RequestTimeout`` of a call that a limit has refused is also an ``Overloaded``.

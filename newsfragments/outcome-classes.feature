@@ -1,1 +1,0 @@
-Every error of a write that may have been applied is an ``OutcomeUnknown``, so ``except OutcomeUnknown`` is enough to recognise it. Time-outs and unexpected responses with this outcome have classes of their own, ``WriteTimeout`` and ``UnexpectedWriteAnswer``, which are also a ``RequestTimeout`` and an ``UnexpectedAnswer``.

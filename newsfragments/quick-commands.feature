@@ -1,1 +1,0 @@
-``raftkv get`` needs an eighth of the processor time. All commands that talk to a cluster have ``--json``, also for errors, accept addresses such as ``localhost:8080``, use another node if the first is down, and end within a second if no node answers.

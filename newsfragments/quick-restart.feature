@@ -1,1 +1,0 @@
-A node that is stopped takes a snapshot if that needs less than five seconds, so that the next start has little of the log to apply. A snapshot is also due as soon as the log would take five seconds to apply.

@@ -1,1 +1,0 @@
-With ``raft.engine: rocksdb`` or ``lmdb`` a node keeps its records on disk, so that the state can be larger than memory. It starts without reading the keys, and writes only changed keys in place of periodic snapshots. The setting can be changed on existing nodes in all directions.

@@ -1,1 +1,0 @@
-All ports can use TLS, with certificates from ``raftkv certs`` or any other CA. Renewed and revoked certificates take effect without a restart, and a running cluster can change from plain text to TLS.
