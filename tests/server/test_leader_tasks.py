@@ -293,7 +293,8 @@ class CompactionTests(HousekeepingTestCase):
         self.look(compaction)
         self.assertEqual(self.submitted, [])
         self.apply(delete_range(b"/registry/", b"/registry0"))
-        self.look_and_carry_out(compaction)
+        self.look(compaction)
+        self.carry_out()
         self.assertEqual(self.store.history_revisions, 5)
 
     def test_no_regular_client(self) -> None:
