@@ -1,7 +1,7 @@
 """The methods for keys, ranges, transactions and leases, which all clients have, written once: the signature, the
 documentation, and the checks of the arguments.
 
-A call passes the checked arguments to an :class:`~raftkv.client.encoder.Encoder`, and sends the request that it gets.
+A call passes the checked arguments to an :class:`Encoder`, and sends the request that it gets.
 To add a call, write it here and in the encoders, and list it in the ``client.py`` of ``aio``, ``deferred``, ``sync``
 and ``native``.
 """
@@ -12,9 +12,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
-from raftkv.client.encoder import Encoder, Request
 from raftkv.client.model import (
     Counter,
     DeletedRange,
@@ -22,6 +21,7 @@ from raftkv.client.model import (
     GrantedLease,
     LeaseInfo,
     LeaseLike,
+    LeasePage,
     Page,
     RevokedLease,
     TransactionResult,
@@ -47,6 +47,8 @@ from raftkv.client.retry import RetryPolicy
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import (
     CheckedFence,
+    Condition,
+    Edges,
     KeysAndValues,
     Pair,
     Reading,
@@ -67,10 +69,56 @@ from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, Request
 from raftkv.key_text import decode_key
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
 _UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
 _MIN_REQUEST_SECONDS: Final = 0.1  # so that the outcome of a last attempt is known
+
+
+class Request(Protocol[T_co]):
+    """An encoded call, which can also decode its response."""
+
+    def send(self, sender: Any, timeout: float | None, /) -> Awaitable[T_co]:
+        """Send it, with retries.
+
+        :param sender: the engine of an HTTP client, or the dispatcher of the native client.
+        """
+        ...
+
+
+class Encoder(Protocol):
+    """Encodes checked calls: :mod:`raftkv.client.operations` for HTTP, :mod:`raftkv.client.native.encoding` for RPC."""
+
+    def get_text(self, key: bytes, reading: Reading) -> Request[str | None]: ...
+    def get_bytes(self, key: bytes, reading: Reading) -> Request[bytes | None]: ...
+    def get_record(self, key: bytes, reading: Reading) -> Request[Record | None]: ...
+    def put(
+        self, key: bytes, value: bytes, condition: Condition, lease: int | None, ttl: float | None, fence: CheckedFence
+    ) -> Request[Written]: ...
+    def put_together(self, pairs: Sequence[Pair], fence: CheckedFence) -> Request[list[Written]]: ...
+    def delete(self, key: bytes, condition: Condition, fence: CheckedFence) -> Request[Deleted]: ...
+    def increment(self, key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Request[Counter]: ...
+    def transaction(self, whole: Transaction, fence: CheckedFence) -> Request[TransactionResult]: ...
+    def compact(self, revision: int) -> Request[int]: ...
+    def page(
+        self,
+        edges: Edges,
+        reading: Reading,
+        *,
+        limit: int | None,
+        continue_from: str | None,
+        reverse: bool,
+        keys_only: bool,
+        delimiter: bytes | None,
+    ) -> Request[Page]: ...
+    def count(self, edges: Edges, reading: Reading) -> Request[int]: ...
+    def delete_range(self, edges: Edges, fence: CheckedFence) -> Request[DeletedRange]: ...
+    def grant_lease(self, ttl: float) -> Request[GrantedLease]: ...
+    def keep_alive(self, lease: int) -> Request[GrantedLease]: ...
+    def revoke_lease(self, lease: int) -> Request[RevokedLease]: ...
+    def lease_info(self, lease: int, limit: int | None) -> Request[LeaseInfo]: ...
+    def leases(self, limit: int, continue_from: str | None) -> Request[LeasePage]: ...
 
 
 class KeyCalls:

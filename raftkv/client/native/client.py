@@ -19,9 +19,8 @@ from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
-from raftkv.client.encoder import Request
 from raftkv.client.handles import documented, returns
-from raftkv.client.key_calls import KeyCalls
+from raftkv.client.key_calls import KeyCalls, Request
 from raftkv.client.model import (
     FenceLike,
     LeaseInfo,

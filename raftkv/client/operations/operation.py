@@ -84,7 +84,7 @@ class Operation(Generic[T_co]):
             raise unexpected.with_outcome("unknown" if self.is_write else "not_applied") from None
 
     def send(self, engine: Any, timeout: float | None) -> Awaitable[T_co]:
-        """Carry it out; see :class:`raftkv.client.encoder.Request`."""
+        """Carry it out; see :class:`raftkv.client.key_calls.Request`."""
         sending: Awaitable[T_co] = engine.call(self, timeout_seconds=timeout)
         return sending
 
