@@ -37,7 +37,7 @@ MUTANTS = (
         rule="A server begins each new term without a vote.",
         reference="section 5.1, Figure 2",
         edits=(Edit(STATE, "HardState(term=term)", "HardState(term=term, voted_for=self.voted_for)"),),
-        hints=PAPER,
+        hints=("tests.interaction.test_scripts",),
     ),
     Mutant(
         name="vote-forgotten-at-restart",

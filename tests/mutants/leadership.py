@@ -173,7 +173,7 @@ MUTANTS = (
                 "        self.log.truncate_from(index)\n",
             ),
         ),
-        hints=BUGS,
+        hints=("tests.raft.test_fuzz",),
     ),
     Mutant(
         name="configuration-in-force-at-commit",
@@ -306,7 +306,7 @@ MUTANTS = (
         rule="The target of a transfer campaigns only after it has the whole log.",
         reference="thesis 3.10",
         edits=(Edit(LEADERSHIP, "if self.replication.match_index(to) == self._state.log.last_index:", "if True:"),),
-        hints=PAPER,
+        hints=BUGS,
     ),
     Mutant(
         name="uncommitted-without-bound",
@@ -319,6 +319,6 @@ MUTANTS = (
                 "if False:",
             ),
         ),
-        hints=PAPER,
+        hints=BUGS,
     ),
 )

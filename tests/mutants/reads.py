@@ -41,7 +41,7 @@ MUTANTS = (
                 "return True",
             ),
         ),
-        hints=BUGS,
+        hints=("tests.raft.test_fuzz",),
     ),
     Mutant(
         name="read-joins-an-earlier-round",
@@ -54,7 +54,7 @@ MUTANTS = (
                 "        (self._current if self.under_way else self._waiting)[reader] = None\n",
             ),
         ),
-        hints=PAPER,
+        hints=BUGS,
     ),
     Mutant(
         name="round-waits-for-removed-voters",
