@@ -21,7 +21,7 @@ class GreenTestCase(FunctionalTestCase):
         self.variables = {"RAFTKV_URL": self.node.url}
 
     def check_program(self, library: str, when: str) -> None:
-        """All checks of the program pass, and it prints no error."""
+        """All checks of the program pass, and it ends without an error."""
         command = [sys.executable, "-m", "tests.functional.greenprograms", library, when]
         try:
             done = subprocess.run(
@@ -29,4 +29,6 @@ class GreenTestCase(FunctionalTestCase):
             )
         except subprocess.TimeoutExpired as frozen:
             self.fail(f"{library}, patched {when}: frozen after {frozen.stdout!r}")
-        self.assertEqual((done.stderr, done.stdout.split()), ("", CHECKS), f"{library}, patched {when}")
+        self.assertEqual(
+            (done.stderr, done.stdout.split(), done.returncode), ("", CHECKS, 0), f"{library}, patched {when}"
+        )

@@ -15,6 +15,7 @@ Under gevent or eventlet, the worker is a green thread; see :mod:`raftkv.client.
 from __future__ import annotations
 
 import _thread
+import atexit
 import math
 import select
 import socket
@@ -139,7 +140,7 @@ class Worker:
         self._is_ending = True
         self.post(_do_nothing)
 
-    def end_before_fork(self) -> None:
+    def end_if_idle(self) -> None:
         """End the thread now, unless it is in use."""
         if self._process is this_process() and self._running.locked() and not self.unfinished and not self.is_caller:
             self.end()
@@ -232,13 +233,15 @@ class Worker:
 _workers: WeakSet[Worker] = WeakSet()
 
 
-def _end_before_fork() -> None:
+def _end_idle_threads() -> None:
     """End the idle workers: Python warns of forks in a process with several threads."""
     for worker in list(_workers):
-        worker.end_before_fork()
+        worker.end_if_idle()
 
 
-on_fork(before=_end_before_fork)
+on_fork(before=_end_idle_threads)
+# Python kills a thread that wakes during its shutdown, which crashes the process if the thread is in eventlet's poll.
+atexit.register(_end_idle_threads)
 
 
 class Job(Generic[T]):
