@@ -74,8 +74,7 @@ rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under
 	@$(BIN)/python -m tests.rehearsal --seed $(SEED) $(FLAGS)
 
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
-	@mkdir -p _trial_temp
-	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp/mutants.jsonl
+	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
 bench: $(VENV)/.installed ## Compare with etcd in 15 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[bench]' || \

@@ -9,6 +9,7 @@ trial, and counted in a line of their own; among the acceptance tests, they coun
 from __future__ import annotations
 
 import argparse
+import atexit
 import io
 import os
 import re
@@ -19,6 +20,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple, TextIO
+
+from twisted.python.lockfile import FilesystemLock
 
 ROOT = Path(__file__).resolve().parent.parent
 TEMPORARY = ROOT / "_trial_temp"
@@ -133,7 +136,11 @@ def main(arguments: list[str] | None = None) -> int:
         which.add_argument(f"--{name}", dest="plan", action="store_const", const=name, help=f"only the {name} tests")
     parser.add_argument("modules", nargs="*", help="what to run instead of a tier, such as tests.raft")
     options = parser.parse_args(arguments)
+    # A plain "trial" wants the same folder. It replaces one with its marker, and chooses another while that is locked.
+    if (lock := FilesystemLock(f"{TEMPORARY}.lock")).lock():
+        atexit.register(lock.unlock)
     TEMPORARY.mkdir(exist_ok=True)
+    (TEMPORARY / "_trial_marker").touch()
     if options.modules:
         jobs = [f"--jobs={options.jobs}"] if options.jobs > 1 else []
         trial = [sys.executable, "-m", "twisted.trial", f"--temp-directory={TEMPORARY / 'chosen'}"]
