@@ -139,9 +139,10 @@ def makeService(options: Options) -> IService:
 
         from raftkv.composition import compose
 
-    if options.user.uid is not None:  # the node's user may be unable to read Python's files
+    if options.user.uid is not None or (options.parent or {}).get("chroot"):  # Python's files may become unreadable
         import_module("raftkv.transport.tls_contexts")
         import_module("cryptography.hazmat.primitives.ciphers.aead")
+        import_module("raftkv.etcd.etcd_messages").MESSAGES["Empty"].create()
     use_monotonic_clock(reactor)
     try:
         with options.user.effective():

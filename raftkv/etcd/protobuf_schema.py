@@ -11,12 +11,10 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cache, cached_property, partial
 from typing import Any, Final
 
-from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
-from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
-from google.protobuf.message_factory import GetMessageClass
 
 MAX_DEPTH: Final = 100
 """How deep messages may be nested in JSON. The protobuf library has the same limit for the binary form."""
@@ -151,19 +149,28 @@ def _read_varint(data: bytes, start: int) -> tuple[int, int]:
 class MessageType:
     """One type of message, in protobuf's binary form and in JSON.
 
-    :ivar create: the protobuf class. It takes fields as keyword arguments, and nested messages as dictionaries.
-    :ivar decode: returns the message for its binary form, or raises protobuf's ``DecodeError``.
+    :param classes: returns the protobuf classes by name.
     """
 
-    def __init__(self, name: str, protobuf_class: Any) -> None:
+    def __init__(self, name: str, classes: Callable[[], Mapping[str, Any]]) -> None:
         self.name = name
-        self.create = protobuf_class
-        self.decode: Callable[[bytes], Any] = protobuf_class.FromString
+        self._classes = classes
         self._readers: dict[str, tuple[str, Callable[..., Any], bool, bool]] = {}
         self._writers: dict[str, _Convert] = {}
         self._sent_if_empty: set[str] = set()
         self._nested: dict[str, tuple[bytearray, MessageType]] = {}  # tag and type by name
         self._nested_by_number: dict[int, MessageType] = {}
+
+    @cached_property
+    def create(self) -> Any:
+        """The protobuf class. It takes fields as keyword arguments, and nested messages as dictionaries."""
+        return self._classes()[self.name]
+
+    @cached_property
+    def decode(self) -> Callable[[bytes], Any]:
+        """Returns the message for its binary form, or raises protobuf's ``DecodeError``."""
+        decode: Callable[[bytes], Any] = self.create.FromString
+        return decode
 
     def exceeds_fields(self, data: bytes, limit: int) -> bool:
         """Return whether a binary form has too many fields: decoded, an empty message of two bytes takes eighty.
@@ -259,7 +266,12 @@ class MessageType:
             self._sent_if_empty.add(field.name)
 
 
-def _describe(messages: Mapping[str, list[_Field]]) -> FileDescriptorProto:
+def _protobuf_classes(messages: Mapping[str, list[_Field]]) -> dict[str, Any]:
+    # Imported at the first use: this takes 30 ms, and many nodes have no etcd clients.
+    from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
+    from google.protobuf.descriptor_pool import DescriptorPool
+    from google.protobuf.message_factory import GetMessageClass
+
     file = FileDescriptorProto(name="messages.proto", syntax="proto3")
     for name, fields in messages.items():
         message = file.message_type.add(name=name)
@@ -277,7 +289,9 @@ def _describe(messages: Mapping[str, list[_Field]]) -> FileDescriptorProto:
                 # An enum has the binary form of an int32.
                 scalar = field.type_name if field.type_name in _SCALARS else "int32"
                 described.type = FieldDescriptorProto.Type.Value(f"TYPE_{scalar.upper()}")
-    return file
+    pool = DescriptorPool()  # not the default one, in which an application may have messages of the same names
+    pool.Add(file)
+    return {name: GetMessageClass(pool.FindMessageTypeByName(name)) for name in messages}
 
 
 def message_types(table: Mapping[str, str], enums: Iterable[type[IntEnum]]) -> dict[str, MessageType]:
@@ -287,9 +301,8 @@ def message_types(table: Mapping[str, str], enums: Iterable[type[IntEnum]]) -> d
         repeated field, and ``GROUP.NAME`` is a member of a oneof.
     """
     messages = {name: _parse_fields(text) for name, text in table.items()}
-    pool = DescriptorPool()  # not the default one, in which an application may have messages of the same names
-    pool.Add(_describe(messages))
-    types = {name: MessageType(name, GetMessageClass(pool.FindMessageTypeByName(name))) for name in messages}
+    classes = cache(partial(_protobuf_classes, messages))
+    types = {name: MessageType(name, classes) for name in messages}
     converters = _SCALARS | {enum.__name__: _enum_converters(enum) for enum in enums}
     for name, fields in messages.items():
         for field in fields:

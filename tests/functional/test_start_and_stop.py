@@ -304,6 +304,7 @@ class UserTests(FunctionalTestCase):
         node.start()
         self.wait_ready(node)
         self.assertEqual(node.control("POST", "/v1/reload").status, 200)
+        self.assertEqual(node.request("POST", "/v3/kv/range", b'{"key": "aw=="}').status, 200)  # it needs protobuf
 
     def test_files(self) -> None:
         """All files belong to the user of the node, in the foreground and as a daemon; so do a pid file and a log in a
