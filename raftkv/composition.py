@@ -9,7 +9,9 @@ from __future__ import annotations
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -60,7 +62,7 @@ from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.server.background_work import ProgressLog
 from raftkv.server.bootstrap import Bootstrap, OrderedServices, SearchEnvironment, StopStep, add_parts
-from raftkv.server.environment import Environment
+from raftkv.server.environment import Environment, NewestSnapshot
 from raftkv.server.log_repair_service import assemble_repair
 from raftkv.server.node import assemble
 from raftkv.server.node_discovery import NodeDiscovery
@@ -316,6 +318,7 @@ class _NodeServices:
             progress=ProgressLog("read {percent} % of the log, {count} of {total} bytes", seconds=reactor.seconds),
             log_settings=LogSettings.sized(config.log_segment_bytes),
             unreadable=_log_unreadable_snapshot,
+            check_snapshots=_in_thread,
             machine=MachineFigures(
                 config.data_dir,
                 max_open_files=self._open_files,
@@ -333,6 +336,13 @@ class _NodeServices:
 
     def _run_blocking(self, work: Callable[[], Any]) -> Deferred[Any]:
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), work)
+
+
+@contextmanager
+def _in_thread(work: NewestSnapshot) -> Iterator[NewestSnapshot]:
+    """Start a function in a thread, which has ended after the block, before the process may fork."""
+    with ThreadPoolExecutor(1) as pool:
+        yield pool.submit(work).result
 
 
 def _make_id() -> str:

@@ -78,15 +78,24 @@ def records_sum(keys: Sequence[bytes], records: Sequence[Record]) -> int:
     if not records:
         return 0
     key_checksums = list(map(crc32c, keys))
-    values, *fields = zip(*records, strict=True)
-    total = 0
-    for factor, numbers in zip(
-        (1, CREATED, MODIFIED, VERSION, LEASE), (list(map(crc32c, values)), *fields), strict=True
-    ):
+
+    def times_tokens(numbers: Sequence[int]) -> int:
         # The plain sum comes first. It refuses a string, which a product would repeat billions of times.
         offsets = TOKEN_OFFSET * sum(numbers)
-        total += factor * (offsets + (sum(map(mul, key_checksums, numbers)) if any(numbers) else 0))
-    return total
+        if numbers[0] == numbers[-1] and numbers.count(numbers[0]) == len(numbers):
+            return offsets + sum(key_checksums) * numbers[0]
+        products: int = sum(map(mul, key_checksums, numbers))
+        return offsets + products
+
+    values, created, modified, versions, leases = zip(*records, strict=True)
+    of_created = times_tokens(created)
+    return (
+        times_tokens(list(map(crc32c, values)))
+        + CREATED * of_created
+        + MODIFIED * (of_created if modified == created else times_tokens(modified))
+        + VERSION * times_tokens(versions)
+        + LEASE * times_tokens(leases)
+    )
 
 
 def answer_weight(sequence: int, kept: bytes) -> int:

@@ -422,11 +422,14 @@ class EntryExecution:
             return (FUTURE_REVISION, self._records.revision)
         if revision < self.compact_revision:
             return (COMPACTED, self.compact_revision)
+        history, budget = self._records.history, self._leases_and_locks.budget
+        while revision >= history.first_revision and history.load_earlier():  # compact() would do so in one step
+            yield from budget.spend(STEP_KEYS)
         self.compact_revision = revision
-        self._records.history.compact(revision)
+        history.compact(revision)
         self.revision_times.compact(revision)
         self.authors.compact(revision)
-        yield from self._records.history.forget_previous(self._leases_and_locks.budget)
+        yield from history.forget_previous(budget)
         return (OK, revision)
 
     def _in_session(self, command: Command) -> Result:

@@ -8,6 +8,8 @@ references.
 Compaction removes the oldest slots. Their memory is freed in small portions by :meth:`History.tidy`, which does not
 affect the state or its digest. The oldest revision that is left keeps its changes, but not more than a few previous
 values, since these are the state before it.
+
+A starting node loads the changes of its snapshot after it has begun to serve, see :meth:`History.postpone`.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
+from raftkv.errors import InvariantViolation
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.read_results import Change
 from raftkv.kvstore.revision_slots import (
@@ -32,7 +35,7 @@ from raftkv.kvstore.revision_slots import (
     without_previous,
     without_value,
 )
-from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget
+from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget, complete
 
 SEGMENT_REVISIONS: Final = 1024  #: size of a segment, so that freeing one is not a pause
 SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes of log entries, for the size of the history
@@ -52,7 +55,7 @@ class History:
     """
 
     __slots__ = (
-        *("_firsts", "_replaced", "_segments", "_shared", "_sizes"),
+        *("_earlier", "_earlier_compaction", "_firsts", "_replaced", "_segments", "_shared", "_sizes"),
         *("_tail", "_tail_bytes", "_tail_first", "forgotten_bytes", "note", "removed"),
     )
 
@@ -67,6 +70,8 @@ class History:
         self.forgotten_bytes = 0  # the total by which replaced_bytes has fallen
         self.removed: deque[tuple[int, list[Any]]] = deque()  # with the first revision of each
         self._shared: set[int] = set()  # ids of segments that a snapshot is reading, which keeps them alive
+        self._earlier: Steps[History] | None = None  # loads the postponed changes
+        self._earlier_compaction = 0  # the revision to which they are compacted then
         self.note: Callable[[Any], None] = self._tail.extend
 
     @property
@@ -91,6 +96,7 @@ class History:
 
     def last_replacing(self, size_bytes: int) -> int:
         """Return the last revision from which on the previous values have more than ``size_bytes``; 0 for none."""
+        self._load_all()
         segments = list(zip(self._firsts, self._segments, self._replaced, strict=True))
         segments.append((self._tail_first, self._tail, replaced_bytes(self._tail)))
         for first, segment, size in reversed(segments):
@@ -106,6 +112,7 @@ class History:
 
     def first_within(self, size_bytes: int) -> int:
         """Return the oldest revision from which on the history has a size of about ``size_bytes`` or less."""
+        self._load_all()
         first, left = self._tail_first, size_bytes - self._tail_bytes
         for start, size in zip(reversed(self._firsts), reversed(self._sizes), strict=True):
             left -= size
@@ -188,6 +195,9 @@ class History:
         first, segment = self._tail_first, self._tail
         if revision < first:
             i = bisect_right(self._firsts, revision) - 1
+            if i < 0 and self._earlier is not None:
+                self._load_all()
+                return self._place(revision)
             if i < 0:
                 raise LookupError(f"revision {revision} is no longer kept")
             first, segment = self._firsts[i], self._segments[i]
@@ -197,6 +207,10 @@ class History:
 
     def compact(self, revision: int) -> None:
         """Remove the slots before a revision, which must not be after the next one."""
+        if self._earlier is not None and revision < self.first_revision:
+            self._earlier_compaction = revision
+            return
+        self._load_all()
         self.forgotten_bytes += self.replaced_bytes
         while self._segments and (self._firsts[1] if len(self._firsts) > 1 else self._tail_first) <= revision:
             self.removed.append((self._firsts.pop(0), self._segments.popleft()))
@@ -224,7 +238,7 @@ class History:
         """Make the previous records of the first revision blank, if they have more than ``KEPT_PREVIOUS_BYTES``."""
         segment = self._segments[0] if self._segments else self._tail
         size_bytes = replaced_bytes(segment[:_STRIDE])
-        if size_bytes <= KEPT_PREVIOUS_BYTES:
+        if size_bytes <= KEPT_PREVIOUS_BYTES or self._earlier is not None:
             return
         self.forgotten_bytes += size_bytes
         if self._segments:
@@ -270,6 +284,7 @@ class History:
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` slots of a history that is no longer used; return whether more are left."""
+        self._earlier = None
         if self._tail or self._segments:
             self.compact(self.next_revision)
         return self.tidy(limit, lambda key, revision: None)
@@ -286,6 +301,7 @@ class History:
 
     def capture_segments(self) -> list[tuple[int, list[Any]]]:
         """Return the same as flat segments with their first revisions, the oldest first; only for reading."""
+        self._load_all()
         segments = [*zip(self._firsts, self._segments, strict=True), (self._tail_first, self._tail.copy())]
         self._shared = {id(segment) for segment in self._segments}
         return segments
@@ -314,6 +330,43 @@ class History:
         history._firsts.reverse()
         history._begin_tail(next_revision, [])
         return history
+
+    def postpone(self, earlier: Steps[History]) -> None:
+        """Add the changes before :attr:`first_revision` later: in :meth:`load_earlier`, or when they are needed.
+
+        Until then, ``first_revision``, ``size_bytes`` and ``replaced_bytes`` do not count them.
+
+        :param earlier: returns them.
+        """
+        self._earlier = earlier
+
+    def load_earlier(self) -> bool:
+        """Do one step of loading the postponed changes; return whether more are left.
+
+        :raises InvariantViolation: they are malformed.
+        """
+        if self._earlier is None:
+            return False
+        try:
+            next(self._earlier)
+        except StopIteration as end:
+            earlier: History | None = end.value
+        else:
+            return True
+        if earlier is None:
+            raise InvariantViolation("the history of the snapshot is missing, since it failed to load")
+        self._earlier = None
+        self._segments.extendleft(reversed(earlier._segments))
+        self._sizes.extendleft(reversed(earlier._sizes))
+        self._replaced.extendleft(reversed(earlier._replaced))
+        self._firsts[:0] = earlier._firsts
+        self.compact(self._earlier_compaction)
+        complete(self.forget_previous(WorkBudget()))
+        return False
+
+    def _load_all(self) -> None:
+        while self.load_earlier():
+            pass
 
 
 def _rewrite(segment: list[Any], place: int, rewritten: Callable[[Block], Block]) -> Iterator[int]:

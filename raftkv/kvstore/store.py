@@ -422,6 +422,15 @@ class Store:
         written_ms = self._state.revision_times.time_of(revision)
         return 0 if written_ms is None else self._state.cluster_time_ms - written_ms
 
+    def load_history(self) -> bool:
+        """Load a part of the history that a restorer has postponed; return whether more is left.
+
+        Until then, :attr:`history_bytes` and :attr:`replaced_bytes` do not count it.
+
+        :raises InvariantViolation: it is malformed.
+        """
+        return self._records.history.load_earlier()
+
     @property
     def history_revisions(self) -> int:
         """Number of earlier revisions that can be read."""

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
-from itertools import chain
-from typing import Any
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import chain, compress, repeat
+from operator import is_, itemgetter
+from typing import Any, Final
 
 import msgpack
 
 from raftkv.checksums import extend
+from raftkv.errors import InvariantViolation
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
@@ -47,7 +50,9 @@ from raftkv.kvstore.snapshot_chunks import (
     account_tables,
 )
 from raftkv.kvstore.store import Store
-from raftkv.kvstore.work_steps import PORTION_KEYS, SHARDS, ShardedDict
+from raftkv.kvstore.work_steps import PORTION_KEYS, SHARDS, ShardedDict, Steps
+
+POSTPONED_CHUNKS: Final = 128  #: the default history fits; more would be a long pause for a read that needs them
 
 
 class Restorer:
@@ -78,10 +83,7 @@ class Restorer:
         :raises SnapshotError: it is malformed or out of order.
         """
         try:
-            # msgpack allocates the stated length of each array, and a thousand may be nested.
-            self._feed(
-                msgpack.unpackb(chunk, use_list=False, max_array_len=CHUNK_NUMBERS, max_map_len=0, max_ext_len=0)
-            )
+            self._feed(_unpacked(chunk), chunk)
         except SnapshotError:
             raise
         except Exception as error:
@@ -123,7 +125,7 @@ class Restorer:
         return store
 
     def _finish_history(self) -> None:
-        self._history().finish()
+        self._records.history = self._history().finish()
 
     def _history(self) -> HistoryRestorer:
         if self._history_restorer is None:
@@ -134,7 +136,7 @@ class Restorer:
             )
         return self._history_restorer
 
-    def _feed(self, chunk: tuple[Any, ...]) -> None:
+    def _feed(self, chunk: tuple[Any, ...], packed: bytes) -> None:
         if self.header is None:
             self.header = SnapshotHeader.unpacked(chunk)
             if self.header.feature_level >= ACCOUNTS_LEVEL:
@@ -156,18 +158,21 @@ class Restorer:
         elif kind == END:
             self._feed_end(*contents)
         else:
-            self._feed_of_namespace(kind, *contents)
+            self._feed_of_namespace(packed, kind, *contents)
 
-    def _feed_of_namespace(self, kind: int, namespace: int, contents: tuple[Any, ...]) -> None:
+    def _feed_of_namespace(self, packed: bytes, kind: int, namespace: int, contents: tuple[Any, ...]) -> None:
         _check_namespace(namespace)
         if kind == HISTORY:
-            self._history().feed(contents)
+            self._feed_history(contents, packed)
         elif kind == LEASES:
             self._leases.restore(contents)
         elif kind == TICKETS:
             self._locks.restore(contents)
         else:
             raise SnapshotError(f"chunk {self._chunks} of the snapshot has the unknown kind {kind!r}")
+
+    def _feed_history(self, changes: tuple[tuple[Any, ...], ...], packed: bytes) -> None:
+        self._history().feed(changes, self._records.get)
 
     def _feed_records(self, namespace: int, keys: tuple[bytes, ...], records: tuple[Record, ...]) -> None:
         _check_namespace(namespace)
@@ -198,24 +203,63 @@ class Restorer:
         self._ended = True
 
 
+class StartRestorer(Restorer):
+    """Restores the first state of a process, and leaves the history to :meth:`Store.load_history`.
+
+    The checksums and the digest are verified as usual. Whether the changes fit the records is checked when they are
+    loaded, which precedes any use of them.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._postponed: deque[bytes] = deque()
+
+    def _feed_history(self, changes: tuple[tuple[Any, ...], ...], packed: bytes) -> None:
+        self._history().add_tombstones(changes)
+        self._postponed.append(packed)
+        if len(self._postponed) > POSTPONED_CHUNKS:
+            self._history().feed(_unpacked(self._postponed.popleft())[2], self._records.get)
+
+    def _finish_history(self) -> None:
+        restorer = self._history()
+        self._records.history = History.restored(deque(), restorer.revision + 1)
+        self._records.history.postpone(_load_history(restorer, self._postponed, self._records))
+
+
+def _load_history(restorer: HistoryRestorer, chunks: deque[bytes], records: Records) -> Steps[History]:
+    """Load one chunk in each step, while the records change."""
+    try:
+        while chunks:
+            restorer.feed(_unpacked(chunks.popleft())[2], partial(records.find_at, revision=restorer.revision))
+            yield
+        return restorer.finish()
+    except Exception as error:  # as in Restorer.feed; a command would take some of them for its own fault
+        raise InvariantViolation(f"the history of the snapshot is malformed: {error!r}") from error
+
+
+def _unpacked(chunk: bytes) -> Any:
+    # msgpack allocates the stated length of each array, and a thousand may be nested.
+    return msgpack.unpackb(chunk, use_list=False, max_array_len=CHUNK_NUMBERS, max_map_len=0, max_ext_len=0)
+
+
 def _check_namespace(namespace: int) -> None:
     if namespace != 0:
         raise SnapshotError(f"the snapshot has the unknown namespace {namespace!r}")
 
 
 class HistoryRestorer:
-    """Adds the changes of a snapshot, which come with the newest first, to the records.
+    """Builds a history from the changes of a snapshot, which come with the newest first.
 
     A snapshot has only the previous record of each change. Going back from the current records, the new record of a
     change is always known already. So each record is stored once in the snapshot, and is one object in memory.
 
-    :param records: all records at ``revision``.
+    :param records: all records at ``revision``; it gets the tombstones.
     :param compact_revision: the oldest revision in the snapshot; 0 if nothing was compacted.
     """
 
     def __init__(self, records: Records, *, revision: int, compact_revision: int) -> None:
         self._records = records
-        self._revision = revision
+        self.revision = revision
         self._oldest = max(compact_revision, 1)
         self._current = revision + 1  # the revision of the last change so far
         self._slots: list[Slot] = []  # of this revision, the last one first
@@ -225,14 +269,23 @@ class HistoryRestorer:
         self._segments: deque[tuple[list[Any], int]] = deque()
         self._expected: ShardedDict[Previous] = ShardedDict()  # the states of keys whose changes have yet to come
 
-    def feed(self, changes: Iterable[tuple[Any, ...]]) -> None:
+    def add_tombstones(self, changes: tuple[tuple[Any, ...], ...]) -> None:
+        """Add the tombstones of further changes ahead of :meth:`feed`, since writes need them."""
+        records = self._records
+        for revision, key, _, _ in compress(changes, map(is_, map(itemgetter(-1), changes), repeat(True))):
+            if type(key) is bytes and records.get(key) is None and records.tombstones.revisions.get(key) is None:
+                records.tombstones.add(key, revision)
+                self._expected[key] = revision
+
+    def feed(self, changes: Iterable[tuple[Any, ...]], get: Callable[[bytes], Record | None]) -> None:
         """Process further changes.
 
+        :param get: returns the record of a key at :attr:`revision`.
         :raises ValueError: they do not follow the previous ones; likewise :exc:`TypeError`.
         """
         # The usual change needs only one call of a Python function, since this loop is a large part of a restart.
         slots, segment, oldest = self._slots, self._segment, self._oldest
-        shards, get, large_bytes = self._expected.shards, self._records.get, self._records.large_bytes
+        shards, large_bytes = self._expected.shards, self._records.large_bytes
         for change in changes:
             revision = change[0]
             if revision != self._current or not slots or len(change) == 1:
@@ -270,8 +323,8 @@ class HistoryRestorer:
                     expected[key] = previous
             slots.append((key, record, previous))
 
-    def finish(self) -> None:
-        """Add the history to the records.
+    def finish(self) -> History:
+        """Return the history.
 
         :raises ValueError: it is incomplete.
         """
@@ -281,7 +334,7 @@ class HistoryRestorer:
             raise ValueError(f"it has no change with the previous record of {key!r}")
         self._end_revision()
         self._end_segment()
-        self._records.history = History.restored(self._segments, self._revision + 1)
+        return History.restored(self._segments, self.revision + 1)
 
     def _check_deletion(self, revision: int, key: bytes, since: Previous, deleted: bool) -> None:
         """Accept a change that is no put of the record ``since`` only as a deletion, and add its tombstone."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -19,10 +20,12 @@ from raftkv.kvstore.work_steps import STEP_KEYS
 from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
+from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
 
+NewestSnapshot = Callable[[], SnapshotMeta | None]
 TransportFactory = Callable[[Identity, ISnapshotSource, ISnapshotSink, Callable[[], int]], IPeerTransport]
 
 
@@ -58,6 +61,8 @@ class Environment:
     :ivar raft_bounds: overrides of :class:`~raftkv.raft.RaftSettings`; tests use small bounds.
     :ivar unreadable: called for each snapshot file that fails its check.
     :ivar feature_level: the highest one that this node announces; tests use others.
+    :ivar check_snapshots: may begin the search for the newest valid snapshot in a thread, while the log is read. It
+        provides a function that returns the result.
     :ivar watch: returns the storage that the driver uses: the given one, or a test's wrapper.
     :ivar machine: returns figures about the machine for the status, as a JSON object.
     :ivar tls_status: returns the fields of the status about TLS, with their ``alarms``.
@@ -86,6 +91,7 @@ class Environment:
     step_seconds: float = 0.0
     raft_bounds: Mapping[str, int] = field(default_factory=dict)
     feature_level: int = ANNOUNCED_LEVEL
+    check_snapshots: Callable[[NewestSnapshot], AbstractContextManager[NewestSnapshot]] = nullcontext
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
     machine: Callable[[], dict[str, Any]] = dict
     tls_status: Callable[[], dict[str, Any]] = dict

@@ -240,20 +240,21 @@ def _recover_data(config: NodeConfig, environment: Environment) -> _Data:
     segment_bytes = environment.log_settings.segment_bytes
     reserve = DiskReserve(disk, size_bytes=config.disk_reserve_bytes, segment_bytes=segment_bytes)
     reserve.fill()
-    storage = environment.watch(
-        Storage(
-            disk,
-            environment.log_worker,
-            environment.log_reader,
-            meta=meta,
-            newest_snapshot=saved.newest_meta,
-            settings=replace(environment.log_settings, cache_bytes=config.log_cache_bytes // SPARE_CACHE_DIVISOR),
-            progress=environment.progress,
-            release_reserve=reserve.release,
-            charge_reserve=reserve.charge_log,
+    with environment.check_snapshots(saved.newest_meta) as newest_snapshot:
+        storage = environment.watch(
+            Storage(
+                disk,
+                environment.log_worker,
+                environment.log_reader,
+                meta=meta,
+                newest_snapshot=newest_snapshot,
+                settings=replace(environment.log_settings, cache_bytes=config.log_cache_bytes // SPARE_CACHE_DIVISOR),
+                progress=environment.progress,
+                release_reserve=reserve.release,
+                charge_reserve=reserve.charge_log,
+            )
         )
-    )
-    recovered = storage.recover()
+        recovered = storage.recover()
     check_members(config, joined, meta, recovered, root=disk.root)
     return _Data(
         disk=disk,

@@ -139,6 +139,8 @@ def put_stray_value(store: Store, value: bytes, rng: random.Random) -> bool:
     keys = [key for key in records.keys(b"", None, reverse=False) if not key.startswith(b"stray")]
     if records._captured_revision >= 0 or not keys:
         return False
+    while store.load_history():  # otherwise the wrong record would become part of it
+        pass
     key = rng.choice(keys)
     [(_, old)] = store.scan(key, None, 1)
     new = (value, *old[1:])

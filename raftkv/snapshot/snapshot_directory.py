@@ -1,6 +1,6 @@
 """The snapshots of a node, in the folder ``snapshots`` of its data directory. Everything here blocks.
 
-All calls have to come from one worker, or from the start of the process.
+All calls have to come from one thread at a time.
 """
 
 from __future__ import annotations
@@ -123,11 +123,12 @@ class SnapshotDirectory:
         return found
 
     def newest(self) -> SnapshotInfo | None:
-        """Return the newest snapshot that is valid when read completely."""
+        """Return the newest snapshot whose checksums are all valid."""
         for name in self._names():
             try:
-                self._open(name).close()
-                return verify_file(self._disk, f"{self._folder}/{name}", name, self.keyring)
+                with closing(self._open(name)) as reader:
+                    reader.verify_unchanged()
+                return reader.info
             except CorruptData as error:
                 self._unreadable(error)
         return None

@@ -116,6 +116,10 @@ class FramedFile:
         :raises raftkv.errors.CorruptData: a frame is damaged.
         :raises raftkv.errors.KeyUnavailable: its key is missing or wrong.
         """
+        for offset, compressed, raw_length in self._compressed_frames(digest):
+            yield offset, decompress(compressed, raw_length, self.path, offset)
+
+    def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[int, bytes, int]]:
         cipher = self._keyring.cipher_of(self.label, self.path)
         digest.update(self.read_raw(0, self._first_frame))
         offset = self._first_frame
@@ -125,7 +129,7 @@ class FramedFile:
                 raise CorruptData(self.path, offset, "the file was changed after its encryption")
             digest.update(fixed)
             digest.update(data)
-            yield offset, decompress(compressed, head.raw_length, self.path, offset)
+            yield offset, compressed, head.raw_length
             offset += FRAME.size + len(data)
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
@@ -166,12 +170,16 @@ class SnapshotReader(FramedFile):
 
     def placed_chunks(self) -> Iterator[tuple[int, bytes]]:
         """Yield the same with their offsets."""
+        for offset, compressed, raw_length in self._checked_frames():
+            yield offset, decompress(compressed, raw_length, self.path, offset)
+
+    def _checked_frames(self) -> Iterator[tuple[int, bytes, int]]:
         digest = new_digest()
         count, raw_bytes = 0, 0
-        for offset, chunk in self.frames(digest):
+        for offset, compressed, raw_length in self._compressed_frames(digest):
             count += 1
-            raw_bytes += len(chunk)
-            yield offset, chunk
+            raw_bytes += raw_length
+            yield offset, compressed, raw_length
         if SnapshotTail(chunks=count, raw_bytes=raw_bytes, digest=digest.digest()) != self._expected:
             raise CorruptData(self.path, self.tail_offset, "the content does not match the end of the snapshot")
 
@@ -189,6 +197,11 @@ class SnapshotReader(FramedFile):
         :raises raftkv.errors.CorruptData: it is damaged.
         """
         for _chunk in self.chunks():
+            pass
+
+    def verify_unchanged(self) -> None:
+        """Do the same in half the time, without decompressing, for a file that was verified when it got its name."""
+        for _frame in self._checked_frames():
             pass
 
 

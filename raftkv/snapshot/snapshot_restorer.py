@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -19,6 +19,8 @@ from raftkv.snapshot.snapshot_taker import SliceSettings
 
 S = TypeVar("S", covariant=True)
 T = TypeVar("T")
+
+_FIRST_READS: Final = 4  # chunks that are requested when none is waiting
 
 
 class ChunkSink(Protocol[S]):
@@ -124,6 +126,9 @@ class _Restoring(Generic[T]):
     def _read_ahead(self) -> None:
         settings = self._settings
         max_chunks = min(settings.max_waiting_chunks, settings.max_waiting_bytes // max(self._chunk_bytes, 1) + 1)
+        # The worker returns its results only when all queued reads are done. So while few chunks are waiting, few are
+        # requested; otherwise the reactor would be idle until then.
+        max_chunks = min(max_chunks, 2 * len(self._waiting) + _FIRST_READS)
         while not self._exhausted and self._asked + len(self._waiting) < max_chunks:
             self._asked += 1
             self._calls.run(partial(next, self._chunks, None)).addCallbacks(self._arrived, self._end)
@@ -143,6 +148,7 @@ class _Restoring(Generic[T]):
     def _slice(self) -> None:
         """Load the available chunks until the time slice ends."""
         self._next_slice = None
+        self._read_ahead()
         end = self._clock.seconds() + self._settings.slice_seconds
         try:
             while self._waiting:

@@ -39,7 +39,7 @@ MUTANTS = (
         name="event-at-the-compact-revision-lost",
         rule="The events of the compact revision itself are kept.",
         reference="B57",
-        edits=(Edit(STORE, "self._records.history.compact(revision)", "self._records.history.compact(revision + 1)"),),
+        edits=(Edit(STORE, "history.compact(revision)", "history.compact(revision + 1)"),),
         hints=HISTORY_TESTS,
     ),
     Mutant(

@@ -15,6 +15,7 @@ REWINDING = "raftkv/kvstore/store_restorer.py"
 STORE = "raftkv/kvstore/store.py"
 
 HISTORY_TESTS = ("tests.kvstore.test_history", "tests.kvstore.test_twin")
+POSTPONED_TESTS = ("tests.kvstore.test_postponed_history",)
 HOUSEKEEPING_TESTS = ("tests.server.test_leader_tasks",)
 SNAPSHOT_TESTS = ("tests.kvstore.test_snapshot_chunks",)
 
@@ -169,6 +170,27 @@ MUTANTS = (
         reference="B48",
         edits=(Edit(REWINDING, "tombstones.add(key, self._current)", "pass"),),
         hints=SNAPSHOT_TESTS,
+    ),
+    Mutant(
+        name="postponed-tombstones",
+        rule="A starting node has its tombstones before it applies a write.",
+        reference="our design",
+        edits=(Edit(REWINDING, "self._history().add_tombstones(changes)", "pass"),),
+        hints=POSTPONED_TESTS,
+    ),
+    Mutant(
+        name="postponed-compaction-lost",
+        rule="A compaction also removes changes that are loaded after it.",
+        reference="our design",
+        edits=(Edit(HISTORY, "self._earlier_compaction = revision", "pass"),),
+        hints=POSTPONED_TESTS,
+    ),
+    Mutant(
+        name="postponed-history-blanks-later-revision",
+        rule="Only the compact revision loses its previous values, not the first one that is loaded.",
+        reference="our design",
+        edits=(Edit(HISTORY, "KEPT_PREVIOUS_BYTES or self._earlier is not None:", "KEPT_PREVIOUS_BYTES:"),),
+        hints=POSTPONED_TESTS,
     ),
     Mutant(
         name="restored-changes-in-reverse",

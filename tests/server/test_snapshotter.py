@@ -67,6 +67,20 @@ class CompactionTests(ReplicaTestCase):
         self.assertLess(steps[-1] - 1, self.replica.snapshotter.min_snapshot_index)
 
 
+class RestartTests(ReplicaTestCase):
+    def test_history_is_loaded_unasked(self) -> None:
+        """The history that a start has postponed is loaded in the background, so that no read has to wait for it."""
+        self.run_for(3)
+        for number in range(50):
+            self.write(put(b"k", b"%0200d" % number))
+        self.run_for(3)
+        self.successResultOf(self.stop())
+        self.start()
+        self.run_for(3)
+        store = self.replica.state()
+        self.assertEqual((store.revision, store.replaced_bytes, store.load_history()), (50, 49 * 200, False))
+
+
 class TakingTests(ReplicaTestCase):
     """A snapshot on its way to the disk."""
 

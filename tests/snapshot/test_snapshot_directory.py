@@ -162,6 +162,18 @@ class DamageTests(SnapshotTestCase):
         self.assertEqual(self.directory.newest(), older)
         self.assertIn(newer.name, str(self.unreadable[0]))
 
+    def test_exchanged_frames(self) -> None:
+        """Frames that are intact but out of order are found at the start, although it does not decompress them."""
+        older, newer = self.take(5), self.take(9, [b"first", b"other", b"third"])
+        reader = self.directory.open(newer)
+        first, second, third = (offset for offset, _ in reader.placed_chunks())
+        exchanged = reader.read_raw(second, third - second) + reader.read_raw(first, second - first)
+        reader.close()
+        file = self.disk.open(f"snapshots/{newer.name}")
+        file.write_at(first, exchanged)
+        file.close()
+        self.assertEqual(self.directory.newest(), older)
+
     def test_foreign_cluster(self) -> None:
         """A snapshot of another cluster is not used."""
         self.take(5)

@@ -74,7 +74,7 @@ class SnapshotSettings:
 class Snapshotter(Service):
     """The snapshots of one node. With a storage engine, each of them is a commit.
 
-    :param background_work: frees replaced states and compacted entries; stopped here.
+    :param background_work: loads a postponed history, and frees replaced states and compacted entries; stopped here.
     :param calls: runs blocking functions on the snapshot folder; started and stopped here.
     :param fatal: called with an error after which the node must stop.
     :param is_trusted: returns whether the state is known to be correct. If it is not, no snapshot is taken and the log
@@ -705,7 +705,11 @@ class Snapshotter(Service):
         self.cancel()
         self._min_sent_index = self._covered_forgotten_bytes = 0
         is_first = self._state_machine().store.applied_index == 0
-        return self.states.load(meta, is_first=is_first, attempted=self._load_attempted)
+        return self.states.load(meta, is_first=is_first, attempted=self._load_attempted).addCallback(self._loaded)
+
+    def _loaded(self, store: Store) -> Store:
+        self._background_work.add(store.load_history)
+        return store
 
     def _load_attempted(self, failure: Failure | None) -> None:
         if failure is None:

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from raftkv.errors import CorruptData, InvariantViolation
 from raftkv.kvstore import Restorer, Store
+from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.background_work import ProgressLog
@@ -26,6 +27,7 @@ from raftkv.snapshot.snapshot_taker import ChunkSource, SliceSettings, SnapshotT
 
 _QUICK_KEYS = 1_500_000  # more keys are rarely written during a stop; 200,000 take half a second
 _QUICK_BYTES = 512 * 1024 * 1024  # likewise
+_FIRST_SLICE_SECONDS = 0.02  # a starting node serves only health checks and Raft
 
 Attempted = Callable[[Failure | None], None]  #: called with the lack of space that an attempt met, or with ``None``
 
@@ -173,10 +175,11 @@ class FileStateStore:
 
     def load(self, meta: SnapshotMeta, *, is_first: bool, attempted: Attempted) -> Deferred[Store]:
         def restore(info: SnapshotInfo) -> Deferred[Store]:
-            slices = SliceSettings().without_pauses() if is_first else SliceSettings()
+            slices = SliceSettings(slice_seconds=_FIRST_SLICE_SECONDS).without_pauses() if is_first else SliceSettings()
             what = f"restored {{percent}} % of the snapshot at index {meta.index}"
             restorer = SnapshotRestorer(self._clock, self._calls, self.states, slices)
-            return restorer.restore(info, Restorer(), ProgressLog(what, seconds=self._clock.seconds))
+            sink = StartRestorer() if is_first else Restorer()
+            return restorer.restore(info, sink, ProgressLog(what, seconds=self._clock.seconds))
 
         finding: Deferred[SnapshotInfo] = self._calls.run(partial(self._find, meta))
         return finding.addCallback(self._note_newest).addCallback(restore).addCallback(checked, meta)
