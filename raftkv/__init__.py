@@ -2,7 +2,7 @@
 
 import os
 
-__version__ = "0.2.0.dev0"
+__version__ = "0.2.0"
 
 
 def _check_distributions(folder: str) -> None:
