@@ -183,6 +183,8 @@ async def use_aetcd(run: Rehearsal) -> None:
             if "auth token" in message:
                 journal.late(LOST_LOGIN, message, LOGIN_SECONDS)
                 client = None
+            elif "lease not found" in message:
+                journal.late("a healthy client lost its lock", message, LOCK_SECONDS)
             elif journal.was_disturbed(FULL_DISK, since=since) and (is_unavailable or "space exceeded" in message):
                 journal.count("expected: calls refused on a full disk")
             elif not is_unavailable:
