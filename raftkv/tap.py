@@ -139,7 +139,8 @@ def makeService(options: Options) -> IService:
 
         from raftkv.composition import compose
 
-    if options.user.uid is not None or (options.parent or {}).get("chroot"):  # Python's files may become unreadable
+    is_confined = options.user.uid is not None or (options.parent is not None and options.parent.get("chroot"))
+    if is_confined:  # Python's files may become unreadable
         import_module("raftkv.transport.tls_contexts")
         import_module("cryptography.hazmat.primitives.ciphers.aead")
         import_module("raftkv.etcd.etcd_messages").MESSAGES["Empty"].create()
