@@ -12,7 +12,6 @@ from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.simulation.churn import draw_churn
 from raftkv.simulation.corruption import draw_corruption
-from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.simulation import run_seed
 
 
@@ -46,13 +45,9 @@ class CorruptionTests(SynchronousTestCase):
         self.assertGreater(min(faults.values()), 0)
         self.assertEqual(faults["stray_key"] + faults["stray_value"], faults["states corrected"])
 
-    def first_failure(self, compose: object) -> Outcome:
-        """Run seeds until one fails."""
-        for seed in SEEDS:
-            outcome = run_seed(seed, compose)  # type: ignore[arg-type]  # a broken composition
-            if outcome.failure:
-                return outcome
-        raise AssertionError("no seed has noticed")
+    def assert_detected(self, compose, rule: str) -> None:
+        """Run seeds until one violates a rule. Others may fail earlier, as a wrong state can spoil a snapshot."""
+        self.assertTrue(any(rule in run_seed(seed, compose).failure for seed in SEEDS), "no seed has noticed")
 
     def test_serving_while_fenced(self) -> None:
         """A node that serves a state which it knows to be wrong is detected."""
@@ -62,7 +57,7 @@ class CorruptionTests(SynchronousTestCase):
             assembled.quarantine.refusal = lambda consistency=None: None  # type: ignore[method-assign]
             return assembled
 
-        self.assertIn("fenced node serves", self.first_failure(compose).failure)
+        self.assert_detected(compose, "fenced node serves")
 
     def test_never_comparing(self) -> None:
         """Nodes that never compare their states are detected, since a wrong state remains."""
@@ -72,4 +67,4 @@ class CorruptionTests(SynchronousTestCase):
             assembled.quarantine.stop()
             return assembled
 
-        self.assertIn("every node has the state of the majority", self.first_failure(compose).failure)
+        self.assert_detected(compose, "every node has the state of the majority")

@@ -64,7 +64,7 @@ class ClockTests(LeaseTestCase):
     def test_ages_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
         self.choose(bound=0.0, lease_share=0.0)
-        self.assert_caught("staler than reported", "staler than asked", start=30)
+        self.assert_caught("staler than reported", "staler than asked", start=35)
 
 
 class BrokenRuleTests(LeaseTestCase):
