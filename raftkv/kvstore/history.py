@@ -336,7 +336,7 @@ class History:
 
         Until then, ``first_revision``, ``size_bytes`` and ``replaced_bytes`` do not count them.
 
-        :param earlier: returns them.
+        :param earlier: steps whose result is a history with these changes.
         """
         self._earlier = earlier
 

@@ -233,7 +233,8 @@ def _load_history(restorer: HistoryRestorer, chunks: deque[bytes], records: Reco
             restorer.feed(_unpacked(chunks.popleft())[2], partial(records.find_at, revision=restorer.revision))
             yield
         return restorer.finish()
-    except Exception as error:  # as in Restorer.feed; a command would take some of them for its own fault
+    except Exception as error:
+        # Malformed data can raise many kinds of exceptions. A ValueError must not pass for an invalid command.
         raise InvariantViolation(f"the history of the snapshot is malformed: {error!r}") from error
 
 
