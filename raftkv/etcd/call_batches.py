@@ -16,22 +16,24 @@ from raftkv.errors import RaftKVError
 from raftkv.etcd.compare_and_swap import after_failed_compare, as_transaction, conditional_write, swapped
 from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response
 from raftkv.etcd.etcd_errors import EtcdError
+from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 from raftkv.etcd.kv_service import range_after_barrier
 from raftkv.etcd.kv_translation import key_value
-from raftkv.etcd.response_memory import FREE_BYTES, Reservation, SizedResponse
+from raftkv.etcd.response_memory import FREE_BYTES, EncodedResponse, Reservation, SizedResponse
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import CommandChecker
+from raftkv.kvstore.digest import Record
 
 MAX_CALLS: Final = 64  #: in one batch
 
-_ENOUGH_CALLS: Final = 32  # fewer wait for another turn while their number grows
-_MAX_TURNS: Final = 4
+_MAX_TURNS: Final = 4  # for which fewer calls wait while their number grows
 _PUT: Final = "/etcdserverpb.KV/Put"
 _RANGE: Final = "/etcdserverpb.KV/Range"
 _TXN: Final = "/etcdserverpb.KV/Txn"
 _CALL_BYTES: Final = 256  # what limits.maxPendingBytes adds for each command
 _SWAP_BYTES: Final = 6 * _CALL_BYTES  # likewise for a transaction with its lists, a compare and an operation
+_PREFIX_ROOM: Final = bytearray(PREFIX_BYTES)
 
 _Outcome = Response | EtcdError
 _Call = tuple[Request, Callable[[_Outcome], None], Command]  # with the callback, and the command of a write
@@ -96,7 +98,7 @@ class CallBatches:
     def _start_all(self, earlier_count: int = 1, turn: int = 1) -> None:
         # Clients react to the responses of a batch one after the other, and each proposal costs as much as ten puts.
         count = sum([len(batch.calls) for batch in self._collected])
-        if earlier_count < count < _ENOUGH_CALLS and turn < _MAX_TURNS:
+        if earlier_count < count < MAX_CALLS and turn < _MAX_TURNS:
             self._member.call_soon(partial(self._start_all, count, turn + 1))
             return
         collected, self._collected, self._open = self._collected, [], {}
@@ -152,8 +154,45 @@ def _plain_put(request: Request, checker: CommandChecker) -> Command | None:
     return commands.put(key, value, lease=lease) if len(value) <= checker.limits.max_value_bytes else None
 
 
+def _found(header: Response, key: bytes, record: Record) -> Response:
+    return {"header": header, "kvs": [key_value(key, record)], "count": 1}
+
+
+def _found_encoder(header: Response) -> Callable[[bytes, Record], Response]:
+    """Return a function like :func:`_found` for gRPC, to use for one batch.
+
+    Changing a message takes a quarter of the time of creating one, but the message keeps the memory of its old values.
+    """
+    message = MESSAGES["RangeResponse"].create(header=header, count=1)
+    found, serialize = message.kvs.add(), message.SerializeToString
+
+    def encode(key: bytes, record: Record) -> Response:
+        found.key = key
+        found.value, found.create_revision, found.mod_revision, found.version, found.lease = record
+        return EncodedResponse(_PREFIX_ROOM + serialize())
+
+    return encode
+
+
+def _written(header: Response, revision: int) -> Response:
+    return {"header": {**header, "revision": revision}}
+
+
+def _written_encoder(header: Response) -> Callable[[int], Response]:
+    """Return a function like :func:`_written` for gRPC."""
+    message = MESSAGES["PutResponse"].create(header=header)
+    own_header, serialize = message.header, message.SerializeToString
+
+    def encode(revision: int) -> Response:
+        own_header.revision = revision
+        return EncodedResponse(_PREFIX_ROOM + serialize())
+
+    return encode
+
+
 async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome | None]:
     get, header, check_key = call.store.state().get, call.header(), call.member.checker.check_key
+    found = _found_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_found, header)
     memory = call.member.memory
     reservation = Reservation(memory, call)
     outcomes: list[_Outcome | None] = []
@@ -169,12 +208,12 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
             if record is None:
                 outcomes.append({"header": header})
                 continue
-            response, size_bytes = {"header": header, "kvs": [key_value(key, record)], "count": 1}, len(record[0])
+            size_bytes = len(record[0])
             if size_bytes <= FREE_BYTES:
-                outcomes.append(response)
+                outcomes.append(found(key, record))
             elif memory.has_room(size_bytes):
                 reservation.resize(reservation.size_bytes + size_bytes)
-                outcomes.append(SizedResponse(response, size_bytes))
+                outcomes.append(SizedResponse(_found(header, key, record), size_bytes))
             else:
                 outcomes.append(None)
                 alone = call.beside(done)
@@ -186,10 +225,11 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
 
 async def _put_responses(call: EtcdCall, calls: Sequence[_Call], results: Sequence[Result]) -> list[_Outcome]:
     header = call.header()
+    written = _written_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_written, header)
     outcomes: list[_Outcome] = []
     for (_, _, put), result in zip(calls, results, strict=True):
         failure = commands.error_of_result(put, result)
-        outcomes.append({"header": {**header, "revision": result[1]}} if failure is None else call.translated(failure))
+        outcomes.append(written(result[1]) if failure is None else call.translated(failure))
     return outcomes
 
 

@@ -11,11 +11,10 @@ from typing import Final
 import orjson
 
 from raftkv.etcd.etcd_calls import Response
-from raftkv.etcd.etcd_messages import MESSAGES
+from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 
 _RESPONSE: Final = MESSAGES["WatchResponse"]
 _EVENT: Final = MESSAGES["Event"]
-_PREFIX_BYTES: Final = 5  # of a gRPC message: no compression, and its length
 
 
 class EncodedRevision:
@@ -40,7 +39,7 @@ class EncodedRevision:
             data = _RESPONSE.encode({"events": events})
             if self._start is None:
                 self._start = len(self.pieces[-1])
-                self.pieces[-1] += bytes(_PREFIX_BYTES) + _RESPONSE.encode(self._fields)
+                self.pieces[-1] += bytes(PREFIX_BYTES) + _RESPONSE.encode(self._fields)
         else:
             data = orjson.dumps([*map(_EVENT.to_json, events)])[1:-1] + b","
             if self._start is None:
@@ -55,6 +54,6 @@ class EncodedRevision:
         piece, start, self._start = self.pieces[-1], self._start or 0, None
         if self._is_binary:
             piece += _RESPONSE.encode({"fragment": is_fragment})
-            piece[start : start + _PREFIX_BYTES] = (len(piece) - start - _PREFIX_BYTES).to_bytes(_PREFIX_BYTES)
+            piece[start : start + PREFIX_BYTES] = (len(piece) - start - PREFIX_BYTES).to_bytes(PREFIX_BYTES)
         else:
             piece[-1:] = b'],"fragment":true}}\n' if is_fragment else b"]}}\n"

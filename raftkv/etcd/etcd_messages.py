@@ -12,6 +12,7 @@ from typing import Final
 from raftkv.config import Limits
 from raftkv.etcd.protobuf_schema import MessageType, message_types
 
+PREFIX_BYTES: Final = 5  #: of a message in gRPC: whether it is compressed, and its length
 SMALL_REQUEST_BYTES: Final = 16 * 1024  #: every method accepts this size
 FIELDS_PER_OPERATION: Final = 128  #: more than any valid transaction has, for each operation that is allowed
 _OPERATION_BYTES: Final = 1024  # likewise for its size without keys and values

@@ -55,6 +55,8 @@ class EncodedResponse(dict[str, Any]):
     :ivar message: in protobuf's binary form, after room for the prefix of gRPC.
     """
 
+    __slots__ = ("message",)
+
     def __init__(self, message: bytearray) -> None:
         self.message = message
 

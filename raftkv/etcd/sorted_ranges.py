@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from raftkv.config import LIMIT_KEYS
 from raftkv.etcd.etcd_calls import EtcdCall, Response, callback, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
-from raftkv.etcd.etcd_messages import MESSAGES
+from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
 from raftkv.etcd.protobuf_schema import varint
 from raftkv.etcd.response_memory import LARGE_SHARE, EncodedResponse, Reservation
@@ -38,7 +38,6 @@ _T = TypeVar("_T")
 _CONVERTED_IN_STEP: Final = 1000
 _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value; and as much for a collected one
 _REMEMBERED_COUNTS: Final = 256
-_PREFIX_BYTES: Final = 5  # of a gRPC message: no compression, and its length
 _MAX_MESSAGE_BYTES: Final = 2**31 - 1024  # protobuf's limit, with room for the fields after the records
 _RESPONSE: Final = MESSAGES["RangeResponse"]
 
@@ -211,7 +210,7 @@ class RevisionReader:
         await call.barrier("stale")
         self.revision = call.store.revision()
         steps, encoding = self._steps(found), Encoding(encode_key_values, found.request.keys_only)
-        message = bytearray(_PREFIX_BYTES) + _RESPONSE.encode({"header": call.header(self.revision)})
+        message = bytearray(PREFIX_BYTES) + _RESPONSE.encode({"header": call.header(self.revision)})
         count = await self._in_steps(steps.counted())
         max_bytes = min(self._max_bytes, _MAX_MESSAGE_BYTES)
         short_bytes = int(LARGE_SHARE * max_bytes)

@@ -10,6 +10,8 @@ from unittest import mock
 from raftkv.config import Limits
 from raftkv.etcd import call_batches
 from raftkv.etcd.etcd_errors import EtcdError
+from raftkv.etcd.etcd_messages import PREFIX_BYTES
+from raftkv.etcd.response_memory import FREE_BYTES, EncodedResponse
 from raftkv.kvstore import account_commands, commands
 from tests.etcd.etcd_model import BY_NAME
 from tests.etcd.simulated_etcd import EtcdTestCase
@@ -22,6 +24,12 @@ def swap(key, revision, *success, failure=None, **compare):
         "success": success or [{"request_put": {"key": key, "value": b"new"}}],
         "failure": [{"request_range": {"key": key}}] if failure is None else failure,
     }
+
+
+def decoded(method, response):
+    kind = BY_NAME[method].response
+    is_encoded = type(response) is EncodedResponse
+    return kind.decode(bytes(response.message[PREFIX_BYTES:])) if is_encoded else kind.create(**response)
 
 
 class BatchTestCase(EtcdTestCase):
@@ -61,6 +69,20 @@ class CallBatchTests(BatchTestCase):
         self.assertEqual(self.sizes, [3])
         b, invalid, c, a = self.together("Range", *({"key": key} for key in (b"b", b"\xff", b"c", b"a")))
         self.assertEqual((b["kvs"][0]["mod_revision"], invalid, "kvs" in c, a["kvs"][0]["key"]), (4, 3, False, b"a"))
+
+    def test_encoded_responses(self) -> None:
+        """gRPC gets the same responses already encoded, and no field of one call remains in the next response."""
+        lease = self.call("LeaseGrant", TTL=60).ID
+        self.context = replace(self.context, is_binary=True)
+        puts = {"key": b"leased", "value": b"v", "lease": lease}, {"key": b"empty"}
+        written = [decoded("Put", each) for each in self.together("Put", *puts)]
+        large = self.call("Put", key=b"large", value=bytes(FREE_BYTES + 1)).header
+        self.assertEqual([each.header.revision for each in written], [large.revision - 2, large.revision - 1])
+        self.assertEqual(written[0].header.member_id, large.member_id)
+        keys = b"leased", b"empty", b"missing", b"large", b"old"
+        found = self.together("Range", *({"key": key} for key in keys))
+        self.assertEqual([type(each) is EncodedResponse for each in found], [True, True, False, False, True])
+        self.assertEqual([decoded("Range", each) for each in found], [self.call("Range", key=key) for key in keys])
 
     def test_large_value(self) -> None:
         """The limit on values is exact."""

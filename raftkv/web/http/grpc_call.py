@@ -20,7 +20,7 @@ from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, request_too_large, server_error
-from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
+from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, PREFIX_BYTES, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
@@ -40,7 +40,6 @@ _PATIENT_SECONDS: Final = 0.02  # after this wait, the reset of a call is no par
 _DEADLINE_RESET_COST: Final = 0.1  # a busy node reads calls together with the resets for their deadlines
 _NEARLY: Final = 0.9  # the client's reset for a deadline can arrive before our measure of it has passed
 _STEP_RECORDS: Final = 400
-_PREFIX_BYTES: Final = 5  # of a message: whether it is compressed, and its length
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 #: Unknown methods with one request, whose clients use another method if they get the status ``Unimplemented``.
 _WITH_FALLBACK: Final = frozenset({b"/etcdserverpb.KV/RangeStream", b"/grpc.health.v1.Health/Watch"})
@@ -249,13 +248,13 @@ class GrpcCall(Http2Stream):
             self._skip(len(data))
             return
         if not self._input:
-            size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
-            is_whole = size_bytes == len(data) - _PREFIX_BYTES and size_bytes <= self._connection.limits.max_body_bytes
+            size_bytes = int.from_bytes(data[:PREFIX_BYTES])
+            is_whole = size_bytes == len(data) - PREFIX_BYTES and size_bytes <= self._connection.limits.max_body_bytes
             if is_whole and not self.is_receiving and not self._method.streams_requests:
-                self._serve(data[_PREFIX_BYTES:])  # the usual call, in one frame
+                self._serve(data[PREFIX_BYTES:])  # the usual call, in one frame
                 return
             if is_whole and self.is_receiving and self._requests is not None and not self.is_silent:
-                self._pass_on(data[_PREFIX_BYTES:], self._requests)  # the usual message of a stream
+                self._pass_on(data[PREFIX_BYTES:], self._requests)  # the usual message of a stream
                 return
             self._input = bytearray()
         self._input += data
@@ -273,14 +272,14 @@ class GrpcCall(Http2Stream):
 
     def _end_of_message(self, data: bytearray, max_bytes: int) -> int:
         """Return where the first message ends, which may be after the end of the data."""
-        if len(data) < _PREFIX_BYTES:
-            return _PREFIX_BYTES
+        if len(data) < PREFIX_BYTES:
+            return PREFIX_BYTES
         if data[0]:
             raise EtcdError(codes.UNIMPLEMENTED, "compressed messages are not supported")
-        size_bytes = int.from_bytes(data[:_PREFIX_BYTES])
+        size_bytes = int.from_bytes(data[:PREFIX_BYTES])
         if size_bytes > max_bytes:
             raise request_too_large(self._method, self._connection.limits)
-        return _PREFIX_BYTES + size_bytes
+        return PREFIX_BYTES + size_bytes
 
     def _skip(self, size_bytes: int) -> None:
         """Refuse a request after its end: a proxy that is still sending it would cancel the call instead."""
@@ -289,18 +288,18 @@ class GrpcCall(Http2Stream):
             self.fail(self._refusal)
 
     def _read_single(self, data: bytearray) -> None:
-        size_bytes, limits = int.from_bytes(data[:_PREFIX_BYTES]), self._connection.limits
+        size_bytes, limits = int.from_bytes(data[:PREFIX_BYTES]), self._connection.limits
         max_bytes = self._method.max_request_bytes(limits)
-        if len(data) >= _PREFIX_BYTES and max_bytes < size_bytes <= limits.max_body_bytes:
+        if len(data) >= PREFIX_BYTES and max_bytes < size_bytes <= limits.max_body_bytes:
             self._refusal = request_too_large(self._method, limits)
-            self._input, self._skipped_bytes = None, _PREFIX_BYTES + size_bytes + 1  # until the end of the stream
+            self._input, self._skipped_bytes = None, PREFIX_BYTES + size_bytes + 1  # until the end of the stream
             self._skip(len(data))
             return
         end = self._end_of_message(data, max_bytes)
         if self.is_receiving and len(data) <= end:
             self._count_input(CALL_BYTES + len(data))
         elif len(data) == end:
-            self._serve(bytes(data[_PREFIX_BYTES:]))
+            self._serve(bytes(data[PREFIX_BYTES:]))
         else:
             raise EtcdError(codes.INTERNAL, "expected exactly one complete message")
 
@@ -312,7 +311,7 @@ class GrpcCall(Http2Stream):
             if connection.session.is_paused:
                 connection.interrupted = self
                 return
-            message, self.incomplete_since = bytes(data[_PREFIX_BYTES:end]), None
+            message, self.incomplete_since = bytes(data[PREFIX_BYTES:end]), None
             del data[:end]
             self._pass_on(message, requests)
             if self._is_over:
@@ -379,14 +378,14 @@ class GrpcCall(Http2Stream):
     # -- responses ----------------------------------------------------------------------------------------------------
 
     def _answer(self, outcome: Response | EtcdError) -> None:
-        if isinstance(outcome, EtcdError):
+        if type(outcome) is EncodedResponse:
+            self._end_with(outcome.message)
+        elif isinstance(outcome, EtcdError):
             self.end(outcome)
-        elif type(outcome) is EncodedResponse:
-            self._send_long(outcome.message)
         elif _count_records(outcome) > self._connection.records_at_once:
             if isinstance(outcome, SizedResponse) and not self._is_over:
                 self._reserve(outcome.size_bytes)
-            output = bytearray(_PREFIX_BYTES)
+            output = bytearray(PREFIX_BYTES)
             steps = self._method.response.encode_in_steps(outcome, output)
             self._connection.turns.soon(partial(self._encode_step, steps, output))
         elif self._write(outcome):
@@ -413,19 +412,19 @@ class GrpcCall(Http2Stream):
             self._encoded_bytes = len(output)
             connection.turns.later(partial(self._encode_step, steps, output))
         else:
-            self._send_long(output)
-            return
+            self._end_with(output)
         connection.count_unread()
 
-    def _send_long(self, output: bytearray) -> None:
+    def _end_with(self, output: bytearray) -> None:
         """End the call with an encoded response, which begins with room for its prefix."""
         connection = self._connection
         if not self._is_over and not connection.is_closed:
-            self._sent_bytes = len(output) - _PREFIX_BYTES
-            output[:_PREFIX_BYTES] = self._sent_bytes.to_bytes(_PREFIX_BYTES)
+            size_bytes = self._sent_bytes = len(output) - PREFIX_BYTES
+            output[:PREFIX_BYTES] = size_bytes.to_bytes(PREFIX_BYTES)
             connection.session.send(self, _HEAD, output)
             self._finish(_SUCCESS, 200)
-            connection.count_unread()
+            if self.queue is not None:
+                connection.count_unread()
 
     def _reserve(self, size_bytes: int) -> None:
         """Keep other reads from taking the memory for the part of a response that is not encoded yet."""
@@ -447,7 +446,7 @@ class GrpcCall(Http2Stream):
             self._cannot_encode()
             return False
         self._sent_bytes += len(message)
-        self._connection.session.send(self, _HEAD, len(message).to_bytes(_PREFIX_BYTES) + message)
+        self._connection.session.send(self, _HEAD, len(message).to_bytes(PREFIX_BYTES) + message)
         if self.queue is not None:
             self._connection.count_unread()  # at once: a few bytes of requests can ask for a gigabyte
         return not self._is_over
@@ -458,8 +457,8 @@ class GrpcCall(Http2Stream):
     def send_encoded(self, messages: list[bytes]) -> bool:
         if self._is_over or self._connection.is_closed:
             return False
-        data = b"".join([len(message).to_bytes(_PREFIX_BYTES) + message for message in messages])
-        self._sent_bytes += len(data) - _PREFIX_BYTES * len(messages)
+        data = b"".join([len(message).to_bytes(PREFIX_BYTES) + message for message in messages])
+        self._sent_bytes += len(data) - PREFIX_BYTES * len(messages)
         self._connection.session.send(self, _HEAD, data)
         if self.queue is not None:
             self._connection.count_unread()
