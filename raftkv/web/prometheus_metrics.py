@@ -8,7 +8,7 @@ can contain several nodes.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import Any, Final
@@ -56,6 +56,10 @@ class _Durations:
         self.counts[bisect_left(BUCKETS_SECONDS, seconds)] += 1
         self.total_seconds += seconds
 
+    def merge(self, other: _Durations) -> None:
+        self.counts = [own + added for own, added in zip(self.counts, other.counts, strict=True)]
+        self.total_seconds += other.total_seconds
+
     def buckets(self) -> list[tuple[str, float]]:
         """Return the upper bounds with the cumulative counts."""
         return [*zip((*map(str, BUCKETS_SECONDS), "+Inf"), accumulate(self.counts), strict=True)]
@@ -89,8 +93,9 @@ class RequestMetrics(Collector):
         :param seconds: the reactor's clock.
         """
         self._seconds = seconds
-        self._requests: dict[tuple[str, bytes, int], int] = defaultdict(int)
-        self._latencies: dict[tuple[str, bytes], _Durations] = defaultdict(_Durations)
+        # By route, method and status.
+        self._timed: dict[tuple[str, bytes, int], _Durations] = defaultdict(_Durations)
+        self._untimed: Counter[tuple[str, bytes, int]] = Counter()
         self.connections = 0
 
     def observe(self, exchange: Exchange, status: int) -> None:
@@ -100,24 +105,28 @@ class RequestMetrics(Collector):
 
     def record(self, route: str, method: bytes, status: int, seconds: float) -> None:
         """Count a response and its duration, with labels that a client cannot choose freely."""
-        self._requests[route, method, status] += 1
-        self._latencies[route, method].add(seconds)
+        self._timed[route, method, status].add(seconds)
 
     def count(self, route: str, method: bytes, status: int) -> None:
         """Count a response without a duration, to a request that was refused before it was complete."""
-        self._requests[route, method if method in _METHODS else b"other", status] += 1
+        self._untimed[route, method if method in _METHODS else b"other", status] += 1
 
     def describe(self) -> Iterator[Metric]:
         """Yield the families, so that the registry can detect duplicate names."""
         yield from self.collect()
 
     def collect(self) -> Iterator[Metric]:
+        counts = self._untimed.copy()
+        latencies: dict[tuple[str, bytes], _Durations] = defaultdict(_Durations)
+        for labels, timed in self._timed.items():
+            counts[labels] += sum(timed.counts)
+            latencies[labels[:2]].merge(timed)
         requests = _labelled("raftkv_http_requests_total", CounterMetricFamily)
-        for (route, method, status), count in self._requests.items():
+        for (route, method, status), count in counts.items():
             requests.add_metric((route, method.decode("ascii"), str(status)), count)
         yield requests
         durations = _labelled("raftkv_http_request_duration_seconds", HistogramMetricFamily)
-        for (route, method), latency in self._latencies.items():
+        for (route, method), latency in latencies.items():
             durations.add_metric((route, method.decode("ascii")), latency.buckets(), latency.total_seconds)
         yield durations
         connections = _labelled("raftkv_http_connections", GaugeMetricFamily)

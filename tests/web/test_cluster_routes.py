@@ -150,6 +150,11 @@ class MetricsTests(ApiTestCase):
         self.assertEqual(samples[f"{duration}_count method=GET route=/v1/kv/{{key}}"], 1)
         self.assertAlmostEqual(samples[f"{duration}_sum method=GET route=/v1/kv/{{key}}"], 0.3)
         self.assertEqual(samples["raftkv_http_connections"], 1)
+        self.ask("GET", "/v1/kv/x?revision=x")
+        samples = self.samples()
+        self.assertEqual(samples[f"{requests} method=GET route=/v1/kv/{{key}} status=400"], 1)
+        self.assertEqual(samples[f"{duration}_count method=GET route=/v1/kv/{{key}}"], 2)
+        self.assertAlmostEqual(samples[f"{duration}_sum method=GET route=/v1/kv/{{key}}"], 0.3)
         self.assertNotIn("secret", str(samples))
 
     def test_the_node_is_measured(self) -> None:
