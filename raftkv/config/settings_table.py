@@ -330,8 +330,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="quick_sync_seconds",
         kind=Seconds(0, 0.02),
         unit="seconds",
-        doc="Followers sync in the main thread while syncs take no longer than this on average, which saves a"
-        " third of the cost of a small write. 0: always use the log thread. See [slow disks](disks.md#slow-disks).",
+        doc="Followers and single nodes sync in the main thread while syncs take no longer than this on average, which"
+        " makes small writes cheaper. 0: always use the log thread. See [slow disks](disks.md#slow-disks).",
     ),
     Setting(
         key="raft.diskReserve",

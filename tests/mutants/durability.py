@@ -145,9 +145,9 @@ MUTANTS = (
     ),
     Mutant(
         name="leader-waits-for-its-disk",
-        rule="A leader never waits for its own disk, since the other members can commit without it.",
+        rule="A leader does not wait for its own disk if there are other members, which can commit without it.",
         reference="thesis 10.2.1",
-        edits=(Edit(DRIVER, "may_wait=self.node.role is Role.FOLLOWER", "may_wait=True"),),
+        edits=(Edit(DRIVER, "len(self._reached) == 1", "True"),),
         hints=("tests.server.test_driver",),
     ),
     Mutant(

@@ -17,6 +17,7 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, EntryKind, Heartbeat, Message, SnapshotMeta
 from raftkv.raft.ready import EntriesWanted, ReadState, Ready, Role, SoftState, Write
 from raftkv.server.driver import ANNOUNCEMENT_SECONDS, Driver
+from tests.raft.cluster import configuration
 
 TICK_SECONDS = 0.1
 BEAT = Heartbeat(term=1, sender="a", to="b", commit_index=0, read_round=0)
@@ -361,13 +362,19 @@ class TurnTests(DriverTestCase):
         self.assertTrue(self.node.applying)
 
     def test_who_waits_for_the_disk(self) -> None:
-        """A follower waits for a disk that is quick; a leader, whose others may do without its disk, never does."""
-        for role, waits in ((Role.FOLLOWER, True), (Role.LEADER, False), (Role.CANDIDATE, False)):
-            self.node.role = role
-            self.node.ready = [Ready(write=Write(write_id=1, entries=(ENTRY,)))]
+        """A follower waits for a disk that is quick; a leader only if no other member, even a learner, needs it."""
+        for role, members, waits in (
+            (Role.FOLLOWER, configuration("a", "b", "c"), True),
+            (Role.LEADER, configuration("a", "b", "c"), False),
+            (Role.CANDIDATE, configuration("a", "b", "c"), False),
+            (Role.LEADER, configuration("a"), True),
+            (Role.LEADER, configuration("a", learners=["b"]), False),
+        ):
+            self.node.role, self.node.configuration = role, members
+            self.node.ready = [Ready(write=Write(write_id=1, entries=(ENTRY,)), configuration_changed=True)]
             self.driver.wake()
             self.clock.advance(0)
-            self.assertIs(self.storage.may_wait, waits, role)
+            self.assertIs(self.storage.may_wait, waits, (role, members))
 
     def test_disk_that_is_waited_for(self) -> None:
         """Work that a quick sync enables is done in the same turn, and no earlier work is skipped."""
