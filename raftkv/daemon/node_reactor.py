@@ -1,7 +1,7 @@
 """Twisted's epoll reactor with less overhead for each event. Linux only.
 
 A node handles thousands of small events a second. Twisted adds a log context to each of them and checks timers in each
-iteration, which costs more than many of the events. Behaviour is otherwise unchanged.
+iteration, which costs more than many of the events. This one also handles more events at once on a busy node.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ if sys.platform != "linux":
     raise ImportError("the node's reactor needs Linux")
 
 _EPOLLIN: Final = select.EPOLLIN
+_FURTHER_POLLS: Final = 8  # in one iteration, while each finds new events
 # Private names of Twisted's reactors that are used here.
 _PRIVATE_NAMES: Final = (
     *("_pendingTimedCalls", "_newTimedCalls", "_justStopped"),
@@ -55,7 +56,7 @@ class NodeReactor(EPollReactor):
             self._poller.register(self._wake_descriptor, _EPOLLIN | select.EPOLLET)
 
     def call_soon(self, call: Callable[[], object]) -> None:
-        """Call a function after the current events were handled, and before waiting for new ones.
+        """Call a function after the events of this iteration were handled, and before waiting for new ones.
 
         This costs a third of ``callLater(0, call)``. It cannot be cancelled, and only the reactor thread may use it.
         """
@@ -98,17 +99,34 @@ class NodeReactor(EPollReactor):
         return super().timeout()
 
     def doPoll(self, timeout: float | None) -> None:
-        """Wait for events and handle them; called by Twisted in each iteration."""
-        selectables = self._selectables
+        """Wait for events and handle them; called by Twisted in each iteration.
+
+        Requests of other connections arrive meanwhile. If a turn of the driver is due, they are read first, so that
+        they share its log entry and its heartbeats. Each descriptor still has at most one event in an iteration.
+        """
+        most = len(self._selectables) + 1
         self._is_waiting = True
         try:
-            events = self._poller.poll(0 if self._soon or self._after_events else timeout, len(selectables) + 1)
+            events = self._poller.poll(0 if self._soon or self._after_events else timeout, most)
         except OSError as error:
             if error.errno == errno.EINTR:
                 return
             raise
         finally:
             self._is_waiting = False
+        self._handle(events)
+        if events and self._soon:
+            handled = dict(events)
+            for _ in range(_FURTHER_POLLS):
+                if not (events := [each for each in self._poller.poll(0, most) if each[0] not in handled]):
+                    break
+                self._handle(events)
+                handled.update(events)
+
+    doIteration = doPoll
+
+    def _handle(self, events: list[tuple[int, int]]) -> None:
+        selectables = self._selectables
         for descriptor, event in events:
             selectable = selectables.get(descriptor)
             if selectable is None:
@@ -125,8 +143,6 @@ class NodeReactor(EPollReactor):
                 self._after_events.popleft()()
             except Exception:
                 self._node_log.failure("error in a function passed to call_after_events")
-
-    doIteration = doPoll
 
     def _read(self, selectable: Any, descriptor: int) -> None:
         """Handle a read event, the most frequent kind."""

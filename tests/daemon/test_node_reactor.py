@@ -98,6 +98,39 @@ class NodeReactorTests(SynchronousTestCase):
         self.iterate()
         self.assertEqual(self.events, ["read", "again"])
 
+    def chain(self, length, *, wants_turn):
+        """Add readers, each of which gets its data while the previous one is read, and at once has more."""
+
+        def read(reader):
+            number = readers.index(reader)
+            self.events.append(number)
+            if wants_turn:
+                self.reactor.call_soon(lambda: self.events.append("turn"))
+            for each in readers[number + 1 : number + 2]:
+                each.far.send(b"x")
+
+        readers = [Reader(self.reactor, read) for _ in range(length)]
+        readers[0].far.send(b"x")
+
+    def test_further_events_share_a_turn(self) -> None:
+        """Events that arrive meanwhile precede the functions of call_soon, but only one for each descriptor."""
+        self.chain(3, wants_turn=True)
+        self.iterate()
+        self.reactor.runUntilCurrent()
+        self.assertEqual(self.events, [0, 1, 2, "turn", "turn", "turn"])
+
+    def test_further_events_are_limited(self) -> None:
+        """Ever new events do not keep those functions waiting."""
+        self.chain(20, wants_turn=True)
+        self.iterate()
+        self.assertEqual(self.events, [*range(9)])
+
+    def test_no_further_events_without_a_turn(self) -> None:
+        """Without such a function, an iteration polls once."""
+        self.chain(3, wants_turn=False)
+        self.iterate()
+        self.assertEqual(self.events, [0])
+
     def test_after_events_without_events(self) -> None:
         """A function that is passed to call_after_events outside of a handler ends the wait for events."""
         self.reactor.call_after_events(lambda: self.events.append("called"))
