@@ -5,6 +5,8 @@ from __future__ import annotations
 import _thread
 import asyncio
 import threading
+from functools import partial
+from queue import SimpleQueue
 from types import SimpleNamespace
 
 from twisted.internet.task import Clock
@@ -13,8 +15,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.client import KVClient, aio, sync
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import Flag
+from raftkv.client.sync import waiting
 from raftkv.client.sync import worker as worker_module
-from raftkv.client.sync.runtime import BlockingRuntime, run
+from raftkv.client.sync.runtime import BlockingRuntime, _SocketPipe, run
 from tests.client.fakes import A, FakeTreq
 
 
@@ -121,6 +124,40 @@ class RuntimeTests(SynchronousTestCase):
         worker = self.blocking()._worker
         with worker._running:
             self.assertFalse(worker.is_caller)
+
+    def test_requests_leave_together(self) -> None:
+        """Calls that begin in the same turn send when all of them are ready; a single call sends at once."""
+        runtime, events = self.blocking(), []
+        pipe = _SocketPipe(runtime, SimpleNamespace(send=lambda data: events.append(data) or len(data)))
+
+        async def call(name):
+            events.append(name)
+            await pipe.write(name.encode())
+
+        runtime._worker._take_over()
+        for names in ("ab", "c"):
+            for name in names:
+                runtime._worker.post(worker_module.Job(runtime._worker, partial(call, name)).begin)
+            runtime._worker._turn()
+        self.assertEqual(events, ["a", "b", b"a", b"b", "c", b"c"])
+
+    def test_worker_waits_for_callers(self) -> None:
+        """After it has woken several callers, the worker continues when the last one has run."""
+        self.patch(waiting, "_CALLERS_SECONDS", 60)
+        first, last = SimpleQueue(), SimpleQueue()
+        waking = threading.Thread(target=waiting.wake_callers, args=([first, last],), kwargs={"may_block": True})
+        waking.start()
+        report = last.get(timeout=60)
+        self.assertEqual((first.get(timeout=60), last.get(timeout=60), waking.is_alive()), (None, None, True))
+        report()
+        waking.join(30)
+        self.assertFalse(waking.is_alive())
+
+    def test_interrupted_caller_does_not_block_the_worker(self) -> None:
+        """The worker also continues if the last caller never runs."""
+        first, last = SimpleQueue(), SimpleQueue()
+        waiting.wake_callers([first, last], may_block=True)
+        self.assertEqual((first.qsize(), last.qsize()), (1, 2))
 
     def test_one_wake_up(self) -> None:
         """Only the first of several callers wakes a sleeping worker."""

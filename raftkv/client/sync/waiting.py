@@ -14,6 +14,8 @@ import time
 from _queue import Empty, SimpleQueue  # gevent replaces queue.SimpleQueue
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from types import BuiltinFunctionType
 from typing import Any, Final, Protocol
 
@@ -23,6 +25,7 @@ WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 _FIRST_CHECK_SECONDS: Final = 0.0002  # between two checks for what cannot wake a green thread
 _LAST_CHECK_SECONDS: Final = 0.01
 _MAX_SLEEP_SECONDS: Final = 1.0
+_CALLERS_SECONDS: Final = 0.005  # the longest wait for callers that were woken
 
 
 def is_green(function: object) -> bool:
@@ -57,6 +60,23 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
     if isinstance(time.sleep, BuiltinFunctionType) and isinstance(_thread.allocate_lock, BuiltinFunctionType):
         return SimpleQueue()
     return _GreenMailbox(is_worker_here) if is_green(time.sleep) or is_green(_thread.allocate_lock) else SimpleQueue()
+
+
+def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
+    """End the wait of callers with the item ``None``. A caller calls any other item.
+
+    :param may_block: whether to wait until several callers have run. Their next calls then begin in one turn, and the
+        worker does not compete with them for the interpreter's lock.
+    """
+    last_has_run: SimpleQueue[None] | None = None
+    if may_block and len(callers) > 1 and isinstance(callers[-1], SimpleQueue):
+        last_has_run = SimpleQueue()
+        callers[-1].put(partial(last_has_run.put, None))
+    for caller in callers:
+        caller.put(None)
+    if last_has_run is not None:
+        with suppress(Empty):  # the caller was interrupted, or others keep the lock
+            last_has_run.get(timeout=_CALLERS_SECONDS)
 
 
 class _GreenMailbox:

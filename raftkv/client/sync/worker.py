@@ -31,7 +31,7 @@ from weakref import WeakSet
 
 from raftkv.client.process import on_fork, this_process
 from raftkv.client.runtime import monotonic_clock
-from raftkv.client.sync.waiting import READABLE, Mailbox, is_green, make_mailbox, make_poll
+from raftkv.client.sync.waiting import READABLE, Mailbox, is_green, make_mailbox, make_poll, wake_callers
 
 T = TypeVar("T")
 
@@ -59,6 +59,8 @@ class Worker:
         self.current: Job[Any] | None = None
         self.paused: dict[Job[Any], float] = {}  #: until when
         self.unfinished = 0  #: jobs
+        self.is_crowded = False  #: whether several posted functions are being called
+        self.finished_callers: list[Mailbox] = []  #: to wake at the end of the turn
         self._process = this_process()
         self._ready: deque[Callable[[], object]] = deque()  # functions to call; any thread may append
         self._sockets: dict[int, tuple[Job[Any], int]] = {}  # which job waits for which event, by file descriptor
@@ -221,12 +223,18 @@ class Worker:
             elif descriptor == self._alarm.fileno():
                 with suppress(BlockingIOError):  # a green poll can report an old event
                     self._alarm.recv(4096)
+        self.is_crowded = len(self._ready) > 1
+        for _ in range(len(self._ready)):
+            self._ready.popleft()()
+        self.is_crowded = False
         now = self.now()
         if min(self.paused.values(), default=math.inf) <= now:
             for job in [job for job, until in self.paused.items() if until <= now]:
                 job.resume()
-        for _ in range(len(self._ready)):
-            self._ready.popleft()()
+        if self.finished_callers:
+            # Not earlier: a caller that is awake takes the interpreter's lock at each system call of the worker.
+            callers, self.finished_callers = self.finished_callers, []
+            wake_callers(callers, may_block=self._host is None)
         return True
 
 
@@ -261,7 +269,7 @@ class Job(Generic[T]):
         self._make = make
         self._at_end = at_end
         self._coroutine: Coroutine[Any, Any, T] | None = None
-        self._is_cancelled = False
+        self._has_caller = self._is_cancelled = False
         self._is_over = False  # the caller has the result, or the error
         self._for_caller = worker.mailbox()  # functions; None at the end
         self._value: T | None = None
@@ -274,6 +282,7 @@ class Job(Generic[T]):
         process = this_process()
         worker = self._worker
         ended = worker.mailbox()
+        self._has_caller = True
         try:
             if worker.is_caller:
                 raise RuntimeError("the client cannot be called from its own thread, as by a __del__ method")
@@ -378,8 +387,8 @@ class Job(Generic[T]):
         self._make = _make_nothing
         if self._at_end is not None:
             self._at_end()
-        # At the end of the turn: a caller that is awake takes the interpreter's lock at each system call of the worker.
-        worker.post(partial(self._for_caller.put, None))
+        if self._has_caller:
+            worker.finished_callers.append(self._for_caller)
 
     def _abandon(self, ended: Mailbox) -> None:
         """Cancel the job, or revert it if it has ended. Then put an item into the queue."""
