@@ -76,7 +76,7 @@ rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
-bench: $(VENV)/.installed ## Compare with etcd in 15 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
+bench: $(VENV)/.installed ## Compare with etcd in 25 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data

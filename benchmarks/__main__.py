@@ -48,8 +48,8 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
     metavar="PATH",
     help="The etcd to compare with, instead of that from make components.",
 )
-@click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.4]")
-@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.15]")
+@click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.8]")
+@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.4]")
 @click.option("--rounds", default=5, show_default=True, help="Runs of each contestant in most workloads.")
 @click.option("--brief", "is_brief", is_flag=True, help="The main workloads beside etcd, in short rounds.")
 @click.option("--quick", "is_quick", is_flag=True, help="One short round with few keys, to test the benchmark.")
@@ -96,9 +96,9 @@ def main(
     if update and not (json_path and Path(json_path).exists()):
         raise click.UsageError("--update needs --json with the file of an earlier run")
     if seconds is None:
-        seconds = 0.4 if is_brief or is_quick else 5.0
+        seconds = 0.4 if is_quick else 0.8 if is_brief else 5.0
     if warmup is None:
-        warmup = 0.15 if is_brief or is_quick else 1.0
+        warmup = 0.15 if is_quick else 0.4 if is_brief else 1.0
     if is_brief:
         works, peers = tuple(map(brief, works if names else BRIEF)), peers or ("raftkv", "etcd")
     if is_quick:

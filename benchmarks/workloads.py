@@ -16,6 +16,7 @@ Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "cas", "
 KEYS: Final = 10_000  #: default
 VALUE_BYTES: Final = 256
 _MINOR: Final = 0.6  # a weight
+_MAJOR: Final = 2.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,16 +126,17 @@ def _etcd_works() -> Iterator[Workload]:
         name="kubernetes",
         title="kube-apiserver, one node: CPU time per request",
         kind="kubernetes",
+        weight=_MAJOR,
         nodes=1,
         keys=200,
         value_bytes=2000,
         outstanding=8,
         measures=(Measure(figure="leader_cpu_us", better="lower"),),
     )
-    for work in (replace(_native("compare-and-swap from 8 hosts", "cas", 64), hosts=8, weight=1.8), *_CHECKED):
+    for work in (replace(_native("compare-and-swap from 8 hosts", "cas", 64), hosts=8, weight=_MAJOR), *_CHECKED):
         yield _with_protocol("grpc", "gRPC", work)
     for work in _PLAIN:
-        yield _with_protocol("grpc", "gRPC, one node", replace(work, nodes=1))
+        yield _with_protocol("grpc", "gRPC, one node", replace(work, nodes=1, weight=_MAJOR))
     for engine in ("memory", "rocksdb"):
         yield Workload(
             name=f"pages-{engine}",
@@ -154,13 +156,13 @@ def _etcd_works() -> Iterator[Workload]:
 
 def _main_works() -> Iterator[Workload]:
     puts = _native("puts, 1,000 outstanding", "put", 1000)
-    yield puts
+    yield replace(puts, weight=_MAJOR)
     yield replace(puts, name="minute", title=f"{puts.title}, for a minute", keys=200_000, seconds=60.0, weight=0)
     yield _PLAIN[0]
     yield replace(_PLAIN[0], name="put-connections", title="puts, 64 connections", connections=64)
     yield _native("reads, 1,000 outstanding", "get", 1000)
     single = _native("one put at a time", "put", 1, _LATENCY)
-    yield replace(single, weight=2.2)
+    yield replace(single, weight=_MAJOR)
     yield from _CHECKED
     yield _native("transactions", "txn", 64)
     watch = Workload(
@@ -187,13 +189,14 @@ def _main_works() -> Iterator[Workload]:
         name="threads-50",
         title="blocking Python client: 50 threads",
         kind="threads",
+        weight=_MAJOR,
         operation="mixed",
         outstanding=50,
         measures=_RATE,
         preloaded=True,
     )
     for work in (single, *_PLAIN, _native("stale reads", "get-stale", 64)):
-        yield _with_protocol("http", "HTTP", work if work is _PLAIN[0] else replace(work, weight=_MINOR))
+        yield _with_protocol("http", "HTTP", replace(work, weight=_MAJOR if work is _PLAIN[0] else _MINOR))
     for work in _PLAIN:
         secure = replace(work, kind="http", name=f"https-{work.name}", title=f"HTTPS: {work.title}", tls=True)
         yield replace(secure, plain=f"http-{work.name}", measures=(*_RATE, _TO_PLAIN))
@@ -222,6 +225,7 @@ def _node_works() -> Iterator[Workload]:
         name="footprint",
         title="200,000 keys",
         kind="footprint",
+        weight=_MAJOR,
         keys=200_000,
         value_bytes=100,
         preloaded=True,
