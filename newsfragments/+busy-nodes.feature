@@ -1,1 +1,2 @@
-A busy node combines more requests in one log entry, and gRPC puts and reads and the blocking client's threads are faster.
+A busy node combines more requests in one log entry. Puts and reads over gRPC are faster, and so is a blocking client
+that many threads share.

@@ -1,7 +1,7 @@
 """Twisted's epoll reactor with less overhead for each event. Linux only.
 
 A node handles thousands of small events a second. Twisted adds a log context to each of them and checks timers in each
-iteration, which costs more than many of the events. This one also handles more events at once on a busy node.
+iteration, which costs more than many of the events. This reactor also handles more events at once.
 """
 
 from __future__ import annotations
@@ -101,13 +101,13 @@ class NodeReactor(EPollReactor):
     def doPoll(self, timeout: float | None) -> None:
         """Wait for events and handle them; called by Twisted in each iteration.
 
-        Requests of other connections arrive meanwhile. If a turn of the driver is due, they are read first, so that
-        they share its log entry and its heartbeats. Each descriptor still has at most one event in an iteration.
+        If :meth:`call_soon` has a function, such as a turn of the driver, the events that have arrived meanwhile are
+        handled first: their requests then share a log entry. Each descriptor has at most one event in an iteration.
         """
-        most = len(self._selectables) + 1
+        max_events = len(self._selectables) + 1
         self._is_waiting = True
         try:
-            events = self._poller.poll(0 if self._soon or self._after_events else timeout, most)
+            events = self._poller.poll(0 if self._soon or self._after_events else timeout, max_events)
         except OSError as error:
             if error.errno == errno.EINTR:
                 return
@@ -118,7 +118,7 @@ class NodeReactor(EPollReactor):
         if events and self._soon:
             handled = dict(events)
             for _ in range(_FURTHER_POLLS):
-                if not (events := [each for each in self._poller.poll(0, most) if each[0] not in handled]):
+                if not (events := [each for each in self._poller.poll(0, max_events) if each[0] not in handled]):
                     break
                 self._handle(events)
                 handled.update(events)

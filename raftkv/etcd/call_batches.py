@@ -20,14 +20,13 @@ from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 from raftkv.etcd.kv_service import range_after_barrier
 from raftkv.etcd.kv_translation import key_value
 from raftkv.etcd.response_memory import FREE_BYTES, EncodedResponse, Reservation, SizedResponse
-from raftkv.interfaces import Command, Result
+from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import CommandChecker
-from raftkv.kvstore.digest import Record
 
 MAX_CALLS: Final = 64  #: in one batch
 
-_MAX_TURNS: Final = 4  # for which fewer calls wait while their number grows
+_MAX_TURNS: Final = 4  # that calls wait while their number grows
 _PUT: Final = "/etcdserverpb.KV/Put"
 _RANGE: Final = "/etcdserverpb.KV/Range"
 _TXN: Final = "/etcdserverpb.KV/Txn"
@@ -154,14 +153,15 @@ def _plain_put(request: Request, checker: CommandChecker) -> Command | None:
     return commands.put(key, value, lease=lease) if len(value) <= checker.limits.max_value_bytes else None
 
 
-def _found(header: Response, key: bytes, record: Record) -> Response:
+def _range_response(header: Response, key: bytes, record: Record) -> Response:
     return {"header": header, "kvs": [key_value(key, record)], "count": 1}
 
 
-def _found_encoder(header: Response) -> Callable[[bytes, Record], Response]:
-    """Return a function like :func:`_found` for gRPC, to use for one batch.
+def _range_encoder(header: Response) -> Callable[[bytes, Record], Response]:
+    """Return a function like :func:`_range_response` for gRPC.
 
-    Changing a message takes a quarter of the time of creating one, but the message keeps the memory of its old values.
+    It changes one message, which takes a quarter of the time of creating one. The message keeps the memory of its old
+    values, so the function must not outlive its batch.
     """
     message = MESSAGES["RangeResponse"].create(header=header, count=1)
     found, serialize = message.kvs.add(), message.SerializeToString
@@ -174,12 +174,12 @@ def _found_encoder(header: Response) -> Callable[[bytes, Record], Response]:
     return encode
 
 
-def _written(header: Response, revision: int) -> Response:
+def _put_response(header: Response, revision: int) -> Response:
     return {"header": {**header, "revision": revision}}
 
 
-def _written_encoder(header: Response) -> Callable[[int], Response]:
-    """Return a function like :func:`_written` for gRPC."""
+def _put_encoder(header: Response) -> Callable[[int], Response]:
+    """Return a function like :func:`_put_response` for gRPC."""
     message = MESSAGES["PutResponse"].create(header=header)
     own_header, serialize = message.header, message.SerializeToString
 
@@ -192,7 +192,7 @@ def _written_encoder(header: Response) -> Callable[[int], Response]:
 
 async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome | None]:
     get, header, check_key = call.store.state().get, call.header(), call.member.checker.check_key
-    found = _found_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_found, header)
+    response = _range_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_range_response, header)
     memory = call.member.memory
     reservation = Reservation(memory, call)
     outcomes: list[_Outcome | None] = []
@@ -210,10 +210,10 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
                 continue
             size_bytes = len(record[0])
             if size_bytes <= FREE_BYTES:
-                outcomes.append(found(key, record))
+                outcomes.append(response(key, record))
             elif memory.has_room(size_bytes):
                 reservation.resize(reservation.size_bytes + size_bytes)
-                outcomes.append(SizedResponse(_found(header, key, record), size_bytes))
+                outcomes.append(SizedResponse(_range_response(header, key, record), size_bytes))
             else:
                 outcomes.append(None)
                 alone = call.beside(done)
@@ -225,11 +225,11 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
 
 async def _put_responses(call: EtcdCall, calls: Sequence[_Call], results: Sequence[Result]) -> list[_Outcome]:
     header = call.header()
-    written = _written_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_written, header)
+    response = _put_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_put_response, header)
     outcomes: list[_Outcome] = []
     for (_, _, put), result in zip(calls, results, strict=True):
         failure = commands.error_of_result(put, result)
-        outcomes.append(written(result[1]) if failure is None else call.translated(failure))
+        outcomes.append(response(result[1]) if failure is None else call.translated(failure))
     return outcomes
 
 

@@ -402,8 +402,8 @@ class Driver(Service):
                 observer.appended(ready.write.entries)
             # Write first, so that the log thread works while this one sends. A follower may wait for its disk, since no
             # other node depends on it alone. A leader continues with the other nodes, if any, while its own disk hangs.
-            may_wait = self.node.role is Role.FOLLOWER or len(self._reached) == 1
-            self._storage.write(ready.write, may_wait=may_wait)
+            is_only_member = len(self._reached) == 1
+            self._storage.write(ready.write, may_wait=self.node.role is Role.FOLLOWER or is_only_member)
             if self.failure is not None:
                 return
             if ready.write.snapshot is not None:

@@ -143,7 +143,7 @@ class RuntimeTests(SynchronousTestCase):
 
     def test_worker_waits_for_callers(self) -> None:
         """After it has woken several callers, the worker continues when the last one has run."""
-        self.patch(waiting, "_CALLERS_SECONDS", 60)
+        self.patch(waiting, "_MAX_WAIT_FOR_CALLERS_SECONDS", 60)
         first, last = SimpleQueue(), SimpleQueue()
         waking = threading.Thread(target=waiting.wake_callers, args=([first, last],), kwargs={"may_block": True})
         waking.start()

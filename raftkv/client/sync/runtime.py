@@ -402,7 +402,7 @@ class _SocketPipe:
         self.deadline = math.inf
 
     async def write(self, data: bytes) -> None:
-        if self._runtime._worker.is_crowded:
+        if self._runtime._worker.defers_writes:
             await pause(0.0)  # until the other jobs of this turn are ready to send: the node then serves them together
         rest: bytes | memoryview = data
         while True:

@@ -25,7 +25,7 @@ WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 _FIRST_CHECK_SECONDS: Final = 0.0002  # between two checks for what cannot wake a green thread
 _LAST_CHECK_SECONDS: Final = 0.01
 _MAX_SLEEP_SECONDS: Final = 1.0
-_CALLERS_SECONDS: Final = 0.005  # the longest wait for callers that were woken
+_MAX_WAIT_FOR_CALLERS_SECONDS: Final = 0.005
 
 
 def is_green(function: object) -> bool:
@@ -63,7 +63,7 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
 
 
 def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
-    """End the wait of callers with the item ``None``. A caller calls any other item.
+    """End the wait of callers with the item ``None``. Any other item is a function for the caller to call.
 
     :param may_block: whether to wait until several callers have run. Their next calls then begin in one turn, and the
         worker does not compete with them for the interpreter's lock.
@@ -75,8 +75,8 @@ def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
     for caller in callers:
         caller.put(None)
     if last_has_run is not None:
-        with suppress(Empty):  # the caller was interrupted, or others keep the lock
-            last_has_run.get(timeout=_CALLERS_SECONDS)
+        with suppress(Empty):  # the caller was interrupted, or other threads hold the interpreter's lock
+            last_has_run.get(timeout=_MAX_WAIT_FOR_CALLERS_SECONDS)
 
 
 class _GreenMailbox:

@@ -59,7 +59,7 @@ class Worker:
         self.current: Job[Any] | None = None
         self.paused: dict[Job[Any], float] = {}  #: until when
         self.unfinished = 0  #: jobs
-        self.is_crowded = False  #: whether several posted functions are being called
+        self.defers_writes = False  #: while several posted functions are called, each of which may begin a call
         self.finished_callers: list[Mailbox] = []  #: to wake at the end of the turn
         self._process = this_process()
         self._ready: deque[Callable[[], object]] = deque()  # functions to call; any thread may append
@@ -223,18 +223,18 @@ class Worker:
             elif descriptor == self._alarm.fileno():
                 with suppress(BlockingIOError):  # a green poll can report an old event
                     self._alarm.recv(4096)
-        self.is_crowded = len(self._ready) > 1
+        self.defers_writes = len(self._ready) > 1
         for _ in range(len(self._ready)):
             self._ready.popleft()()
-        self.is_crowded = False
+        self.defers_writes = False
         now = self.now()
         if min(self.paused.values(), default=math.inf) <= now:
             for job in [job for job, until in self.paused.items() if until <= now]:
                 job.resume()
         if self.finished_callers:
             # Not earlier: a caller that is awake takes the interpreter's lock at each system call of the worker.
-            callers, self.finished_callers = self.finished_callers, []
-            wake_callers(callers, may_block=self._host is None)
+            wake_callers(self.finished_callers, may_block=self._host is None and not self._is_in_caller)
+            self.finished_callers.clear()  # afterwards, since a turn in a caller's thread can be interrupted
         return True
 
 
