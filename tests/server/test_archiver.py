@@ -224,6 +224,7 @@ class TroubleTests(ArchivingTestCase):
             ("rename", errno.EIO),
             ("sync_folder", errno.EIO),
         ):
+            self.asked_now(errors=False)  # so that no periodic attempt begins before the fault is set
             self.write_some(2)
             self.archive.fail_next(operation, self.folder, code=code)
             self.successResultOf(self.asked_now(errors=True))
