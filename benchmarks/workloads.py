@@ -15,7 +15,8 @@ Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "cas", "
 
 KEYS: Final = 10_000  #: default
 VALUE_BYTES: Final = 256
-_MINOR: Final = 0.6  # a weight
+# Values of Workload.weight.
+_MINOR: Final = 0.6
 _MAJOR: Final = 2.2
 
 

@@ -330,8 +330,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="quick_sync_seconds",
         kind=Seconds(0, 0.02),
         unit="seconds",
-        doc="Followers and single nodes sync in the main thread while syncs take no longer than this on average, which"
-        " makes small writes cheaper. 0: always use the log thread. See [slow disks](disks.md#slow-disks).",
+        doc="If a sync takes at most this on average, a follower or a cluster of one node syncs small writes in its"
+        " main thread. 0: always use the log thread. See [slow disks](disks.md#slow-disks).",
     ),
     Setting(
         key="raft.diskReserve",

@@ -87,7 +87,7 @@ def error_response(error: errors.RaftKVError, *, is_write: bool) -> HttpResponse
         headers = (*headers, (b"Allow", ", ".join(error.allowed).encode("ascii")))
     if error.retry_after_seconds is not None:
         # Rounded up: the header has whole seconds, and an earlier retry would be refused again.
-        # Rounded first: as a difference of two times, 60 seconds can be 60.00000000000001.
+        # Only whole nanoseconds count: as a difference of two times, 60 seconds can be 60.00000000000001.
         headers = (*headers, (b"Retry-After", b"%d" % math.ceil(round(error.retry_after_seconds, 9))))
     return json_response(document, status_code(error))._replace(headers=headers)
 
