@@ -31,6 +31,9 @@ _MAX_LENGTH_DIGITS: Final = 18
 _PLAIN_STATUSES: Final = {b"HTTP/1.1 %d " % status: status for status in range(200, 600) if status not in (204, 304)}
 _HEADER_LINE: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ \t]*([^\0\r\n]*)")
 
+#: No call uses this header. Without it, the heads of most responses to reads are equal, and are parsed once.
+_ETAG_LINE: Final = re.compile(rb'\r\nETag: "[0-9a-z-]+"(?=\r\n)')
+
 
 class Pipe(Protocol):
     """A connection of a flavour. Its methods raise :exc:`OSError` when it is lost."""
@@ -185,7 +188,7 @@ class _Connection:
                 if not piece:
                     break
                 received += piece
-            head = _parse_head(received[:end]) if 0 <= end < _MAX_CACHED_HEAD_BYTES else None
+            head = _parse_head(_ETAG_LINE.sub(b"", received[:end])) if 0 <= end < _MAX_CACHED_HEAD_BYTES else None
             if head is None:
                 return await self._exchange_by_h11(method, received, max_bytes)
             status, headers, body_bytes = head
@@ -357,7 +360,7 @@ def _request(send: HTTPRequest, server: str, target: str) -> bytes:
 
 @lru_cache
 def _parse_head(head: bytes) -> tuple[int, Mapping[str, str], int] | None:
-    """Return the status, the headers and the length of the body. Most writes within a second have the same ones.
+    """Return the status, the headers and the length of the body. Most responses within a second have the same ones.
 
     :param head: without the last line end.
     :return: ``None`` if h11 has to parse it.

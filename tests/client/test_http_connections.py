@@ -115,6 +115,13 @@ class WireTests(SynchronousTestCase):
         self.exchange()
         self.assertEqual(len(self.dialled), 1)
 
+    def test_heads_of_reads_are_parsed_once(self) -> None:
+        """Responses that differ only in their entity tag share their parsed headers."""
+        self.pipes = [FakePipe(*(OK.replace(b"\r\n", b'\r\nETag: "%d-raw"\r\n' % n, 1) for n in (1, 2)))]
+        first, second = self.exchange(), self.exchange()
+        self.assertIs(first.headers, second.headers)
+        self.assertEqual((second.headers["x-raft-term"], second.body), ("7", b"hi"))
+
     def test_not_used_again(self) -> None:
         """A connection is closed that the server closes, or that has more in it than was asked for."""
         for first in (

@@ -141,23 +141,39 @@ class RuntimeTests(SynchronousTestCase):
             runtime._worker._turn()
         self.assertEqual(events, ["a", "b", b"a", b"b", "c", b"c"])
 
+    def test_requests_wait_for_finished_callers(self) -> None:
+        """While callers are about to be woken, a minority of the jobs stays paused, but only for three turns."""
+        for finished, unfinished, expected in (
+            (1, 5, [0, 0, 0, 2, 2]),
+            (1, 4, [2, 4, 6, 8, 10]),
+            (0, 5, [2, 4, 6, 8, 10]),
+        ):
+            worker, resumed, counts = self.blocking()._worker, [], []
+            worker.finished_callers, worker.unfinished = [SimpleQueue()] * finished, unfinished
+            for _ in expected:
+                worker._resume_due([SimpleNamespace(resume=partial(resumed.append, None))] * 2)
+                counts.append(len(resumed))
+            self.assertEqual(counts, expected)
+
     def test_worker_waits_for_callers(self) -> None:
-        """After it has woken several callers, the worker continues when the last one has run."""
+        """Several callers wake each other in turn, and the worker continues when the last one has run."""
         self.patch(waiting, "_MAX_WAIT_FOR_CALLERS_SECONDS", 60)
         first, last = SimpleQueue(), SimpleQueue()
         waking = threading.Thread(target=waiting.wake_callers, args=([first, last],), kwargs={"may_block": True})
         waking.start()
-        report = last.get(timeout=60)
-        self.assertEqual((first.get(timeout=60), last.get(timeout=60), waking.is_alive()), (None, None, True))
-        report()
+        wake_next = first.get(timeout=60)
+        self.assertTrue(last.empty())
+        wake_next()
+        self.assertEqual((first.get_nowait(), waking.is_alive()), (None, True))
+        last.get_nowait()()
         waking.join(30)
-        self.assertFalse(waking.is_alive())
+        self.assertEqual((last.get_nowait(), waking.is_alive()), (None, False))
 
-    def test_interrupted_caller_does_not_block_the_worker(self) -> None:
-        """The worker also continues if the last caller never runs."""
+    def test_interrupted_caller_does_not_block_others(self) -> None:
+        """If a caller never runs, the worker wakes the following ones, and continues."""
         first, last = SimpleQueue(), SimpleQueue()
         waiting.wake_callers([first, last], may_block=True)
-        self.assertEqual((first.qsize(), last.qsize()), (1, 2))
+        self.assertIsNone(last.get_nowait())
 
     def test_one_wake_up(self) -> None:
         """Only the first of several callers wakes a sleeping worker."""

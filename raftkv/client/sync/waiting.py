@@ -65,18 +65,23 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
 def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
     """End the wait of callers with the item ``None``. Any other item is a function for the caller to call.
 
-    :param may_block: whether to wait until several callers have run. Their next calls then begin in one turn, and the
-        worker does not compete with them for the interpreter's lock.
+    :param may_block: whether to wait while several callers wake each other in turn. Their next calls then begin in one
+        turn of the worker, and few threads compete for the interpreter's lock.
     """
-    last_has_run: SimpleQueue[None] | None = None
-    if may_block and len(callers) > 1 and isinstance(callers[-1], SimpleQueue):
-        last_has_run = SimpleQueue()
-        callers[-1].put(partial(last_has_run.put, None))
+    if may_block and len(callers) > 1 and set(map(type, callers)) == {SimpleQueue}:
+        last_has_run: Mailbox = SimpleQueue()
+        callers[0].put(partial(_wake_next, [*callers, last_has_run], 0))
+        with suppress(Empty):  # a caller was interrupted, or other threads hold the interpreter's lock
+            last_has_run.get(timeout=_MAX_WAIT_FOR_CALLERS_SECONDS)
+            return
     for caller in callers:
         caller.put(None)
-    if last_has_run is not None:
-        with suppress(Empty):  # the caller was interrupted, or other threads hold the interpreter's lock
-            last_has_run.get(timeout=_MAX_WAIT_FOR_CALLERS_SECONDS)
+
+
+def _wake_next(mailboxes: list[Mailbox], index: int) -> None:
+    """End the wait of the caller that runs this, and wake the next one."""
+    mailboxes[index].put(None)
+    mailboxes[index + 1].put(partial(_wake_next, mailboxes, index + 1))
 
 
 class _GreenMailbox:

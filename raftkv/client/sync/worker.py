@@ -39,6 +39,7 @@ T = TypeVar("T")
 # that long.
 SECONDS_TO_END: Final = 1.0
 _MAX_POLL_SECONDS: Final = 3600.0
+_MAX_POSTPONED_TURNS: Final = 3
 _TAKE_OVER_SECONDS: Final = (
     0.05  # how often a caller that cannot start a thread checks whether another one runs its job
 )
@@ -69,6 +70,7 @@ class Worker:
         self._is_in_caller = False  # no thread could be started
         self._is_asleep = False
         self._is_ending = False
+        self._postponed_turns = 0  # in a row, in which jobs that were due were not resumed
         self._alarm, self._bell = socket.socketpair()  # data in it ends the sleep
         for end in (self._alarm, self._bell):
             end.setblocking(False)
@@ -229,13 +231,25 @@ class Worker:
         self.defers_writes = False
         now = self.now()
         if min(self.paused.values(), default=math.inf) <= now:
-            for job in [job for job, until in self.paused.items() if until <= now]:
-                job.resume()
+            self._resume_due([job for job, until in self.paused.items() if until <= now])
         if self.finished_callers:
             # Not earlier: a caller that is awake takes the interpreter's lock at each system call of the worker.
             wake_callers(self.finished_callers, may_block=self._host is None and not self._is_in_caller)
             self.finished_callers.clear()  # afterwards, since a turn in a caller's thread can be interrupted
         return True
+
+    def _resume_due(self, due: list[Job[Any]]) -> None:
+        """Resume the jobs whose time has come; under load, most have deferred a write.
+
+        If they are fewer than half of all jobs, they wait a few turns for the next calls of finished callers: each
+        group of requests costs the cluster a round of messages. Larger groups would leave the cluster idle meanwhile.
+        """
+        if self.finished_callers and 2 * len(due) < self.unfinished and self._postponed_turns < _MAX_POSTPONED_TURNS:
+            self._postponed_turns += 1
+            return
+        self._postponed_turns = 0
+        for job in due:
+            job.resume()
 
 
 _workers: WeakSet[Worker] = WeakSet()
@@ -394,7 +408,7 @@ class Job(Generic[T]):
         """Cancel the job, or revert it if it has ended. Then put an item into the queue."""
         if self._coroutine is not None:
             self._at_end = partial(self._abandon, ended)
-            self._is_cancelled = True
+            self._is_cancelled, self._has_caller = True, False
             self.resume()
             return
         undo, self.undo = self.undo, None
