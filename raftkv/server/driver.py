@@ -397,20 +397,20 @@ class Driver(Service):
     def _carry_out(self, ready: Ready) -> None:
         if ready.configuration_changed:
             self._connect()
+        if ready.messages:  # first, so that followers write in parallel; no message depends on ready.write
+            self.messages_sent += len(ready.messages)
+            self._transport.send(ready.messages)
         if ready.write is not None:
             for observer in self._append_observers:
                 observer.appended(ready.write.entries)
-            # Write first, so that the log thread works while this one sends. A follower may wait for its disk, since no
-            # other node depends on it alone. A leader continues with the other nodes, if any, while its own disk hangs.
+            # A follower may wait for its disk, since no other node depends on it alone. A leader continues with the
+            # other nodes, if any, while its own disk hangs.
             is_only_member = len(self._reached) == 1
             self._storage.write(ready.write, may_wait=self.node.role is Role.FOLLOWER or is_only_member)
             if self.failure is not None:
                 return
             if ready.write.snapshot is not None:
                 self._applier.restore(ready.write.snapshot)
-        if ready.messages:
-            self.messages_sent += len(ready.messages)
-            self._transport.send(ready.messages)
         for peer in ready.send_snapshots:
             self._transport.send_snapshot(peer)
         for event in ready.events:

@@ -287,7 +287,7 @@ class TurnTests(DriverTestCase):
     """The steps of a turn, and its triggers."""
 
     def test_order(self) -> None:
-        """A ``Ready`` is carried out in its own order: the disk, messages that promise nothing, the state, reads."""
+        """A ``Ready`` is carried out in its own order: messages that promise nothing, the disk, the state, reads."""
         self.node.configuration = Configuration(members={"b": Member(id="b")}, voters=frozenset("b"))
         self.node.ready = [
             Ready(
@@ -302,7 +302,7 @@ class TurnTests(DriverTestCase):
         ]
         self.driver.wake()
         self.clock.advance(0)
-        wanted = ["gather", "members", ("write", 1), "restore", "send", ("snapshot for", "b"), "role", "apply", "reads"]
+        wanted = ["gather", "members", "send", ("write", 1), "restore", ("snapshot for", "b"), "role", "apply", "reads"]
         self.assertEqual(self.events, wanted)
 
     def test_one_turn_for_all(self) -> None:
@@ -382,7 +382,7 @@ class TurnTests(DriverTestCase):
         self.storage.is_quick = True
         self.node.ready = [Ready(write=Write(write_id=1, entries=(ENTRY,)), messages=(BEAT,)), Ready(messages=(BEAT,))]
         self.driver.received([BEAT])
-        self.assertEqual(self.events, ["step", "gather", ("write", 1), ("advance", 1), "send", "send"])
+        self.assertEqual(self.events, ["step", "gather", "send", ("write", 1), ("advance", 1), "send"])
 
     def test_steady_messages(self) -> None:
         """However messages come, each is acknowledged after its own sync, and what is committed is applied."""
@@ -405,7 +405,7 @@ class TurnTests(DriverTestCase):
         self.storage.write = lambda write, may_wait: self.storage.failed(StorageError("write", "log", "broken"))
         self.node.ready = [Ready(write=Write(write_id=1, entries=(ENTRY,)), messages=(BEAT,), committed=(ENTRY,))]
         self.driver.received([BEAT])
-        self.assertEqual(self.events, ["step", "gather", "resign", "send"])  # the farewell, and nothing else
+        self.assertEqual(self.events, ["step", "gather", "send", "resign", "send"])  # nothing is applied
 
     def test_nothing_to_do(self) -> None:
         """A message, or a finished write, that leaves nothing to be done is no turn."""
