@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from twisted.application.service import Service
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 
 # The first number: new minus freed containers between two collections of the youngest generation, which take 2 to 4 ms.
@@ -32,8 +32,9 @@ from twisted.internet.task import LoopingCall
 _YOUNG_CONTAINERS: Final = 10_000
 _THRESHOLDS: Final = (_YOUNG_CONTAINERS, 5, 1_000_000)
 _CHECK_SECONDS: Final = 0.25  # a check takes 3 ms after 100,000 overwritten records a second, and 0.1 ms when idle
-_NEW_CONTAINERS: Final = 50_000  # new minus freed containers between full collections; a long one takes 10 to 20 ms
+_NEW_CONTAINERS: Final = 25_000  # new minus freed containers between full collections; a long one takes 10 to 20 ms
 _MAX_CHECKS: Final = 240  # maximum number of checks between full collections: a minute
+_MAX_LOADING_CHECKS: Final = 40  # ten seconds
 _LONG_SECONDS: Final = 0.01
 _TRIM_SECONDS: Final = 15.0  # a trim takes about 0.1 s for each GB that was freed since the last one
 
@@ -74,6 +75,8 @@ class GarbageCollector(Service):
     :param trim: returns freed memory to the system.
     :ivar is_urgent: returns whether a few containers may be growing quickly, as in a large range delete. Then each
         check is a full collection, so that they are frozen while they are small.
+    :ivar is_loading: if set before the start, returns whether the node still loads its state. While it does, and for
+        at most ten seconds, new objects are frozen without a collection, since nearly all of them stay.
     """
 
     name = "collector"
@@ -89,6 +92,9 @@ class GarbageCollector(Service):
         trim: Callable[[], object] = trim_heap,
     ) -> None:
         self.is_urgent: Callable[[], bool] = lambda: False
+        self.is_loading: Callable[[], bool] | None = None
+        self._clock = clock
+        self._collecting: IDelayedCall | None = None
         self._collect = collect
         self._count = count
         self._freeze = freeze
@@ -102,6 +108,9 @@ class GarbageCollector(Service):
     def startService(self) -> None:
         super().startService()
         gc.callbacks.append(self.passed)
+        self._checks = 0
+        if self.is_loading is not None:
+            gc.disable()
         self._loop.start(_CHECK_SECONDS, now=False)
         self._trimming.start(_TRIM_SECONDS, now=False)
 
@@ -109,7 +118,10 @@ class GarbageCollector(Service):
         super().stopService()
         self._loop.stop()
         self._trimming.stop()
+        if self._collecting is not None and self._collecting.active():
+            self._collecting.cancel()
         gc.callbacks.remove(self.passed)
+        self._end_loading()
 
     def passed(self, phase: str, info: Mapping[str, int]) -> None:
         """Count new containers; called by Python before and after each collection, in any thread."""
@@ -118,19 +130,30 @@ class GarbageCollector(Service):
 
     def _check(self) -> None:
         self._checks += 1
-        if (
+        if self.is_loading is not None:
+            if self._checks <= _MAX_LOADING_CHECKS and self.is_loading():
+                self._freeze()
+            else:
+                self._end_loading()
+        elif (
             self._new_containers + self._count()[0] >= _NEW_CONTAINERS
             or self._checks >= _MAX_CHECKS
             or self.is_urgent()
         ):
-            self._collect_all()
-            self._new_containers = self._checks = 0
+            # Serve pending requests first: another timer, such as a snapshot's, may have delayed them already.
+            self._collecting = self._clock.callLater(0, self._collect_all)
         else:
             self._collect(0)
+
+    def _end_loading(self) -> None:
+        if self.is_loading is not None:
+            self.is_loading = None
+            gc.enable()
 
     def _collect_all(self) -> None:
         began = self._seconds()
         self._collect(2)
+        self._new_containers = self._checks = 0
         if self._seconds() - began >= _LONG_SECONDS:
             # The full collection has just removed all garbage, so none is frozen.
             self._freeze()

@@ -201,7 +201,9 @@ class _Taking:
         share = self._share() if is_busy else 0.0
         # The median, or each long pause of the reactor would be followed by a slice of up to twice its length.
         self._gaps = [*self._gaps[-2:], began - self._slice_ended]
-        earned_seconds = settings.earned_seconds(sorted(self._gaps)[len(self._gaps) // 2], share)
+        usual_gap = sorted(self._gaps)[len(self._gaps) // 2]
+        has_paused = self._gaps[-1] > 2 * usual_gap  # requests have waited unusually long: make only one chunk
+        earned_seconds = 0.0 if has_paused else settings.earned_seconds(usual_gap, share)
         end = began + (earned_seconds if is_busy else settings.slice_seconds)
         while self._has_room:
             try:

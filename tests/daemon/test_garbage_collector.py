@@ -58,6 +58,22 @@ class CollectorTests(SynchronousTestCase):
         self.clock.pump([0.25] * 2)
         self.assertEqual(self.done, [2, 2])
 
+    def test_loading(self) -> None:
+        """Nothing is collected until a starting node has loaded its state, has stopped, or ten seconds are over."""
+        for loading_checks, expected in ((0, 0), (2, 2), (99, 40)):
+            self.collector.stopService()
+            self.collector.is_loading = lambda limit=loading_checks: len(self.done) < limit
+            self.collector.startService()
+            self.assertFalse(gc.isenabled())
+            self.assertEqual(self.look(expected + 2), ["freeze"] * expected + [0])
+            self.assertTrue(gc.isenabled())
+        self.collector.stopService()
+        self.collector.is_loading = lambda: True
+        self.collector.startService()
+        self.collector.stopService()
+        self.assertTrue(gc.isenabled())
+        self.collector.startService()
+
     def test_trim(self) -> None:
         """Freed memory is returned to the system four times a minute."""
         self.look(4 * 60)
@@ -73,13 +89,23 @@ class CollectorTests(SynchronousTestCase):
         self.new = 60_000
         self.assertEqual(self.look(3), [2, 0, 0])
         for _ in range(4):
-            self.new = 9_000
+            self.new = 3_000
             self.assertEqual(self.look(), [0])
         self.new = 10_000
         self.python_pass()
         self.assertEqual(self.look(), [0])
-        self.new = 4_000
+        self.new = 3_000
         self.assertEqual(self.look(2), [2, 0])
+
+    def test_full_collection_is_alone(self) -> None:
+        """A full collection waits for the next iteration of the reactor, and a stop cancels it."""
+        self.new = 60_000
+        self.clock.callLater(0.25, self.done.append, "another timer")
+        self.assertEqual(self.look(), ["another timer", 2])
+        self.new = 60_000
+        self.clock.callLater(0.25, self.collector.stopService)
+        self.assertEqual(self.look(), [])
+        self.collector.startService()
 
     def test_everything_by_time(self) -> None:
         """Once a minute everything in sight is visited even if nothing seems new, so that small cycles go too."""

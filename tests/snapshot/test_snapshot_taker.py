@@ -172,6 +172,7 @@ class TakingTests(SliceTestCase):
             self.clock.advance(0)
             made.append(view.made - before)
         self.assertIn(max(made), range(8, 20))
+        self.assertEqual(made[10], 1)
         taker.cancel()
         self.turns(20)
         self.failureResultOf(taken, CancelledError)
