@@ -127,7 +127,7 @@ class Server:
                 return int(line.split()[1]) * 1024
         return 0
 
-    def resignation_messages(self) -> str:
+    def last_output(self) -> str:
         """Return the end of its output."""
         try:
             return self._log.read_text(errors="replace")[-400:].strip()
@@ -144,10 +144,10 @@ def wait_until(what: str, holds: Callable[[], bool], servers: Sequence[Server], 
     while not holds():
         for server in servers:
             if not server.is_running:
-                raise RuntimeError(f"{server.name} has ended: {server.resignation_messages()}")
+                raise RuntimeError(f"{server.name} has ended: {server.last_output()}")
         if time.monotonic() - began > limit_seconds:
             raise RuntimeError(f"{what}: not within {limit_seconds:g} s")
-        time.sleep(0.01)
+        time.sleep(min(max(0.01, (time.monotonic() - began) / 50), 0.1))  # each poll slows a starting server
     return time.monotonic() - began
 
 

@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import struct
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache, partial
 from itertools import chain, cycle, repeat
 from random import Random
 from typing import Final
 
 import hpack
 
+from raftkv.bench.codecs import put_encoder
 from raftkv.bench.load import Load
 from raftkv.etcd.protobuf_schema import varint
 
@@ -64,6 +65,9 @@ def body(operation: str, key: bytes, value: bytes) -> bytes:
     if operation == "put":
         return field(1, key) + field(2, value)
     return field(1, key) + (b"\x38\x01" if operation == "get-stale" else b"")
+
+
+_PUT_BODY: Final = partial(body, "put")
 
 
 def _text(value: bytes) -> bytes:
@@ -114,8 +118,9 @@ class GrpcCodec:
 
     def __init__(self, load: Load) -> None:
         self.codes: Counter[str] = Counter()
-        operation, value_of = load.operation, load.values()
-        self._body: Callable[[bytes], bytes] = lambda key: body(operation, key, value_of(key))
+        self._body = (
+            put_encoder(load, _PUT_BODY) if load.operation == "put" else partial(body, load.operation, value=b"")
+        )
         self._path = PATHS[load.operation]
         self._authority = load.addresses[0].encode()
         self._next = 0

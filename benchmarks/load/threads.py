@@ -24,7 +24,6 @@ _CHECK_SECONDS: Final = 0.02
 
 def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
     """Run a load: each thread makes its next call after the response to the previous one."""
-    recorder = ResponseRecorder(load, LocalMonitor(begun))
     mix = load.mix()
     is_over = False
 
@@ -41,6 +40,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
                 recorder.answered(sent)
 
     with {"raftkv": _raftkv, "etcd": _etcd}[load.protocol](load) as calls:
+        recorder = ResponseRecorder(load, LocalMonitor(begun))  # the warm-up begins after the client's imports
         threads = [threading.Thread(target=work, args=calls) for _ in range(load.outstanding)]
         for thread in threads:
             thread.start()

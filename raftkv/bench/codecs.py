@@ -8,6 +8,9 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import cache, lru_cache, partial
+from itertools import chain
+from struct import Struct
 from typing import Final, Protocol, TypeAlias
 from urllib.parse import quote
 
@@ -19,6 +22,8 @@ from raftkv.protocols.rpc_port.rpc_messages import CALL, CONSISTENCY_NUMBERS, ER
 
 KEY_NOT_FOUND = "key_not_found"  #: the error code of a read without a result: all keys of a load exist
 _MAX_HEAD_BYTES: Final = 64 * 1024
+_MAX_CACHE_BYTES: Final = 16 * MIB
+_CACHE_ENTRY_BYTES: Final = 200  # approximate, without prefix and value
 _CLOSE: Final = b"\r\nconnection: close"
 
 
@@ -53,6 +58,26 @@ class Codec(Protocol):
 CodecFactory: TypeAlias = Callable[[Load], Codec]  #: returns the codec of a new connection
 
 
+#: Packs the start of a write, given its number: an array of four items, the kind, and a number of 64 bits.
+_write_start: Final = partial(Struct(">3sQ").pack, bytes((0x94, WRITE, 0xCF)))
+
+
+@lru_cache(maxsize=1)  # shared by all connections
+def put_encoder(load: Load, encode: Callable[[bytes, bytes], bytes]) -> Callable[[bytes], bytes]:
+    """Return a function that encodes a key with its value. It caches the results if all of them are small together."""
+    value_of = load.values()
+    size_bytes = load.keys * (_CACHE_ENTRY_BYTES + 2 * len(load.prefix) + load.value_bytes)
+
+    def encode_key(key: bytes) -> bytes:
+        return encode(key, value_of(key))
+
+    return cache(encode_key) if size_bytes <= _MAX_CACHE_BYTES else encode_key
+
+
+def _pack_write_end(key: bytes, value: bytes) -> bytes:
+    return pack((put(key, value),)) + b"\x00\n"  # no flags
+
+
 class RpcCodec:
     """raftkv's RPC protocol: msgpack messages, separated by line feeds."""
 
@@ -62,6 +87,7 @@ class RpcCodec:
         self.codes: Counter[str] = Counter()
         self._is_put = load.operation == "put"
         self._value_of = load.values()
+        self._write_end = put_encoder(load, _pack_write_end)
         consistency = CONSISTENCY_NUMBERS["stale" if load.operation == "get-stale" else "linearizable"]
         self._consistency = consistency
         self._next = 0
@@ -95,13 +121,10 @@ class RpcCodec:
         first = self._next
         self._next += len(keys)
         if self._is_put:
-            value_of = self._value_of
-            frames = [pack((WRITE, first + n, (put(key, value_of(key)),), 0)) for n, key in enumerate(keys)]
-        else:
-            consistency = self._consistency
-            frames = [pack((GET, first + n, (key,), consistency)) for n, key in enumerate(keys)]
-        frames.append(b"")
-        return b"\n".join(frames)
+            starts = map(_write_start, range(first, self._next))
+            return b"".join(chain.from_iterable(zip(starts, map(self._write_end, keys), strict=True)))
+        consistency = self._consistency
+        return b"\n".join([*[pack((GET, first + n, (key,), consistency)) for n, key in enumerate(keys)], b""])
 
     def decode(self, data: bytes) -> tuple[list[int], list[int], bytes]:
         """Decode responses."""
