@@ -1,2 +1,2 @@
 A busy node combines more requests in one log entry. Puts and reads over gRPC are faster, and so is a blocking client
-that many threads share. A growing store has shorter pauses.
+that many threads share.
