@@ -147,7 +147,8 @@ def wait_until(what: str, holds: Callable[[], bool], servers: Sequence[Server], 
                 raise RuntimeError(f"{server.name} has ended: {server.last_output()}")
         if time.monotonic() - began > limit_seconds:
             raise RuntimeError(f"{what}: not within {limit_seconds:g} s")
-        time.sleep(min(max(0.01, (time.monotonic() - began) / 50), 0.1))  # each poll slows a starting server
+        # Each poll slows a starting server, so poll less often as time passes; the result is at most 2 % or 10 ms late.
+        time.sleep(min(max(0.01, (time.monotonic() - began) / 50), 0.1))
     return time.monotonic() - began
 
 

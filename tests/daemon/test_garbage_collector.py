@@ -59,7 +59,7 @@ class CollectorTests(SynchronousTestCase):
         self.assertEqual(self.done, [2, 2])
 
     def test_loading(self) -> None:
-        """Nothing is collected until a starting node has loaded its state, has stopped, or ten seconds are over."""
+        """Collections begin when a starting node has loaded its state, or after ten seconds. A stop enables them."""
         for loading_checks, expected in ((0, 0), (2, 2), (99, 40)):
             self.collector.stopService()
             self.collector.is_loading = lambda limit=loading_checks: len(self.done) < limit

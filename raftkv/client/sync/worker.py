@@ -39,7 +39,7 @@ T = TypeVar("T")
 # that long.
 SECONDS_TO_END: Final = 1.0
 _MAX_POLL_SECONDS: Final = 3600.0
-_MAX_POSTPONED_TURNS: Final = 3
+_MAX_POSTPONED_TURNS: Final = 3  # for which a request waits to be sent together with others
 _TAKE_OVER_SECONDS: Final = (
     0.05  # how often a caller that cannot start a thread checks whether another one runs its job
 )
