@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
-from itertools import compress, islice, pairwise, starmap
+from itertools import islice, pairwise, starmap
 from operator import ge
 from typing import Final
 
@@ -116,8 +116,9 @@ class OrderedKeys:
         i = self._last_merged_block(None)
         last = self._blocks[i]
         joined = [*last[-1:], *keys]
-        if wrong := next(compress(pairwise(joined), map(ge, joined, joined[1:])), None):
-            raise ValueError(f"key {wrong[1]!r} does not follow {wrong[0]!r}")
+        if any(map(ge, joined, joined[1:])):
+            before, key = next(pair for pair in pairwise(joined) if ge(*pair))
+            raise ValueError(f"key {key!r} does not follow {before!r}")
         last = self._own(i)
         position = 0
         while position < len(keys):

@@ -528,8 +528,9 @@ class Records:
         weight = digest.records_sum(keys, records)
         if self._usage is not None:
             self._usage.add_all(keys, records)
-        for key, record in compress(zip(keys, records, strict=True), map(itemgetter(4), records)):
-            self._leases.attach(record[4], key)
+        if any(map(itemgetter(4), records)):
+            for key, record in compress(zip(keys, records, strict=True), map(itemgetter(4), records)):
+                self._leases.attach(record[4], key)
         self._append(keys, records)
         self.weight += weight
         self.make_room()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -53,6 +54,9 @@ from raftkv.kvstore.store import Store
 from raftkv.kvstore.work_steps import PORTION_KEYS, SHARDS, ShardedDict, Steps
 
 POSTPONED_CHUNKS: Final = 128  #: the default history fits; more would be a long pause for a read that needs them
+_HISTORY_START: Final = msgpack.packb((HISTORY, 0, ()))[:-1]
+# In msgpack, ``True`` and then the next change or the end. Keys, values and numbers can contain these bytes, too.
+_POSSIBLE_DELETION: Final = re.compile(rb"\xc3(?:[\x91\x94]|\Z)")
 
 
 class Restorer:
@@ -83,7 +87,7 @@ class Restorer:
         :raises SnapshotError: it is malformed or out of order.
         """
         try:
-            self._feed(_unpacked(chunk), chunk)
+            self._feed(self._unpack(chunk), chunk)
         except SnapshotError:
             raise
         except Exception as error:
@@ -123,6 +127,9 @@ class Restorer:
         if store.digest() != header.digest:
             raise SnapshotError(f"the digest of the restored state is {store.digest()}, not {header.digest}")
         return store
+
+    def _unpack(self, chunk: bytes) -> Any:
+        return _unpacked(chunk)
 
     def _finish_history(self) -> None:
         self._records.history = self._history().finish()
@@ -213,6 +220,12 @@ class StartRestorer(Restorer):
     def __init__(self) -> None:
         super().__init__()
         self._postponed: deque[bytes] = deque()
+
+    def _unpack(self, chunk: bytes) -> Any:
+        """Leave out the changes of a chunk without deletions, which are not needed before the history is loaded."""
+        if chunk.startswith(_HISTORY_START) and not _POSSIBLE_DELETION.search(chunk):
+            return (HISTORY, 0, ())
+        return _unpacked(chunk)
 
     def _feed_history(self, changes: tuple[tuple[Any, ...], ...], packed: bytes) -> None:
         self._history().add_tombstones(changes)

@@ -230,10 +230,11 @@ def read_segment(
     header: SegmentHeader,
     is_newest: bool,
     visit: Callable[[LogRecord, bytes], None],
+    size_bytes: int = 0,
 ) -> SegmentEnd:
     """Read the records of a segment, and apply the rule of this module to its end.
 
-    :param data: the whole file.
+    :param data: the file. Zeros at its end may be left out if ``size_bytes`` is its size.
     :param path: for the error.
     :param is_newest: whether it is the last segment, which can end with an interrupted batch.
     :param visit: called with each record of a complete batch, in order, and its payload.
@@ -245,11 +246,16 @@ def read_segment(
     gathered: list[tuple[LogRecord, bytes]] = []  # records of an incomplete batch
     while True:
         record = decode_header(data, offset, salt)
-        if record is None or record.batch != batch or record.previous != previous:
-            break
-        payload = data[record.payload_start : record.payload_end]
-        if not payload_checks_out(data, record, payload):
-            break
+        if (
+            record is None
+            or record.batch != batch
+            or record.previous != previous
+            or not payload_checks_out(data, record, payload := data[record.payload_start : record.payload_end])
+        ):
+            if len(data) >= size_bytes or used_bytes(data, end.offset) == end.offset:
+                break
+            data = data.ljust(size_bytes, b"\0")  # the record may extend into the zeros that were left out
+            continue
         gathered.append((record, payload))
         offset, previous = record.end, record.checksum
         if record.ends_batch:
@@ -265,6 +271,14 @@ def read_segment(
         raise DamagedLog(path, offset, "a record is damaged, and a later segment follows")
     _refuse_damage(data, offset=offset, batch=batch, previous=previous, path=path, salt=salt)
     return end._replace(torn_bytes=used - end.offset)
+
+
+def without_last_zeros(read_at: Callable[[int, int], bytes], size_bytes: int) -> bytes:
+    """Read a segment without most of the zeros at its end, since allocating memory for them slows a start."""
+    stop, step = size_bytes, min(len(_ZEROS), size_bytes // 64 + 1)
+    while stop - step >= HEADER_BYTES and read_at(stop - step, step) == _ZEROS[:step]:
+        stop -= step
+    return read_at(0, stop)
 
 
 def used_bytes(data: bytes, start: int) -> int:

@@ -9,6 +9,7 @@ entries or the new ones. The formats are in :mod:`~raftkv.persistence.log_segmen
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
@@ -18,7 +19,6 @@ from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import (
     TEMPORARY_SUFFIX,
     NoRoomForFile,
-    read_whole,
     remove_temporary_files,
     storage_error,
     storage_errors,
@@ -38,6 +38,7 @@ from raftkv.persistence.log_segment import (
     log_salt,
     read_segment,
     segment_name,
+    without_last_zeros,
 )
 from raftkv.raft.log import TermRuns
 from raftkv.raft.messages import Entry, EntryKind
@@ -215,7 +216,7 @@ class SegmentedLog:
         for number, name in enumerate(names):
             path = f"{folder}/{name}"
             data = b""  # free the previous segment before reading the next one
-            data = self._read_segment(name)
+            data = self._read_segment(name, sizes[number])
             header = decode_segment_header(data, path)
             self._check_follows(header, end, name, path)
             self.lost_term = header.lost_term
@@ -228,21 +229,25 @@ class SegmentedLog:
             self._segments.append(
                 _Segment(sequence=header.sequence, cipher=self._keyring.cipher_of(header.label, path))
             )
-            visit = self._replay_into(loaded, path)
-            end = read_segment(data, path=path, header=header, is_newest=number == len(names) - 1, visit=visit)
+            visit, is_newest = self._replay_into(loaded, path), number == len(names) - 1
+            end = read_segment(
+                data, size_bytes=sizes[number], path=path, header=header, is_newest=is_newest, visit=visit
+            )
             progress(sum(sizes[: number + 1]), sum(sizes))
         if header is not None and end is not None:
-            last_batch = b"" if end.next_batch - 1 <= durable_batch else data[end.batch_start : end.offset]
-            self._open_newest(header, end, last_batch)
+            start = end.offset if end.next_batch - 1 <= durable_batch else end.batch_start
+            self._open_newest(header, end, data[start : end.offset].ljust(end.offset - start, b"\0"))
         self._report_keys()
         return loaded
 
     def _report_keys(self) -> None:
         self._keyring.report(LOG_FOLDER, (segment.cipher.key_id for segment in self._segments))
 
-    def _read_segment(self, name: str) -> bytes:
+    def _read_segment(self, name: str, size_bytes: int) -> bytes:
+        file = f"{LOG_FOLDER}/{name}"
         try:
-            return read_whole(self._disk, f"{LOG_FOLDER}/{name}")
+            with storage_errors("read", f"{self._disk.root}/{file}"), closing(self._disk.open(file)) as opened:
+                return without_last_zeros(opened.read_at, size_bytes)
         except StorageError as error:
             # A read error of the disk is damage, like wrong data.
             raise DamagedLog(error.path, 0, f"the disk cannot read all of it: {error.reason}") from error

@@ -44,6 +44,7 @@ from raftkv.snapshot.snapshot_format import (
 Reader = TypeVar("Reader", bound="FramedFile")
 
 COMPRESSION_LEVEL = 1  # snapshots are limited by the processor, and level 1 already halves the size
+_READ_AHEAD_BYTES = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,9 +123,9 @@ class FramedFile:
     def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[int, bytes, int]]:
         cipher = self._keyring.cipher_of(self.label, self.path)
         digest.update(self.read_raw(0, self._first_frame))
-        offset = self._first_frame
+        offset, read = self._first_frame, self._reading_ahead()
         while offset < self.tail_offset:
-            fixed, head, data = self._frame_at(offset)
+            fixed, head, data = self._frame_at(offset, read)
             if (compressed := cipher.unseal(data, frame_context(digest))) is None:
                 raise CorruptData(self.path, offset, "the file was changed after its encryption")
             digest.update(fixed)
@@ -134,10 +135,22 @@ class FramedFile:
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
 
-    def _frame_at(self, offset: int) -> tuple[bytes, FrameHead, bytes]:
-        fixed = self.read_raw(offset, FRAME.size)
+    def _reading_ahead(self) -> Callable[[int, int], bytes]:
+        """Return :meth:`read_raw` for rising offsets. It reads less often, since each read waits for the GIL."""
+        start, data = 0, b""
+
+        def read(offset: int, length: int) -> bytes:
+            nonlocal start, data
+            if offset + length > start + len(data):
+                start, data = offset, self.read_raw(offset, max(length, _READ_AHEAD_BYTES))
+            return data[offset - start : offset - start + length]
+
+        return read
+
+    def _frame_at(self, offset: int, read: Callable[[int, int], bytes]) -> tuple[bytes, FrameHead, bytes]:
+        fixed = read(offset, FRAME.size)
         head = decode_frame_head(fixed, self.path, offset)
-        data = self.read_raw(offset + FRAME.size, head.length)
+        data = read(offset + FRAME.size, head.length)
         if not frame_checks_out(head, data):
             raise CorruptData(self.path, offset, "a part of the file is damaged")
         return fixed, head, data
@@ -188,7 +201,7 @@ class SnapshotReader(FramedFile):
 
         :raises raftkv.errors.CorruptData: it is damaged.
         """
-        _, head, data = self._frame_at(offset)
+        _, head, data = self._frame_at(offset, self.read_raw)
         return decompress(data, head.raw_length, self.path, offset)
 
     def verify(self) -> None:

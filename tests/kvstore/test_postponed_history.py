@@ -82,6 +82,17 @@ class PostponedHistoryTests(SynchronousTestCase):
         self.assertEqual(steps_left(store), 10)
         self.assertEqual([revision for revision, _ in store.changes(20, 2)], [20, 21])
 
+    def test_deletion_at_any_place_of_a_chunk(self) -> None:
+        """Its tombstone is known before the history is loaded, also among values that look like deletions."""
+        for value in (b"plain", b"\xc3\x94\xc3"):
+            for later_puts in range(7):
+                twin = Store()
+                apply(twin, put(b"gone", value), delete(b"gone"), *[put(b"key", value)] * later_puts)
+                store = start(snapshot(twin))
+                for each in (store, twin):
+                    apply(each, put(b"gone", b"back"))
+                self.assertEqual(snapshot(store), snapshot(twin))
+
     def test_loaded_when_needed(self) -> None:
         """Questions about earlier revisions get complete answers."""
         for ask in (

@@ -349,7 +349,7 @@ MUTANTS = (
         name="end-believed-after-a-failed-sync",
         rule="The end of the log, of which no sync is known to have returned, is written again before it is relied on.",
         reference="our design, B43",
-        edits=(Edit(LOG, 'b"" if end.next_batch - 1 <= durable_batch else', 'b"" if True else'),),
+        edits=(Edit(LOG, "if end.next_batch - 1 <= durable_batch else", "if True else"),),
         hints=CRASHES,
     ),
     Mutant(
@@ -392,13 +392,7 @@ MUTANTS = (
         name="chain-of-checksums-ignored",
         rule="Each record names the one before it, so that a missing block is noticed.",
         reference="our design, B41",
-        edits=(
-            Edit(
-                SEGMENT,
-                "if record is None or record.batch != batch or record.previous != previous:",
-                "if record is None or record.batch != batch:",
-            ),
-        ),
+        edits=(Edit(SEGMENT, "            or record.previous != previous\n", ""),),
         hints=DAMAGE,
     ),
     Mutant(

@@ -94,7 +94,7 @@ MUTANTS = (
         name="restored-leases-have-no-keys",
         rule="Restored leases have their keys.",
         reference="B48",
-        edits=(Edit(RECORDS, "map(itemgetter(4), records)", "()"),),
+        edits=(Edit(RECORDS, "any(map(itemgetter(4), records))", "False"),),
         hints=LEASE_TESTS,
     ),
     Mutant(

@@ -141,6 +141,18 @@ class LogTests(SynchronousTestCase):
         self.append(40)
         self.assertEqual(len(self.reopened()), 40)
 
+    def test_entry_that_ends_with_zeros(self) -> None:
+        """Its zeros are not taken for the unused end of the segment, also when a start writes the last batch again."""
+        for zeros in range(0, 900, 7):
+            self.setUp()
+            written = entries(1, [b"first", b"x" + bytes(zeros)])
+            self.log.append(written)
+            self.log.commit()
+            for _ in range(2):
+                self.log.close()
+                self.log, found = open_log(self.disk, SETTINGS)
+                self.assertEqual(tuple(found), written)
+
     def test_segment_whose_name_was_not_synced(self) -> None:
         """B44: records that a start has read in a new segment survive, also if the folder had not been synced."""
         for seed in range(10):
