@@ -1,19 +1,21 @@
 """The records by key: one dictionary for most stores, and many for a large one.
 
-A dictionary grows by moving all its keys at once, which takes 35 ms or more at 700,000 keys. So a large store keeps the
+A dictionary grows by moving all its keys at once, which takes up to 40 ms at 175,000 keys. So a large store keeps the
 keys that it has in its first dictionary, and spreads new ones over small ones. No key is ever moved between them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final
 
 from raftkv.kvstore.digest import Record
 
-FIRST_TABLE_KEYS: Final = 250_000  #: a dictionary grows at 174,763 keys, and again at 349,526
-_SHARDS: Final = 256  # they reach the same size at about the same time, so each must grow within a millisecond or two
+FIRST_TABLE_KEYS: Final = 160_000  #: a dictionary grows at 87,382 keys, and again at 174,763
+# How many remainders of the hash each small dictionary gets. Equal ones would all grow at about the same time.
+_WEIGHTS: Final = (*range(8, 16),) * 32
+_SLOTS: Final = sum(_WEIGHTS)
 
 
 class RecordTable(dict[bytes, Record]):
@@ -37,8 +39,8 @@ class ShardedRecordTable:
 
     def __init__(self, first: RecordTable) -> None:
         self._first = first
-        self._shards = [RecordTable() for _ in range(_SHARDS)]
-        self._tables = [first, *self._shards]
+        self._tables = [first, *(RecordTable() for _ in _WEIGHTS)]
+        self._shards = [*chain.from_iterable(map(repeat, self._tables[1:], _WEIGHTS))]
 
     def __len__(self) -> int:
         return sum(map(len, self._tables))
@@ -52,28 +54,28 @@ class ShardedRecordTable:
 
     def get(self, key: bytes) -> Record | None:
         """Return the record of a key, or ``None``."""
-        return self._shards[hash(key) % _SHARDS].get(key) or self._first.get(key)
+        return self._shards[hash(key) % _SLOTS].get(key) or self._first.get(key)
 
     def __getitem__(self, key: bytes) -> Record:
-        return self._shards[hash(key) % _SHARDS].get(key) or self._first[key]
+        return self._shards[hash(key) % _SLOTS].get(key) or self._first[key]
 
     def __setitem__(self, key: bytes, record: Record) -> None:
-        shard = self._shards[hash(key) % _SHARDS]
+        shard = self._shards[hash(key) % _SLOTS]
         (shard if key in shard or key not in self._first else self._first)[key] = record
 
     def __delitem__(self, key: bytes) -> None:
-        if self._shards[hash(key) % _SHARDS].pop(key, None) is None:
+        if self._shards[hash(key) % _SLOTS].pop(key, None) is None:
             del self._first[key]
 
     def pop(self, key: bytes, default: None) -> Record | None:
         """Remove a key, and return its record."""
-        return self._shards[hash(key) % _SHARDS].pop(key, None) or self._first.pop(key, default)
+        return self._shards[hash(key) % _SLOTS].pop(key, None) or self._first.pop(key, default)
 
     def update(self, items: Iterable[tuple[bytes, Record]]) -> None:
         """Add keys, which must be absent; this is not checked."""
         shards = self._shards
         for key, record in items:
-            shards[hash(key) % _SHARDS][key] = record
+            shards[hash(key) % _SLOTS][key] = record
 
     def popitem(self) -> tuple[bytes, Record]:
         """Remove any key, to free the table in steps. It must not be written afterwards."""

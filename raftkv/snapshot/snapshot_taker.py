@@ -22,6 +22,7 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotWriter
 
 _CALM_SLICES: Final = 8  # the reactor counts as idle after this many slices on time
+_SPREAD_SLICES: Final = 8  # earned time is spent in so many slices, so that one long turn hardly lengthens them
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +52,7 @@ class SliceSettings:
     def earned_seconds(self, other_seconds: float, share: float) -> float:
         """Return the slice that has a share of the time, after so much other work.
 
-        A busy reactor has long turns, so a share is reached by longer slices, not by shorter pauses.
+        If the reactor's turns are long, shorter pauses cannot reach a share, but longer slices can.
         """
         return min(other_seconds * share / (1 - share), self.longest_slice_seconds)
 
@@ -158,7 +159,7 @@ class _Taking:
         self._next_slice: IDelayedCall | None = None
         self._due = clock.seconds()  # planned start of the next slice
         self._slice_ended = self._due
-        self._gaps: list[float] = []  # the seconds before each of the last three slices
+        self._earned_seconds = 0.0  # of an urgent snapshot: its share of the time, as far as it has not used it
         self._pause_seconds = settings.pause_seconds
         self._gentle_slices = 0  # slices on time until the reactor counts as idle
         self._ending = False  # the file is being finished or removed
@@ -199,12 +200,8 @@ class _Taking:
         settings, began = self._settings, self._clock.seconds()
         is_busy = self._is_reactor_busy(began)
         share = self._share() if is_busy else 0.0
-        # The median, or each long pause of the reactor would be followed by a slice of up to twice its length.
-        self._gaps = [*self._gaps[-2:], began - self._slice_ended]
-        usual_gap = sorted(self._gaps)[len(self._gaps) // 2]
-        has_paused = self._gaps[-1] > 2 * usual_gap  # requests have waited unusually long: make only one chunk
-        earned_seconds = 0.0 if has_paused else settings.earned_seconds(usual_gap, share)
-        end = began + (earned_seconds if is_busy else settings.slice_seconds)
+        busy_slice_seconds = self._earn(began - self._slice_ended, share)
+        end = began + (busy_slice_seconds if is_busy else settings.slice_seconds)
         while self._has_room:
             try:
                 chunk = next(self._chunks, None)
@@ -221,11 +218,22 @@ class _Taking:
             if self._clock.seconds() >= end:
                 break
         self._slice_ended = self._clock.seconds()
+        self._earned_seconds = max(self._earned_seconds - (self._slice_ended - began), 0.0)
         self._pause_seconds = settings.pause_seconds
-        if is_busy and not share:
+        if self._earned_seconds > _SPREAD_SLICES * settings.slice_seconds:
+            self._pause_seconds /= _SPREAD_SLICES  # more slices delay requests less than longer ones
+        elif is_busy and not share:
             busy_seconds = min(settings.busy_pauses * (self._slice_ended - began), settings.longest_pause_seconds)
             self._pause_seconds = max(settings.pause_seconds, busy_seconds)
         self._schedule()
+
+    def _earn(self, other_seconds: float, share: float) -> float:
+        """Add the share of the time since the last slice; return the length of the next one on a busy reactor."""
+        seconds = self._settings.earned_seconds(other_seconds, share)
+        limit_seconds = _SPREAD_SLICES * self._settings.longest_slice_seconds if share else 0.0
+        self._earned_seconds = min(self._earned_seconds + seconds, limit_seconds)
+        usual_seconds = self._earned_seconds / _SPREAD_SLICES
+        return usual_seconds - max(seconds - usual_seconds, 0.0)  # shorter if requests have waited longer than usual
 
     @property
     def _has_room(self) -> bool:

@@ -52,6 +52,15 @@ class CollectorTests(SynchronousTestCase):
         self.clock.pump([0.25] * times)
         return list(self.done)
 
+    def iterate(self, seconds: float) -> None:
+        """Advance the clock. As in a reactor, and unlike in ``advance``, timers that are added meanwhile wait."""
+        self.clock.rightNow += seconds
+        for call in sorted(self.clock.calls, key=lambda each: each.getTime()):
+            if call.getTime() <= self.clock.seconds():
+                self.clock.calls.remove(call)
+                call.called = 1
+                call.func(*call.args, **call.kw)
+
     def test_urgent(self) -> None:
         """While a few containers grow quickly, each check is a full collection."""
         self.collector.is_urgent = lambda: True
@@ -98,12 +107,18 @@ class CollectorTests(SynchronousTestCase):
         self.assertEqual(self.look(2), [2, 0])
 
     def test_full_collection_is_alone(self) -> None:
-        """A full collection waits for the next iteration of the reactor, and a stop cancels it."""
+        """A full collection waits for the next iteration of the reactor, and is its first timer."""
         self.new = 60_000
-        self.clock.callLater(0.25, self.done.append, "another timer")
-        self.assertEqual(self.look(), ["another timer", 2])
+        self.clock.callLater(0.2, self.clock.callLater, 0, self.done.append, "a slice")
+        self.iterate(0.25)
+        self.assertEqual(self.done, [])
+        self.iterate(0)
+        self.assertEqual(self.done, [2, "a slice"])
+
+    def test_stop_cancels_a_full_collection(self) -> None:
         self.new = 60_000
-        self.clock.callLater(0.25, self.collector.stopService)
+        self.iterate(0.25)
+        self.collector.stopService()
         self.assertEqual(self.look(), [])
         self.collector.startService()
 

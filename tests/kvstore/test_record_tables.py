@@ -5,6 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Store, records, snapshot_chunks
 from raftkv.kvstore.commands import delete, put
 from raftkv.kvstore.namespaces import DEFAULT
+from raftkv.kvstore.record_tables import RecordTable, ShardedRecordTable
 from tests.kvstore.helpers import apply, restore, snapshot
 
 
@@ -24,6 +25,13 @@ class LargeStoreTests(SynchronousTestCase):
         store = grow(Store(), 0, 1000)
         for each in (store, restore(snapshot(store))):
             self.assertEqual(max(map(len, each.records._by_key._tables)), 50)
+
+    def test_small_dictionaries_grow_at_different_times(self) -> None:
+        """Their sizes spread over most of a doubling."""
+        table = ShardedRecordTable(RecordTable())
+        table.update((b"%d" % number, (b"", 1, 1, 1, 0)) for number in range(256_000))
+        sizes = sorted(map(len, table._tables[1:]))
+        self.assertGreater(sizes[-16] / sizes[16], 1.7)
 
     def test_each_key_once(self) -> None:
         """Earlier and later keys are overwritten, deleted and counted once."""

@@ -146,16 +146,22 @@ class TakingTests(SliceTestCase):
 
     def test_urgent(self) -> None:
         """An urgent snapshot gets its share of a busy reactor, however long the other work of a turn is."""
-        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_chunks=64))
-        for share, other_seconds in ((1 / 3, 0.007), (1 / 3, 0.014), (1 / 2, 0.007)):
-            view = View(self.clock, 4000)
+        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_chunks=256))
+        for share, turns in (
+            (1 / 3, [0.007]),
+            (1 / 3, [0.014]),
+            (1 / 2, [0.007]),
+            (2 / 3, [0.02]),
+            (2 / 3, [0.001, 0.001, 0.02]),
+        ):
+            view = View(self.clock, 9000)
             taken = taker.take(view, meta_at(7), 70, lambda share=share: share)
             self.turns(5)
             made, began = view.made, self.clock.seconds()
-            for _ in range(100):
+            for other_seconds in turns * 100:
                 self.clock.work(other_seconds)
                 self.clock.advance(0)
-            self.assertApproximates((view.made - made) * 0.001 / (self.clock.seconds() - began), share, 0.06)
+            self.assertApproximates((view.made - made) * 0.001 / (self.clock.seconds() - began), share, 0.06, turns)
             taker.cancel()
             self.turns(20)
             self.failureResultOf(taken, CancelledError)
@@ -166,13 +172,28 @@ class TakingTests(SliceTestCase):
         view, made = View(self.clock, 4000), []
         taken = taker.take(view, meta_at(7), 70, lambda: 1 / 2)
         self.turns(5)
-        for other_seconds in [0.008] * 10 + [0.04] + [0.008] * 3:
+        for other_seconds in [0.008] * 30 + [0.04] + [0.008] * 3:
             before = view.made
             self.clock.work(other_seconds)
             self.clock.advance(0)
             made.append(view.made - before)
         self.assertIn(max(made), range(8, 20))
-        self.assertEqual(made[10], 1)
+        self.assertEqual(made[30], 1)
+        taker.cancel()
+        self.turns(20)
+        self.failureResultOf(taken, CancelledError)
+
+    def test_short_turns_have_short_slices(self) -> None:
+        """A large share is reached by a slice after each turn, not by long slices after several."""
+        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_chunks=64))
+        view, made = View(self.clock, 4000), []
+        taken = taker.take(view, meta_at(7), 70, lambda: 2 / 3)
+        for _ in range(200):
+            before = view.made
+            self.clock.work(0.004)
+            self.clock.advance(0)
+            made.append(view.made - before)
+        self.assertEqual(set(made[100:]) - {7, 8, 9}, set())
         taker.cancel()
         self.turns(20)
         self.failureResultOf(taken, CancelledError)
