@@ -13,9 +13,9 @@ from typing import Final
 from raftkv.kvstore.digest import Record
 
 FIRST_TABLE_KEYS: Final = 160_000  #: a dictionary grows at 87,382 keys, and again at 174,763
-# How many remainders of the hash each small dictionary gets. Equal ones would all grow at about the same time.
-_WEIGHTS: Final = (*range(8, 16),) * 32
-_SLOTS: Final = sum(_WEIGHTS)
+# A key's hash selects a slot. The small dictionaries have 8 to 15 slots each, so that they grow at different times.
+_SLOT_COUNTS: Final = (*range(8, 16),) * 32
+_SLOTS: Final = sum(_SLOT_COUNTS)
 
 
 class RecordTable(dict[bytes, Record]):
@@ -35,12 +35,12 @@ class ShardedRecordTable:
     The order of its keys differs between processes.
     """
 
-    __slots__ = ("_first", "_shards", "_tables")
+    __slots__ = ("_by_slot", "_first", "_tables")
 
     def __init__(self, first: RecordTable) -> None:
         self._first = first
-        self._tables = [first, *(RecordTable() for _ in _WEIGHTS)]
-        self._shards = [*chain.from_iterable(map(repeat, self._tables[1:], _WEIGHTS))]
+        self._tables = [first, *(RecordTable() for _ in _SLOT_COUNTS)]
+        self._by_slot = [*chain.from_iterable(map(repeat, self._tables[1:], _SLOT_COUNTS))]
 
     def __len__(self) -> int:
         return sum(map(len, self._tables))
@@ -54,28 +54,28 @@ class ShardedRecordTable:
 
     def get(self, key: bytes) -> Record | None:
         """Return the record of a key, or ``None``."""
-        return self._shards[hash(key) % _SLOTS].get(key) or self._first.get(key)
+        return self._by_slot[hash(key) % _SLOTS].get(key) or self._first.get(key)
 
     def __getitem__(self, key: bytes) -> Record:
-        return self._shards[hash(key) % _SLOTS].get(key) or self._first[key]
+        return self._by_slot[hash(key) % _SLOTS].get(key) or self._first[key]
 
     def __setitem__(self, key: bytes, record: Record) -> None:
-        shard = self._shards[hash(key) % _SLOTS]
+        shard = self._by_slot[hash(key) % _SLOTS]
         (shard if key in shard or key not in self._first else self._first)[key] = record
 
     def __delitem__(self, key: bytes) -> None:
-        if self._shards[hash(key) % _SLOTS].pop(key, None) is None:
+        if self._by_slot[hash(key) % _SLOTS].pop(key, None) is None:
             del self._first[key]
 
     def pop(self, key: bytes, default: None) -> Record | None:
         """Remove a key, and return its record."""
-        return self._shards[hash(key) % _SLOTS].pop(key, None) or self._first.pop(key, default)
+        return self._by_slot[hash(key) % _SLOTS].pop(key, None) or self._first.pop(key, default)
 
     def update(self, items: Iterable[tuple[bytes, Record]]) -> None:
         """Add keys, which must be absent; this is not checked."""
-        shards = self._shards
+        by_slot = self._by_slot
         for key, record in items:
-            shards[hash(key) % _SLOTS][key] = record
+            by_slot[hash(key) % _SLOTS][key] = record
 
     def popitem(self) -> tuple[bytes, Record]:
         """Remove any key, to free the table in steps. It must not be written afterwards."""

@@ -213,8 +213,8 @@ class Restorer:
 class StartRestorer(Restorer):
     """Restores the first state of a process, and leaves the history to :meth:`Store.load_history`.
 
-    The checksums and the digest are verified as usual. Whether the changes fit the records is checked when they are
-    loaded, which precedes any use of them.
+    The checksums and the digest are verified as usual. Whether the changes are well-formed and fit the records is
+    checked when they are loaded, which precedes any use of them.
     """
 
     def __init__(self) -> None:

@@ -158,8 +158,7 @@ class _Taking:
         self._waiting_chunks = self._waiting_bytes = 0
         self._next_slice: IDelayedCall | None = None
         self._due = clock.seconds()  # planned start of the next slice
-        self._slice_ended = self._due
-        self._earned_seconds = 0.0  # of an urgent snapshot: its share of the time, as far as it has not used it
+        self._earned_seconds = 0.0  # of an urgent snapshot: its share of the time that is not yet spent
         self._pause_seconds = settings.pause_seconds
         self._gentle_slices = 0  # slices on time until the reactor counts as idle
         self._ending = False  # the file is being finished or removed
@@ -188,7 +187,7 @@ class _Taking:
             self._remove()
             return
         self._chunks = iter(self._view)
-        self._due = self._slice_ended = self._clock.seconds()
+        self._due = self._clock.seconds()
         self._slice()
 
     def _slice(self) -> None:
@@ -200,7 +199,7 @@ class _Taking:
         settings, began = self._settings, self._clock.seconds()
         is_busy = self._is_reactor_busy(began)
         share = self._share() if is_busy else 0.0
-        busy_slice_seconds = self._earn(began - self._slice_ended, share)
+        busy_slice_seconds = self._earn(self._pause_seconds + began - self._due, share)
         end = began + (busy_slice_seconds if is_busy else settings.slice_seconds)
         while self._has_room:
             try:
@@ -217,18 +216,21 @@ class _Taking:
             writing.addCallbacks(self._written, self._give_up, callbackArgs=(len(chunk),))
             if self._clock.seconds() >= end:
                 break
-        self._slice_ended = self._clock.seconds()
-        self._earned_seconds = max(self._earned_seconds - (self._slice_ended - began), 0.0)
+        spent_seconds = self._clock.seconds() - began
+        self._earned_seconds = max(self._earned_seconds - spent_seconds, 0.0)
         self._pause_seconds = settings.pause_seconds
         if self._earned_seconds > _SPREAD_SLICES * settings.slice_seconds:
             self._pause_seconds /= _SPREAD_SLICES  # more slices delay requests less than longer ones
         elif is_busy and not share:
-            busy_seconds = min(settings.busy_pauses * (self._slice_ended - began), settings.longest_pause_seconds)
+            busy_seconds = min(settings.busy_pauses * spent_seconds, settings.longest_pause_seconds)
             self._pause_seconds = max(settings.pause_seconds, busy_seconds)
         self._schedule()
 
     def _earn(self, other_seconds: float, share: float) -> float:
-        """Add the share of the time since the last slice; return the length of the next one on a busy reactor."""
+        """Add the share of other work; return the length of the next slice on a busy reactor.
+
+        :param other_seconds: since that slice was scheduled. So waiting for the disk earns nothing.
+        """
         seconds = self._settings.earned_seconds(other_seconds, share)
         limit_seconds = _SPREAD_SLICES * self._settings.longest_slice_seconds if share else 0.0
         self._earned_seconds = min(self._earned_seconds + seconds, limit_seconds)

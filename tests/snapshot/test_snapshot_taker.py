@@ -198,6 +198,22 @@ class TakingTests(SliceTestCase):
         self.turns(20)
         self.failureResultOf(taken, CancelledError)
 
+    def test_waiting_for_the_disk_earns_nothing(self) -> None:
+        """A slow disk does not lengthen the slices of an urgent snapshot."""
+        taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_chunks=64))
+        view, made, self.delay = View(self.clock, 4000), [], 0.5
+        taken = taker.take(view, meta_at(7), 70, lambda: 1 / 2)
+        for _ in range(2000):
+            before = view.made
+            self.clock.work(0.008)
+            self.clock.advance(0)
+            made.append(view.made - before)
+        self.assertIn(max(made), range(6, 12))
+        self.delay = 0.001
+        taker.cancel()
+        self.turns(2000)
+        self.failureResultOf(taken, CancelledError)
+
     def test_bounded_in_bytes(self) -> None:
         """While the disk hangs, large chunks wait in smaller numbers."""
         taker = SnapshotTaker(self.clock, self.calls, self.directory, replace(SETTINGS, max_waiting_bytes=14))
