@@ -83,11 +83,14 @@ class PostponedHistoryTests(SynchronousTestCase):
         self.assertEqual([revision for revision, _ in store.changes(20, 2)], [20, 21])
 
     def test_deletion_at_any_place_of_a_chunk(self) -> None:
-        """Its tombstone is known before the history is loaded, also among values that look like deletions."""
-        for value in (b"plain", b"\xc3\x94\xc3"):
+        """Its tombstone is known before the history is loaded, also beside empty revisions and misleading values."""
+        for value, empty_revisions in ((b"plain", 0), (b"plain", 1), (b"\xc3\x94\xc3", 0)):
             for later_puts in range(7):
                 twin = Store()
-                apply(twin, put(b"gone", value), delete(b"gone"), *[put(b"key", value)] * later_puts)
+                apply(twin, put(b"gone", value))
+                for _ in range(empty_revisions):
+                    twin.records.commit([])
+                apply(twin, delete(b"gone"), *[put(b"key", value)] * later_puts)
                 store = start(snapshot(twin))
                 for each in (store, twin):
                     apply(each, put(b"gone", b"back"))
