@@ -142,7 +142,7 @@ class GarbageCollector(Service):
         ):
             # Serve pending requests first: another timer, such as a snapshot's, may have delayed them already.
             self._collecting = self._clock.callLater(0, self._collect_all)
-            # A time in the past makes it the first timer, so that a snapshot notices it and shortens its next slice.
+            # A time in the past puts it before a snapshot's next slice, which then sees the delay and is shorter.
             self._collecting.delay(-_CHECK_SECONDS)
         else:
             self._collect(0)

@@ -222,7 +222,7 @@ class StartRestorer(Restorer):
         self._postponed: deque[bytes] = deque()
 
     def _unpack(self, chunk: bytes) -> Any:
-        """Leave out the changes of a chunk without deletions, which are not needed before the history is loaded."""
+        """Treat a history chunk without deletions as empty: only deletions are needed before the history is loaded."""
         if chunk.startswith(_HISTORY_START) and not _POSSIBLE_DELETION.search(chunk):
             return (HISTORY, 0, ())
         return _unpacked(chunk)
