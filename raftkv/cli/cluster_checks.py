@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
@@ -64,10 +64,11 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     """
     answers = {name: status for name, status in statuses.items() if status is not None}
     silent = sorted(set(statuses) - set(answers))
-    if silent:
+    running = _refused_by(answers, answers)  # their RPC addresses may be unknown in the other history
+    if missing := [name for name in silent if name not in running]:
         advice = "start these nodes, or check that the other nodes can reach their RPC ports"
-        yield problem("members", f"no answer from {_and(silent)}", advice)
-    else:
+        yield problem("members", f"no answer from {_and(missing)}", advice)
+    elif not silent:
         yield ok("members", f"{'the only node answers' if len(answers) == 1 else f'all {len(answers)} nodes answer'}")
     if histories := _histories(answers):
         yield problem("histories", histories, _HISTORY_ADVICE)
@@ -85,13 +86,18 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
 
 def _histories(answers: Statuses) -> str:
     """Return which members refuse each other because of their histories; empty if none do."""
-    for status in answers.values():
-        others = [text.partition(" ")[0] for text in status.get("unreachable", ()) if OTHER_HISTORY in text]
-        if others:
-            sides = ([name for name in answers if name not in others], others)
-            first, second = (_and([_with_revision(name, answers) for name in side]) for side in sides)
-            return f"one is on {first}, and another on {second}"
-    return ""
+    others = next(filter(None, (_refused_by([name], answers) for name in answers)), None)
+    if others is None:
+        return ""
+    sides = (_refused_by(others, answers).union(answers) - others, others)
+    first, second = (_and([_with_revision(name, answers) for name in sorted(side)]) for side in sides)
+    return f"one is on {first}, and another on {second}"
+
+
+def _refused_by(names: Iterable[str], answers: Statuses) -> set[str]:
+    """Return the members that these nodes cannot connect to because of their histories."""
+    texts = (text for name in names for text in answers.get(name, {}).get("unreachable", ()))
+    return {text.partition(" ")[0] for text in texts if OTHER_HISTORY in text}
 
 
 def _with_revision(name: str, answers: Statuses) -> str:

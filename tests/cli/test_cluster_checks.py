@@ -27,6 +27,12 @@ def status(**more: Any) -> dict[str, Any]:
     return own
 
 
+def refusing(*names: str, **more: Any) -> dict[str, Any]:
+    """Return the status of a node that has another history than these members."""
+    texts = [f"{name} cannot be reached at h:1 (x and y have different histories)" for name in names]
+    return status(unreachable=texts, alarms=["other_history"], **more)
+
+
 class ClusterChecksTests(SynchronousTestCase):
     """What is found, and what an operator can do."""
 
@@ -59,17 +65,21 @@ class ClusterChecksTests(SynchronousTestCase):
 
     def test_two_histories(self) -> None:
         """Members with different histories are named with the way out, and not as a closed port."""
-
-        def refusing(*names: str, **more: Any) -> dict[str, Any]:
-            texts = [f"{name} cannot be reached at h:1 (x and y have different histories)" for name in names]
-            return status(unreachable=texts, alarms=["other_history"], **more)
-
         new = refusing("c", last_index=3, revision=2)
         found = self.found(a=new, b=new, c=refusing("a", "b", last_index=1700, revision=1625))
         self.assertEqual([name for name, (result, _, _) in found.items() if result != "ok"], ["histories"])
         self.assertRegex(found["histories"][1], r"a .* and b \(3 log .* another on c \(1700 log entries, revision 1625")
         self.assertIn("raftkv recover", found["histories"][2])
         self.assertEqual({"ports", "alarms"} & set(found), set())
+
+    def test_history_of_a_node_that_was_not_asked(self) -> None:
+        """The asking node may not know the RPC address of a member. Its refusal shows its history, and that it runs."""
+        old, new = refusing("a", "b", last_index=3, revision=0), refusing("c", last_index=2, revision=0)
+        for b, sides in ((new, r"a and b \(2 log .* another on c"), (None, r"c \(3 log .* another on a and b$")):
+            found = self.found(a=None, b=b, c=old)
+            self.assertRegex(found["histories"][1], f"^one is on {sides}")
+            self.assertNotIn("members", found)
+        self.assertEqual(self.found(a=None, b=new, c=old, d=None)["members"][1], "no answer from d")
 
     def test_lost_key_file(self) -> None:
         """The encryption of a node whose key file is lost does not count as in order."""

@@ -184,7 +184,7 @@ class LostMajorityTests(WipedTestCase, CommandTestCase):
             self.assertRegex(
                 report, r"histories: one is on (n1.* and n2.*on n3|n3.*on n1.* and n2).*\n.*raftkv recover"
             )
-            self.assertNotIn("open this port", report)
+            self.assertNotRegex(report, "open this port|start these nodes")
         for node in lost:
             self.wipe(node)
         self.assertEqual(kept.stop(), 0)
