@@ -25,6 +25,13 @@ MUTANTS = (
         hints=("tests.seeds.test_lost_majority",),
     ),
     Mutant(
+        name="follows-stranger-of-another-history",
+        rule="A founder refuses another history, also from a node that it has never met.",
+        reference="B24",
+        edits=(Edit("raftkv/protocols/raft_port/known_peers.py", "(self._founders or not ", "(not "),),
+        hints=("tests.seeds.test_lost_majority",),
+    ),
+    Mutant(
         name="wiped-voter-replaced-in-one-step",
         rule="While the name of a wiped voter counts for the old majority, it means the disk that is lost.",
         reference="section 6, B24",

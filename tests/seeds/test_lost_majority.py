@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
-from typing import Any
+from itertools import product
+from typing import Any, Literal
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -21,8 +22,11 @@ SEEDS = range(4)
 
 
 class LostMajorityTests(SynchronousTestCase):
-    def begin(self, seed: int, **config: Any) -> None:
-        """Run three or five nodes with a key, stop all of them, and replace the disks of a majority."""
+    def begin(self, seed: int, stranger: Literal["", "absent", "removed"] = "", **config: Any) -> None:
+        """Run three or five nodes with a key, stop all of them, and replace the disks of a majority.
+
+        :param stranger: why the others know no data directory of one node of that majority.
+        """
         self.random = random.Random(seed)
         cluster = self.cluster = SimulatedCluster(
             settings=ClusterSettings(nodes=3 + seed % 2 * 2, asks_first=True),
@@ -32,10 +36,16 @@ class LostMajorityTests(SynchronousTestCase):
         )
         streams = StreamNetwork(cluster.network)
         cluster.adapt = lambda given: replace(given, **config)
-        self.start(cluster.names)
-        self.write(b"old")
         self.lost = self.random.sample(cluster.names, len(cluster.names) // 2 + 1)
         self.kept = [name for name in cluster.names if name not in self.lost]
+        self.start(self.lost[1:] + self.kept if stranger == "absent" else cluster.names)
+        if stranger == "removed":
+            change = {"remove": self.lost[:1]}
+            clock = cluster.nodes[self.kept[0]].life.clock
+            clock.run(lambda: self.replica(self.kept[0]).change_members(change))
+            self.run_for(5)
+            self.assertNotIn(self.lost[0], cluster.committed_configuration().members)
+        self.write(b"old")
         for name in cluster.names:
             cluster.lose_disk(name) if name in self.lost else cluster.crash(name, power_loss=True)
 
@@ -92,3 +102,18 @@ class LostMajorityTests(SynchronousTestCase):
             for name in self.cluster.names:
                 self.assertEqual(self.replica(name).status()["alarms"], [])
                 self.assertIsNotNone(self.replica(name).state().get(b"later"))
+
+    def test_new_leader_is_a_stranger(self) -> None:
+        """The old log also stays if the new leader had never started in the old history, or was removed from it."""
+        for seed, stranger in product(SEEDS[:2], ("absent", "removed")):
+            self.begin(seed, stranger)
+            self.start(self.lost)
+            self.cluster.transfer_leadership(self.lost[0])
+            self.run_for(3)
+            self.assertEqual(self.cluster.leader(), self.lost[0])
+            for number in range(5):
+                self.write(b"new%d" % number)
+            self.start(self.kept)
+            for name in self.kept:
+                status = self.replica(name).status()
+                self.assertEqual((status["leader"], status["alarms"]), (None, ["other_history"]), (seed, stranger))

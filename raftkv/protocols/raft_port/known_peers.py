@@ -71,10 +71,11 @@ class KnownPeers:
         return self.is_member(identity) or (member is not None and member.incarnation == identity.incarnation)
 
     def check_history(self, identity: Identity) -> None:
-        """Check that a node with the name of a member has not founded the cluster again, after disks were lost.
+        """Check that a node has not founded the cluster again, after disks were lost.
 
         Its entries would have the same indexes and terms as ours, so Raft would mix the two logs. A founder that was
-        merely replaced shares a data directory with this node's founders or members.
+        merely replaced shares a data directory with this node's founders or members. A node that joined later does not
+        know the founders, so it refuses only one that has the name of a member, but another data directory.
 
         :raises Refused: it has.
         """
@@ -82,7 +83,7 @@ class KnownPeers:
         if (
             identity.founders
             and known.isdisjoint(identity.founders)
-            and not self.is_member(identity)
+            and (self._founders or not self.is_member(identity))
             and self.has_log()
         ):
             raise Refused(f"{identity.node_id} and {self._node_id} {OTHER_HISTORY}")
