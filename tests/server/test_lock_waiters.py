@@ -15,6 +15,9 @@ from raftkv.kvstore.commands import (
     LOCK_HELD,
     LOCK_NOT_HELD,
     OK,
+    SEQUENCE_REUSED,
+    SEQUENCE_TOO_OLD,
+    SESSION_WINDOW,
     UNLOCK,
     expire,
     fenced,
@@ -114,6 +117,14 @@ class TicketsTests(SynchronousTestCase):
             answers, _ = self.acquire(command)
             self.commit()
             self.assertEqual(answers, [answer])
+
+    def test_wrong_sequence_number(self) -> None:
+        """A request with a number that its client has used before, or that is too old, gets that status."""
+        self.apply(in_session(b"c", SESSION_WINDOW, put(b"k", b"")))
+        for sequence, status in ((SESSION_WINDOW, SEQUENCE_REUSED), (0, SEQUENCE_TOO_OLD)):
+            answers, _ = self.acquire(in_session(b"c", sequence, lock(b"l", ttl_ms=5_000, wait_ms=10_000)))
+            self.commit()
+            self.assertEqual(answers, [(status,)])
 
     def test_error_of_the_write(self) -> None:
         """An error of the write is passed on unchanged."""

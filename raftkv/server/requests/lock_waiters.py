@@ -111,11 +111,12 @@ class LockWaiters:
             self._finish(request, outcome)
             return
         (result,) = outcome
-        status, token, *_ = result
-        if status == OK:
-            request.ticket = result[3]
-        if status != OK or token:
-            if status == OK and request.done is None and not request.is_repeatable:
+        if result[0] != OK:
+            self._finish(request, result)
+            return
+        _, token, _, request.ticket = result
+        if token:
+            if request.done is None and not request.is_repeatable:
                 self._leave(request)  # the token is lost
             self._finish(request, result)
         elif request.done is None:
