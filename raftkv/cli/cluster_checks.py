@@ -64,7 +64,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     """
     answers = {name: status for name, status in statuses.items() if status is not None}
     silent = sorted(set(statuses) - set(answers))
-    running = _refused_by(answers, answers)  # their RPC addresses may be unknown in the other history
+    running = _refused_by(answers, answers)  # a node that refuses a handshake is running
     if missing := [name for name in silent if name not in running]:
         advice = "start these nodes, or check that the other nodes can reach their RPC ports"
         yield problem("members", f"no answer from {_and(missing)}", advice)

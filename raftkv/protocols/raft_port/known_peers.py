@@ -74,8 +74,8 @@ class KnownPeers:
         """Check that a node has not founded the cluster again, after disks were lost.
 
         Its entries would have the same indexes and terms as ours, so Raft would mix the two logs. A founder that was
-        merely replaced shares a data directory with this node's founders or members. A node that joined later does not
-        know the founders, so it refuses only one that has the name of a member, but another data directory.
+        merely replaced shares a data directory with this node's founders or members. A node that joined later has no
+        record of the founding group, so it refuses only one that has the name of a member, but another data directory.
 
         :raises Refused: it has.
         """
