@@ -14,7 +14,14 @@ _EXCLUDED = "^/v1/cluster/members$|^/v1/watch$|/observe$"
 
 
 class OpenApiTests(ClosedNodeTestCase):
-    """The description of the HTTP API."""
+    """The description of the HTTP API.
+
+    :cvar phases: those of Schemathesis; the acceptance tests add another one.
+    :cvar min_audit_entries: fewer would mean that these phases have changed almost nothing.
+    """
+
+    phases = "fuzzing"
+    min_audit_entries = 20
 
     def test_conforms(self) -> None:
         """A node answers an administrator's generated requests, valid and invalid ones, as its description says."""
@@ -26,7 +33,7 @@ class OpenApiTests(ClosedNodeTestCase):
             [
                 *(sys.executable, "-m", "schemathesis.cli"),
                 *("--config-file", Path(__file__).with_name("schemathesis.toml")),
-                *("run", f"{node.url}/openapi.json", "--phases", "coverage,fuzzing", "--max-examples", "10"),
+                *("run", f"{node.url}/openapi.json", "--phases", self.phases, "--max-examples", "10"),
                 # With more threads, the order of the requests varies, and ast.parse of Python 3.11 can fail.
                 *("--seed", "1", "--workers", "1", "--no-shrink", "--request-timeout", "20"),
                 *("--exclude-path-regex", _EXCLUDED, "--warnings", "off", "--continue-on-failure"),
@@ -44,4 +51,4 @@ class OpenApiTests(ClosedNodeTestCase):
         self.assertEqual(self.administer("GET", "/v1/status")["alarms"], [])
         alice = self.administer("GET", "/v1/auth/users/alice")
         self.assertEqual((alice["roles"], alice["disabled"]), (["admin"], False), "later requests were only refused")
-        self.assertGreater(len(self.administer("GET", "/v1/audit?user=alice")["entries"]), 50)
+        self.assertGreater(len(self.administer("GET", "/v1/audit?user=alice")["entries"]), self.min_audit_entries)

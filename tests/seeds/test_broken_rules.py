@@ -163,7 +163,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
             ElectionState, "would_grant", lambda election, request: election._state.voted_for in (None, request.sender)
         )
         self.assert_caught(
-            "leader completeness", "committed entry overwritten", "state machine safety", start=14, within=60
+            "leader completeness", "committed entry overwritten", "state machine safety", start=23, within=60
         )
 
     def test_old_entries_counted(self) -> None:
@@ -218,7 +218,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
 
         self.patch(follower, "_append_new", append_new)
         self.assert_caught(
-            "committed", "durable", "acknowledged", "InvariantViolation", "leader completeness", within=60
+            "committed", "durable", "acknowledged", "InvariantViolation", "leader completeness", start=6, within=60
         )
 
     def test_reads_without_confirmation(self) -> None:

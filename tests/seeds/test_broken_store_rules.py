@@ -53,7 +53,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         honest = Store._revision_to_read
         self.patch(Store, "_revision_to_read", lambda store, revision: revision and honest(store, revision))
         self.mix(2)
-        self.assert_caught("wrong read", start=7, within=40)
+        self.assert_caught("wrong read", start=14, within=40)
 
     def test_compacted_and_read(self) -> None:
         """A store that reads compacted revisions is detected."""
@@ -99,7 +99,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         """If leaders do not advance the cluster time, a lease never ends while leadership changes often (B36)."""
         self.patch(housekeeping, "_TIME_MARK_MS", 10**9)
         self.mix(1)
-        self.assert_caught("liveness", start=185)
+        self.assert_caught("liveness", start=188)
 
     def test_lock_taken_away(self) -> None:
         """Locks that every client can acquire at any time are detected, although all nodes agree (B62)."""

@@ -33,12 +33,12 @@ def _make_test(seeds: range) -> Callable[[SynchronousTestCase], None]:
     return test
 
 
-def _add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
+def add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
+    """Give a class a test for every ten of these seeds."""
     for first in seeds[::SEEDS_EACH]:
         setattr(case, f"test_from_{first:04}", _make_test(range(first, first + SEEDS_EACH)))
 
 
-_add_tests(SeedTests, range(20))
-_add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 20))
-_add_tests(MoreSeedTests, range(20, 40))
-_add_tests(MoreSeedTests, range(FIRST_MIXED_SEED + 20, FIRST_MIXED_SEED + 80))
+add_tests(SeedTests, range(20))
+add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 20))
+add_tests(MoreSeedTests, range(FIRST_MIXED_SEED + 20, FIRST_MIXED_SEED + 40))

@@ -1,0 +1,12 @@
+"""Schemathesis' boundary values for every parameter of ``/openapi.json``, for which ``make long`` has no time."""
+
+from __future__ import annotations
+
+from tests.functional import test_openapi
+
+
+class CoverageTests(test_openapi.OpenApiTests):
+    """The description of the HTTP API."""
+
+    phases = "coverage,fuzzing"
+    min_audit_entries = 50
