@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.simulation.features import FIRST_MIXED_SEED
-from tests.seeds.test_seeds import add_tests
+from tests.seeds.fixed_seeds import add_tests
 
 
 class SeedTests(SynchronousTestCase):
