@@ -117,6 +117,7 @@ class HttpTests(SynchronousTestCase):
 
     def test_every_door(self) -> None:
         """Every interface has a request for each of its workloads, also in wrk's script."""
+        self.patch(Etcd, "version", lambda _: "3.5.16")  # has both interfaces; the program need not be installed
         for work in WORKLOADS:
             for peer in (RaftKV(), Etcd()):
                 for interface in peer.interfaces(work) if work.kind == "http" else ():
