@@ -38,6 +38,6 @@ class ChecksumTests(SynchronousTestCase):
         self.assertTrue(checksums.IS_FAST)
 
     def test_without_c_library(self) -> None:
-        """Another library takes the place of google-crc32c without its C part (field-A9); without either it is slow."""
+        """Another library takes the place of google-crc32c without its C part; without either it is slow."""
         self.assertEqual(self.run_without("google_crc32c.cext"), f"True {EXPECTED} {EXPECTED}")
         self.assertEqual(self.run_without("google_crc32c.cext", "crc32c"), f"False {EXPECTED} {EXPECTED}")

@@ -145,7 +145,7 @@ class DefaultTests(SynchronousTestCase):
         self.assertEqual(config.limits, dataclasses.replace(Limits(), max_key_bytes=17, session_ttl_seconds=2.5))
 
     def test_sessions_of_short_clients(self) -> None:
-        """field-A4: 150,000 new clients an hour fit into the default limit, and do not raise its alarm at 80 %."""
+        """150,000 new clients an hour fit into the default limit, and do not raise its alarm at 80 %."""
         limits = Limits()
         longest_session_seconds = limits.session_ttl_seconds * 61 / 60  # idle sessions are looked for now and then
         self.assertLess(150_000 * longest_session_seconds / 3600, 0.8 * limits.max_sessions)
@@ -333,7 +333,7 @@ class SpellingTests(SynchronousTestCase):
         return getattr(parse_config(minimal(f"  {line}"), "f"), field)
 
     def test_sizes(self) -> None:
-        """field-C3: a size may have a binary unit, quotes, or the exponent that templates write."""
+        """A size may have a binary unit, quotes, or the exponent that templates write."""
         for text, size in (
             ("64MiB", 2**26),
             ("64 mib", 2**26),
@@ -349,7 +349,7 @@ class SpellingTests(SynchronousTestCase):
             self.assertEqual(self.value(f"snapshotThreshold: {text}", "snapshot_threshold_bytes"), size, text)
 
     def test_times(self) -> None:
-        """field-C3: a time may have units, and quotes."""
+        """A time may have units, and quotes."""
         for text, seconds in (
             ("30s", 30),
             ("100ms", 0.1),
@@ -365,7 +365,7 @@ class SpellingTests(SynchronousTestCase):
         self.assertEqual(self.value("quickSync: 500us", "quick_sync_seconds"), 0.0005)
 
     def test_words(self) -> None:
-        """field-C3: a word may have any case and quotes; a name may look like another type; one address is a list."""
+        """A word may have any case and quotes; a name may look like another type; one address is a list."""
         for line, field, value in (
             ("logLevel: INFO", "log_level", "info"),
             ("logLevel: WARNING", "log_level", "warn"),
@@ -382,7 +382,7 @@ class SpellingTests(SynchronousTestCase):
             self.assertEqual(config.node_id, name.strip("' "), name)
 
     def test_two_meanings(self) -> None:
-        """field-C3: an ambiguous value is refused, and the message shows valid values."""
+        """An ambiguous value is refused, and the message shows valid values."""
         for line, remedy in (
             ("snapshotThreshold: 64MB", "a size such as 512KiB or 64MiB"),
             ("snapshotThreshold: 64,000", "a whole number"),
@@ -397,7 +397,7 @@ class SpellingTests(SynchronousTestCase):
             self.assertIn("f, line 2: raft.snapshot", message)
 
     def test_white_space(self) -> None:
-        """field-C4: tabs, no-break spaces and invisible characters around a value mean nothing."""
+        """Tabs, no-break spaces and invisible characters around a value mean nothing."""
         for text in (
             "raft:\n  nodeID: n\t# a comment\n  dataDir: d",
             "raft:\t\n  nodeID\u00a0:\tn\u00a0\n\t\n\t# a comment\n  dataDir:\u3000d\u200b\n",
@@ -406,7 +406,7 @@ class SpellingTests(SynchronousTestCase):
             self.assertEqual(parse_config(text, "f"), NodeConfig(node_id="n", data_dir="d"))
 
     def test_encodings(self) -> None:
-        """field-C4: a file may be in UTF-16 with a mark, and its comments in any encoding, but not its values."""
+        """A file may be in UTF-16 with a mark, and its comments in any encoding, but not its values."""
         text = "# caf\u00e9\r\nraft:\r\n  nodeID: n\r\n  dataDir: d\r\n"
         for encoding in ("utf-8", "utf-8-sig", "utf-16", "cp1252", "latin-1"):
             self.assertEqual(parse_config(text.encode(encoding), "f"), NodeConfig(node_id="n", data_dir="d"), encoding)
@@ -417,7 +417,7 @@ class SpellingTests(SynchronousTestCase):
         )
 
     def test_messages(self) -> None:
-        """field-C4: a mistake of YAML is named with its line, character and remedy."""
+        """A mistake of YAML is named with its line, character and remedy."""
         for text, expected in (
             (
                 minimal(top="httpAddr: @x"),
@@ -444,12 +444,12 @@ class EmptySectionTests(SynchronousTestCase):
     """Sections that a template left empty."""
 
     def test_sections(self) -> None:
-        """field-C2: an empty section counts as absent."""
+        """An empty section counts as absent."""
         for text in ("limits:\n  # maxKeyBytes: 4096\n", "limits: {}", "history: []"):
             self.assertEqual(parse_config(minimal(top=text), "f"), NodeConfig(node_id="n", data_dir="d"))
 
     def test_one_of_two(self) -> None:
-        """field-C2: an empty raft.join or raft.peers counts as absent if the other is set."""
+        """An empty raft.join or raft.peers counts as absent if the other is set."""
         for empty in ("", "[]", "{}", "''"):
             config = parse_config(minimal(f"  join: {empty}\n  peers: {{n: 'h:1'}}"), "f")
             self.assertEqual((config.join, dict(config.peers)), ((), {"n": "h:1"}))
@@ -457,7 +457,7 @@ class EmptySectionTests(SynchronousTestCase):
             self.assertEqual((config.join, dict(config.peers)), (("h:1",), {}))
 
     def test_new_node(self) -> None:
-        """field-C2: a node without data and with nothing but an empty list of others does not found a cluster."""
+        """A node without data and with nothing but an empty list of others does not found a cluster."""
         for raft in ("  join: []", "  peers: {}", "  peers:", "  join: ''\n  peers: {}"):
             message = str(self.assertRaises(ConfigurationError, parse_config, minimal(raft), "f"))
             self.assertIn(
@@ -465,7 +465,7 @@ class EmptySectionTests(SynchronousTestCase):
             )
 
     def test_node_with_data(self) -> None:
-        """field-C2: a node that has begun starts again, whatever became of the template."""
+        """A node that has begun starts again, whatever became of the template."""
         folder = Path(self.mktemp())
         folder.mkdir()
         text = f"raft: {{nodeID: n, dataDir: {folder}, join: []}}"
@@ -522,7 +522,7 @@ class PathTests(SynchronousTestCase):
         return parse_config(f"raft:\n  nodeID: n\n  dataDir: '{path}'\n  archiveDir: '{path}'", "f")
 
     def test_expanded(self) -> None:
-        """field-C1: ~, $NAME and ${NAME} are expanded, wherever the node is started from."""
+        """~, $NAME and ${NAME} are expanded, wherever the node is started from."""
         for path, expected in (
             ("~", "/home/kv"),
             ("~/data", "/home/kv/data"),
@@ -537,7 +537,7 @@ class PathTests(SynchronousTestCase):
             self.assertEqual((config.data_dir, config.archive_dir, config.warnings), (expected, expected, ()))
 
     def test_missing(self) -> None:
-        """field-C1: a variable without a value, an unknown user and typographic quotes are refused."""
+        """A variable without a value, an unknown user and typographic quotes are refused."""
         for path, remedy in (
             ("$NOWHERE/data", "the environment variable NOWHERE to have a value"),
             ("/srv/$EMPTY", "the environment variable EMPTY to have a value"),
@@ -549,7 +549,7 @@ class PathTests(SynchronousTestCase):
             self.assertIn(f"f, line 3: raft.dataDir: found text {path!r}, expected {remedy}", message)
 
     def test_existing(self) -> None:
-        """B102, field-C1: a directory with the unexpanded name is used, with a warning, since it holds data."""
+        """B102: a directory with the unexpanded name is used, with a warning, since it holds data."""
         for path, expanded in (
             ("~/data", "/home/kv/data"),
             ("$HOME/data", "/home/kv/data"),

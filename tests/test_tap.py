@@ -91,14 +91,14 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual(self.parse("-n")[1].config.data_dir, os.path.abspath("some/data"))
 
     def test_without_twistd(self) -> None:
-        """In a .tac file, pid file and log are left to twistd (field-B18)."""
+        """In a .tac file, pid file and log are left to twistd."""
         options = Options()
         options.parseOptions(["--config", str(self.path)])
         self.assertEqual((options.config.node_id, options.pidfile), ("n", None))
         self.assertEqual(log_output._chosen, log_output.LogDestination())
 
     def test_twist(self) -> None:
-        """twist has no pid file; its log gets the configured level, unless another was asked for (field-B10)."""
+        """twist has no pid file; its log gets the configured level, unless another was asked for."""
         for arguments, level in (([], LogLevel.warn), (["--log-level=error"], LogLevel.error)):
             twist = TwistOptions()
             twist.parseOptions([*arguments, "raftkv", "--config", str(self.path)])

@@ -33,7 +33,7 @@ class OutageTests(OneNodeTestCase):
     """The node is killed, and restarted after the leases would have ended."""
 
     def test_no_key_is_deleted(self) -> None:
-        """field-A11: after an outage, no key of a lease is deleted, whether or not the programs have noticed the
+        """After an outage, no key of a lease is deleted, whether or not the programs have noticed the
         outage.
         """
         clients = self.make_clients([self.node])
@@ -70,7 +70,7 @@ class CancelledAcquisitionTests(OneNodeTestCase):
     """Calls that are cancelled just before or after they acquire a lock."""
 
     def test_no_lock_stays_taken(self) -> None:
-        """field-A7: a cancelled acquisition leaves the lock free."""
+        """A cancelled acquisition leaves the lock free."""
         random = Random(1)
         probe = KVClient(self.node.url)
         self.addCleanup(probe.close)

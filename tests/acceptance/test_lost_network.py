@@ -57,7 +57,7 @@ class LostNetworkTests(FunctionalTestCase):
         return int(float(value))
 
     def test_watch(self) -> None:
-        """A watch is closed after a minute if its client does not acknowledge the data (field-B15)."""
+        """A watch is closed after a minute if its client does not acknowledge the data."""
         port = free_port()
         node = self.make_node(httpAddr=f":{port}")
         node.http_port = port

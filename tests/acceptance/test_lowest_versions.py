@@ -51,7 +51,7 @@ class LowestVersionsTests(TestCase):
         return subprocess.run(command, cwd=ROOT, env=environment(), capture_output=True, text=True, check=False)
 
     def test_suite(self) -> None:
-        """A short suite passes with the lowest versions (field-C8)."""
+        """A short suite passes with the lowest versions."""
         folder = Path(self.mktemp()).resolve()
         made = self.run_here(sys.executable, "-m", "venv", str(folder))
         self.assertEqual(made.returncode, 0, made.stderr)

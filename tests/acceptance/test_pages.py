@@ -34,7 +34,7 @@ class PageTests(ProxyTestCase):
     timeout = 600
 
     def test_page_survives_its_nodes(self) -> None:
-        """field-B4: a page receives every write once and in order, through elections, lost majorities and restarts."""
+        """A page receives every write once and in order, through elections, lost majorities and restarts."""
         nodes = self.make_cluster()
         port = self.run_nginx("proxy_set_header Host $http_host; proxy_http_version 1.1;", *nodes)
         browser = Browser(self.folder / "browser", f"http://127.0.0.1:{port}/health/live")

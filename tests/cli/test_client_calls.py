@@ -20,7 +20,7 @@ class AddressTests(SynchronousTestCase):
     """The addresses of the cluster."""
 
     def test_default_addresses(self) -> None:
-        """field-B9: without an address, all nodes of the example cluster are tried."""
+        """Without an address, all nodes of the example cluster are tried."""
         nodes = [load_config(str(CONF / f"node{number}.yaml")) for number in (1, 2, 3)]
         self.assertEqual([f"http://{node.http_advertised_addr}" for node in nodes], list(DEFAULT_ADDRESSES))
 
@@ -29,7 +29,7 @@ class NameTests(SynchronousTestCase):
     """Names that are not UTF-8."""
 
     def test_refused(self) -> None:
-        """field-B10: every command reports the argument in one line."""
+        """Every command reports the argument in one line."""
         data_dir = self.mktemp()
         Path(data_dir).mkdir()
         for arguments, name in (

@@ -149,7 +149,7 @@ class RestoreTests(SnapshotCommandTestCase):
         self.assertEqual(json.loads(piped.output)["cluster_id"], json.loads(named.output)["cluster_id"])
 
     def test_directory_of_the_node(self) -> None:
-        """field-C1: the directory is the one that the node will use, with ~ expanded, or an existing one named ~."""
+        """The directory is the one that the node will use, with ~ expanded, or an existing one named ~."""
         self.patch(os, "environ", {**os.environ, "HOME": str(self.folder.absolute() / "home")})
         self.addCleanup(os.chdir, os.getcwd())
         file, folder = str(self.file.absolute()), self.folder.absolute()
@@ -273,7 +273,7 @@ class SaveTests(SnapshotCommandTestCase):
         self.assertEqual(sorted(path.name for path in self.folder.iterdir()), ["node"])
 
     def test_read_back(self) -> None:
-        """field-C9: the file is verified by reading it from the disk; if that fails, it does not get its name."""
+        """The file is verified by reading it from the disk; if that fails, it does not get its name."""
         self.patch(os, "posix_fadvise", lambda descriptor, *_: os.pwrite(descriptor, b"?", 100))
         self.answer()
         self.assert_refused(self.save(), "the disk returned other data than was written")
@@ -411,7 +411,7 @@ class SaveTests(SnapshotCommandTestCase):
         self.assert_refused(self.run_command("save", str(self.file), "-a", "ftp://h"), "not the address of a node")
 
     def test_host_without_an_answer(self) -> None:
-        """field-B9: a host that accepts no connection delays the command by a few seconds, not by ``--timeout``."""
+        """A host that accepts no connection delays the command by a few seconds, not by ``--timeout``."""
         self.patch(first_node, "_CONNECT_SECONDS", 0.2)
         self.answer()
         with socket.socket() as full, ExitStack() as waiting:

@@ -47,18 +47,18 @@ class AddressTests(FlavouredTestCase):
         self.assertEqual([record.key for record in self.all_of(client.range())], ["k", "large"])
 
     def test_tls(self) -> None:
-        """field-B8: ``https`` works with a CA that the caller trusts, by name and by address."""
+        """``https`` works with a CA that the caller trusts, by name and by address."""
         port = self.proxy("localhost", "127.0.0.1")
         for host in ("localhost", "127.0.0.1"):
             self.use(self.client_of(f"https://{host}:{port}", tls=self.trusting))
 
     def test_ipv6(self) -> None:
-        """field-B8: an IPv6 address works, without and with TLS."""
+        """An IPv6 address works, without and with TLS."""
         self.use(self.client_of(f"http://[::1]:{self.proxy(host='::1')}"))
         self.use(self.client_of(f"https://[::1]:{self.proxy('::1', host='::1')}", tls=self.trusting))
 
     def test_refused(self) -> None:
-        """field-B8: an unknown CA, a wrong host name and a port without TLS are named, and nothing was sent."""
+        """An unknown CA, a wrong host name and a port without TLS are named, and nothing was sent."""
         for port, options, reason in (
             (self.proxy("localhost"), {}, "unable to get local issuer certificate (trusted CAs: those of the system)"),
             (self.proxy("example.org"), {"tls": self.trusting}, "certificate is not valid for 'localhost'"),

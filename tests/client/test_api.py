@@ -53,7 +53,7 @@ class ApiTests(SynchronousTestCase):
         self.assertIsNone(self.run_call(self.client.get_bytes("key1")))
 
     def test_range_while_others_write(self) -> None:
-        """field-B17: a range that is read slowly shows one moment, though others write more than the history keeps."""
+        """A range that is read slowly shows one moment, though others write more than the history keeps."""
         compaction = Compaction(
             node=FakeNode(),  # type: ignore[arg-type]
             store=lambda: self.node.store,

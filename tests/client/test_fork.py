@@ -1,4 +1,4 @@
-"""A client in the child of a fork (field-A1), and one that travels to another process by itself."""
+"""A client in the child of a fork, and one that travels to another process by itself."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ class ForkTests(ForkTestCase):
         return counted
 
     def test_unused(self) -> None:
-        """field-A1: the children of a client that was never used have their own client IDs."""
+        """The children of a client that was never used have their own client IDs."""
         for child in [self.in_child(lambda: [self.count() for _ in range(5)]) for _ in range(3)]:
             child.result()
         self.assertEqual(self.count(), 16)
         self.assertEqual(len(self.ids()), 4)
 
     def test_used(self) -> None:
-        """field-A1: the child opens new connections, and the parent continues with its own."""
+        """The child opens new connections, and the parent continues with its own."""
         self.count()
         child = self.in_child(lambda: [self.count() for _ in range(50)])
         for _ in range(50):
@@ -67,7 +67,7 @@ class ForkTests(ForkTestCase):
         self.assertEqual((self.count(), len(self.ids())), (102, 2))
 
     def test_parent_keeps_its_connections(self) -> None:
-        """field-A1: a child that closes its client, and its watch, takes nothing from the parent."""
+        """A child that closes its client, and its watch, takes nothing from the parent."""
         watch = self.client.watch("k")
         self.run_call(watch.ready)
 
@@ -105,7 +105,7 @@ class ForkTests(ForkTestCase):
         os.close(writing)
 
     def test_held(self) -> None:
-        """field-A1: a lock and a lease of the parent are lost in the child, which cannot end them."""
+        """A lock and a lease of the parent are lost in the child, which cannot end them."""
         lock = self.run_call(self.client.lock("l").acquire)
         lease = self.run_call(self.client.lease(30).start)
 
@@ -118,7 +118,7 @@ class ForkTests(ForkTestCase):
         self.run_call(lambda: self.client.set("k", "v", lock=lock, lease=lease))
 
     def test_fork_within_a_block(self) -> None:
-        """field-A1: a child that leaves the ``with`` of its parent's lock does not free it."""
+        """A child that leaves the ``with`` of its parent's lock does not free it."""
         lock = self.client.lock("l")
         self.enter(lock)
 
@@ -239,7 +239,7 @@ class BlockingForkTests(ForkTests):
         self.cluster.wait_for(lambda: _thread._count() == before)
 
     def test_thread_in_a_call(self) -> None:
-        """field-A1: a thread that is in the middle of a call during the fork does not keep the child from its own."""
+        """A thread that is in the middle of a call during the fork does not keep the child from its own."""
         inside, go_on = threading.Event(), threading.Event()
 
         class Slow:
@@ -298,7 +298,7 @@ class PickleTests(SynchronousTestCase):
     """A client that travels to a process that was not forked."""
 
     def test_copies(self) -> None:
-        """field-B10: an unpickled client has a new client ID, and the same settings."""
+        """An unpickled client has a new client ID, and the same settings."""
         cluster = FakeCluster()
         self.addCleanup(cluster.close)
         client = sync.KVClient(*cluster.addresses, max_connections=3, entropy=bytes)
@@ -309,7 +309,7 @@ class PickleTests(SynchronousTestCase):
             each.close()
 
     def test_flavours(self) -> None:
-        """field-B10: so do those of all other flavours, whether or not they name the one and only reactor."""
+        """So do those of all other flavours, whether or not they name the one and only reactor."""
         from twisted.internet import reactor
 
         for client in (

@@ -31,7 +31,7 @@ class CancelledTests(ClientTestCase):
         self.treq.last.answer(200, {"name": "l", "released": True, "revision": 9})
 
     def test_answer_on_its_way(self) -> None:
-        """field-A7: a cancelled request is repeated under the same number, and the granted lock is released."""
+        """A cancelled request is repeated under the same number, and the granted lock is released."""
         takers: list[Callable[[], Deferred[Any]]] = [
             self.client.lock("l", ttl=9).acquire,
             self.client.lock("l", ttl=9, wait=0).acquire,
@@ -71,7 +71,7 @@ class CancelledTests(ClientTestCase):
         other.addErrback(lambda _: None)
 
     def test_first_keep_alive(self) -> None:
-        """field-A7: a lock that was granted after a long wait is given back, too, before its first keep-alive."""
+        """A lock that was granted after a long wait is given back, too, before its first keep-alive."""
         taking = self.client.lock("l", wait=None, ttl=9).acquire()
         self.clock.advance(100)
         self.treq.last.answer(200, {"name": "l", "token": 7, "lease": 8})
@@ -81,7 +81,7 @@ class CancelledTests(ClientTestCase):
         self.failureResultOf(taking, CancelledError)
 
     def test_lease(self) -> None:
-        """field-A7: likewise a lease."""
+        """Likewise a lease."""
         taking = self.client.lease(9).start()
         taking.cancel()
         self.treq.last.answer(200, {"lease": 5, "ttl": 9})
@@ -90,7 +90,7 @@ class CancelledTests(ClientTestCase):
         self.failureResultOf(taking, CancelledError)
 
     def test_out_of_time(self) -> None:
-        """field-A7: a lock that is granted after the timeout was reported is released."""
+        """A lock that is granted after the timeout was reported is released."""
         taking = self.client.lock("l", ttl=9, wait=0).acquire()
         for _ in range(130):
             self.clock.advance(0.1)
@@ -158,7 +158,7 @@ class CancelledTests(ClientTestCase):
         self.failureResultOf(taking, CancelledError)
 
     def test_releasing(self) -> None:
-        """field-A7: a release is completed although its caller is cancelled."""
+        """A release is completed although its caller is cancelled."""
         lock = self.client.lock("l", ttl=9)
         taking = lock.acquire()
         self.treq.last.answer(200, {"name": "l", "token": 7, "lease": 8})
@@ -171,7 +171,7 @@ class CancelledTests(ClientTestCase):
         self.failureResultOf(releasing, CancelledError)
 
     def test_client_closed(self) -> None:
-        """field-A7: close() waits for a moment to release a lock that is just being granted."""
+        """Close() waits for a moment to release a lock that is just being granted."""
         for is_answered in (True, False):
             client = self.make()
             taking = client.lock("l", ttl=9).acquire()
@@ -190,7 +190,7 @@ class AnyMomentTests(FlavouredTestCase):
     """A caller that is cancelled at some moment around the grant."""
 
     def test_cancelled(self) -> None:
-        """field-A7: no lock stays taken."""
+        """No lock stays taken."""
         if self.driver_class.__name__ == "BlockingDriver":
             self.skipTest("a blocked thread cannot be cancelled, but interrupted; see below")
         random = Random(7)
@@ -219,7 +219,7 @@ class InterruptedTests(SynchronousTestCase):
         self.addCleanup(self.client.close)
 
     def test_interrupted(self) -> None:
-        """field-A7: no lock stays taken that a signal handler kept from its caller."""
+        """No lock stays taken that a signal handler kept from its caller."""
         store = self.cluster.store
         for moment in range(10_000):
             lock = self.client.lock("l", ttl=60)
@@ -240,7 +240,7 @@ class InterruptedTests(SynchronousTestCase):
             self.assertEqual(self.client.lock_info("l").token, lock.token)
 
     def test_no_thread(self) -> None:
-        """field-A8: a lock is released if no thread can be started to keep it alive."""
+        """A lock is released if no thread can be started to keep it alive."""
 
         def start(*_: object) -> None:
             raise RuntimeError("can't start new thread")

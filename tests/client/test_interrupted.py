@@ -1,5 +1,4 @@
-"""A caller of the blocking client that is interrupted at any moment by an exception, as from a signal handler
-(field-A5).
+"""A caller of the blocking client that is interrupted at any moment by an exception, as from a signal handler.
 
 Python runs signal handlers when a function begins, and after one that is written in C. A profiler is called at the same
 moments, and can raise at each of them in turn.
@@ -38,7 +37,7 @@ class InterruptedTests(SynchronousTestCase):
                 return
 
     def test_writes(self) -> None:
-        """field-A5: the caller gets its own exception, and the next call works, with nothing left of the one before."""
+        """The caller gets its own exception, and the next call works, with nothing left of the one before."""
         for moment in self.interrupted(lambda: self.client.increment("n")):
             value = self.client.increment("n").value
             late = int(self.client.get("n") or 0) - value  # the interrupted one may arrive after the other
@@ -46,7 +45,7 @@ class InterruptedTests(SynchronousTestCase):
             self.assertTrue(self.client._engine.core.is_idle, moment)
 
     def test_held(self) -> None:
-        """field-A5: a lock and a lease that were granted, and did not reach the caller, are given back."""
+        """A lock and a lease that were granted, and did not reach the caller, are given back."""
         for take in (self.client.lock("l").acquire, self.client.lease(30).start):
             with self.assertRaises(Interrupt):
                 at_moment(0, interrupt, take, after="get")  # the caller waits in it for the end of the call
@@ -54,7 +53,7 @@ class InterruptedTests(SynchronousTestCase):
         self.assertEqual(list(self.client.leases()), [])
 
     def test_end_of_a_block(self) -> None:
-        """field-A5: a lock is freed even if its block is interrupted at the beginning of its end."""
+        """A lock is freed even if its block is interrupted at the beginning of its end."""
         lock = self.client.lock("l")
         moment = 2  # after __exit__ and the functions that it calls have started
         while True:

@@ -206,7 +206,7 @@ class RequestTests(ClientTestCase):
             self.assertIn(named, str(caught.exception))
 
     def test_no_limit(self) -> None:
-        """field-B10: ``None`` as a limit is the longest time that there can be, of 600 seconds."""
+        """``None`` as a limit is the longest time that there can be, of 600 seconds."""
         client = KVClient(
             A, reactor=self.clock, treq_client=self.treq, timeout=None, attempt_timeout=None, connect_timeout=None
         )

@@ -134,7 +134,7 @@ class RegistrationTests(FlavouredTestCase):
         self.assertEqual(self.cluster.store.lease_count, 0)
 
     def test_set_again(self) -> None:
-        """field-A11: if the lease has ended, the key is set again."""
+        """If the lease has ended, the key is set again."""
         self.cluster.plan("no leader", "PUT /v1/kv/worker")
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT))
         for _ in range(2):
@@ -367,7 +367,7 @@ class LockTests(FlavouredTestCase):
         self.assertFalse(self.run_call(lock.release))
 
     def test_used_again(self) -> None:
-        """field-B18: a lock, a candidacy and a lease can be taken again after their end, also after a failure."""
+        """A lock, a candidacy and a lease can be taken again after their end, also after a failure."""
         lock = self.client.lock("l", wait=0)
         candidacy = self.client.election("e").campaign("me", wait=0)
         for held in (lock, candidacy):

@@ -1,4 +1,4 @@
-"""One asyncio client in several event loops, one after the other and at once (field-A6)."""
+"""One asyncio client in several event loops, one after the other and at once."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class LoopTests(SynchronousTestCase):
         return [seen.number for seen in self.cluster.seen]
 
     def test_several_runs(self) -> None:
-        """field-A6: the client works in one event loop after another, with the same ID, and closes its connections."""
+        """The client works in one event loop after another, with the same ID, and closes its connections."""
         gc.collect()  # what other tests have left
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
@@ -80,7 +80,7 @@ class LoopTests(SynchronousTestCase):
         self.assertFalse(asyncio.run(block()))
 
     def test_at_once(self) -> None:
-        """field-A6: a call in a second event loop fails while the first one runs, before anything is sent."""
+        """A call in a second event loop fails while the first one runs, before anything is sent."""
         first, second = AsyncioDriver(), AsyncioDriver()
         self.addCleanup(first.stop)
         self.addCleanup(second.stop)

@@ -104,7 +104,7 @@ class OverHTTPTests(SynchronousTestCase):
             sent.fail(ResponseNeverReceived([Failure(ConnectionLost())]))
 
     def test_writes(self) -> None:
-        """field-B7: a write that runs out of time reports the last answer of a server, and an honest outcome."""
+        """A write that runs out of time reports the last answer of a server, and an honest outcome."""
         for attempts, kind, outcome, cause in HTTP_TABLE:
             error = self.call(attempts, lambda client: client.set("k", "v"))
             told = (type(error), error.outcome, None if error.__cause__ is None else type(error.__cause__))
@@ -126,7 +126,7 @@ class OverHTTPTests(SynchronousTestCase):
                 self.assertEqual((error.outcome, str(error)), ("unknown" if is_unknown else "not_applied", str(made)))
 
     def test_reads(self) -> None:
-        """field-B7: a read reports the last answer of a server, too, and uses all of its time."""
+        """A read reports the last answer of a server, too, and uses all of its time."""
         error = self.call(("no leader",), lambda client: client.get("k"))
         self.assertIsInstance(error.__cause__, errors.NoLeader)
         self.assertEqual((error.outcome, self.clock.seconds()), ("not_applied", 10.0))
@@ -202,7 +202,7 @@ class NativeOutcomeTests(SynchronousTestCase):
     """``NativeClient``."""
 
     def test_writes(self) -> None:
-        """field-B7: the table holds for the native client."""
+        """The table holds for the native client."""
         for attempts, kind, outcome, cause in NATIVE_TABLE:
             if "unconnected" in attempts:
                 continue  # its connection is made apart from the attempts
@@ -230,7 +230,7 @@ class FlavouredOutcomeTests(FlavouredTestCase):
     """Each flavour, over sockets. The last answer asks for more patience than there is, so that no time passes."""
 
     def test_writes(self) -> None:
-        """field-B7: the outcome is unknown only if an attempt may have been applied; the last answer is the cause."""
+        """The outcome is unknown only if an attempt may have been applied; the last answer is the cause."""
         rows: tuple[tuple[tuple[Trouble, ...], str], ...] = (
             ((), "not_applied"),
             (("no leader",), "not_applied"),

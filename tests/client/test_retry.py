@@ -230,7 +230,7 @@ class AnswerTests(SynchronousTestCase):
     """The reading of answers."""
 
     def test_errors_are_exported(self) -> None:
-        """field-B18: each error of a call, or a base class of it, can be imported from ``raftkv.client``."""
+        """Each error of a call, or a base class of it, can be imported from ``raftkv.client``."""
         exported = {value for value in vars(raftkv.client).values() if isinstance(value, type)} - {errors.RaftKVError}
         unseen = (errors.KeyNotFound, errors.MethodNotAllowed, errors.UnsupportedMediaType)  # no request meets them
         fields = dict.fromkeys(("mod_revision", "revision", "compact_revision", "token"), 1)

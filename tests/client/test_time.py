@@ -68,7 +68,7 @@ class KeepingTests(ClientTestCase):
         self.assertEqual(lease.remaining, 0)
 
     def test_outage_that_nobody_noticed(self) -> None:
-        """field-A11: a lease that survives an outage continues, if its loss was not reported."""
+        """A lease that survives an outage continues, if its loss was not reported."""
         lease = self.begin()
         for _ in range(300):
             for sent in self.treq.sent:
@@ -84,7 +84,7 @@ class KeepingTests(ClientTestCase):
         self.assertAlmostEqual(lease.remaining, 9.0)
 
     def test_outage_that_was_reported(self) -> None:
-        """field-A11: once reported as lost it stays so, and is kept in a ``with`` only, which is certain to end."""
+        """Once reported as lost it stays so, and is kept in a ``with`` only, which is certain to end."""
         for begin in ("start", "__aenter__"):
             self.treq.sent.clear()
             lease = self.client.lease(9)
@@ -106,7 +106,7 @@ class KeepingTests(ClientTestCase):
             self.assertEqual(self.treq.sent, [], "its keys may be what other programs rely on")
 
     def test_error_of_an_outage(self) -> None:
-        """field-A11: a ``with`` that an outage ended does not delete the keys once the outage is over."""
+        """A ``with`` that an outage ended does not delete the keys once the outage is over."""
         timeout = errors.RequestTimeout("no answer", "unknown")
         caused = ValueError()
         caused.__cause__ = timeout
@@ -121,7 +121,7 @@ class KeepingTests(ClientTestCase):
             self.successResultOf(leaving)
 
     def test_slow_network(self) -> None:
-        """field-A11: a lease of three seconds lives on a network on which each answer takes more than one."""
+        """A lease of three seconds lives on a network on which each answer takes more than one."""
         lease = self.client.lease(3)
         starting = lease.start()
         self.clock.advance(1.2)
@@ -262,7 +262,7 @@ class WatchingTests(ClientTestCase):
         waiting.addErrback(lambda _: None)
 
     def test_last_heard(self) -> None:
-        """field-B16: a watch says when it last heard from the cluster, and leaves a silent node after five seconds."""
+        """A watch says when it last heard from the cluster, and leaves a silent node after five seconds."""
         progress = b'event: progress\nid: 3\ndata: {"revision":3}\n\n'
         watch = self.client.watch()
         self.assertIsNone(watch.last_heard)
@@ -282,7 +282,7 @@ class WatchingTests(ClientTestCase):
         self.failureResultOf(waiting, StopAsyncIteration)
 
     def test_last_heard_of_an_election(self) -> None:
-        """field-B16: likewise for the observer of an election."""
+        """Likewise for the observer of an election."""
         leaders = self.client.election("e").observe()
         self.assertIsNone(leaders.last_heard)
         waiting: Deferred[Any] = leaders.__anext__()

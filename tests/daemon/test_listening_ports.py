@@ -65,7 +65,7 @@ class PatientSocketTests(TestCase):
     """A port that cannot accept for want of descriptors or memory."""
 
     def test_pause(self) -> None:
-        """It does not try again at once, and does after a while; a pause ends with the port (field-A3)."""
+        """It does not try again at once, and does after a while; a pause ends with the port."""
         from twisted.internet import reactor
 
         endpoint = BoundEndpoint(reactor=reactor, setting="httpAddr", address=Address("127.0.0.1", free_port()))

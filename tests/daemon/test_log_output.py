@@ -55,8 +55,7 @@ class LogTests(SynchronousTestCase):
         self.assertNotIn("quiet", output.getvalue())
 
     def test_renewed(self) -> None:
-        """A new file is begun on request: by rotating, and under the old name if the file was moved or replaced
-        (field-C5)."""
+        """A new file is begun on request: by rotating, and under the old name if the file was moved or replaced."""
         path = os.path.abspath(self.mktemp())
         file = LogFile(path)
         self.addCleanup(file.close)

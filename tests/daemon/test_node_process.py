@@ -120,12 +120,12 @@ class SupervisorTests(SynchronousTestCase):
         self.assertEqual(self.statuses, [])
 
     def test_hangup(self) -> None:
-        """SIGHUP reloads the configuration, and does not stop the node (field-C5)."""
+        """SIGHUP reloads the configuration, and does not stop the node."""
         signal.raise_signal(signal.SIGHUP)
         self.assertEqual((self.reactor.stopped, len(self.reloads)), (0, 1))
 
     def test_without_a_log_file(self) -> None:
-        """SIGUSR1, which reopens a log file, does not end a node that has none (field-C5)."""
+        """SIGUSR1, which reopens a log file, does not end a node that has none."""
         signal.signal(signal.SIGUSR1, signal.SIG_DFL)
         self.reactor.run()
         signal.raise_signal(signal.SIGUSR1)

@@ -270,7 +270,7 @@ class InstallTests(SynchronousTestCase):
     """Which reactor a process gets."""
 
     def test_other_private_names(self) -> None:
-        """If Twisted has renamed a private name that the reactor uses, Twisted's own reactor is used (field-C8)."""
+        """If Twisted has renamed a private name that the reactor uses, Twisted's own reactor is used."""
         try:
             from raftkv.daemon import node_reactor as reactor
         except ImportError:

@@ -18,7 +18,7 @@ class AddressTests(FunctionalTestCase):
         self.wait_until(lambda: reason in node.request("GET", "/health/ready").body.decode(), f"{node.name}: {reason}")
 
     def test_all_ports_change(self) -> None:
-        """field-B6: a cluster keeps its data when all addresses change, and adds the new ones to its configuration."""
+        """A cluster keeps its data when all addresses change, and adds the new ones to its configuration."""
         nodes = self.make_cluster()
         self.assertEqual(nodes[0].set("k", "v").status, 200)
         for node in nodes:
@@ -42,7 +42,7 @@ class AddressTests(FunctionalTestCase):
         self.wait_until(lambda: addresses() == new, "the new addresses")
 
     def test_lost_disk(self) -> None:
-        """field-B6: a node with an empty disk replaces its former self, also if all addresses have changed."""
+        """A node with an empty disk replaces its former self, also if all addresses have changed."""
         nodes = self.make_cluster()
         self.assertEqual(nodes[0].set("k", "v").status, 200)
         for node in nodes:
@@ -55,7 +55,7 @@ class AddressTests(FunctionalTestCase):
         self.assertEqual(nodes[0].get("k"), "v")
 
     def test_unreachable_rpc_port_of_the_leader(self) -> None:
-        """field-B5: nodes that cannot reach the leader's RPC port are not ready, and report its address."""
+        """Nodes that cannot reach the leader's RPC port are not ready, and report its address."""
         nodes = self.make_cluster()
         leader = self.leader(nodes)
         others = [node for node in nodes if node is not leader]

@@ -26,7 +26,7 @@ class BrowserTests(FunctionalTestCase):
         return browser
 
     def test_event_source_waits_for_a_leader(self) -> None:
-        """field-B4: a page that starts to watch without a leader receives later events once there is one."""
+        """A page that starts to watch without a leader receives later events once there is one."""
         first, *others = self.make_cluster()
         browser = self.browse(first)
         for node in others:
@@ -41,7 +41,7 @@ class BrowserTests(FunctionalTestCase):
         self.wait_until(lambda: ["put", "1"] in browser.run("told"), "the event")
 
     def test_event_source_and_cache(self) -> None:
-        """field-B4, field-B1: a page gets one event about a compaction, and its cache separates JSON and raw values."""
+        """A page gets one event about a compaction, and its cache separates JSON and raw values."""
         node = self.make_node()
         node.start()
         self.wait_ready(node)

@@ -47,7 +47,7 @@ class ClientProgramTests(FunctionalTestCase):
         return self.node.get("calls"), self.node.get("locked")
 
     def test_forked_pool(self) -> None:
-        """field-A1: in a forked pool, every call is counted, and one process at a time holds the lock."""
+        """In a forked pool, every call is counted, and one process at a time holds the lock."""
         self.assertEqual(self.run_program("fork"), [list(range(1, 41))])
         self.assertEqual(self.counted(), ("40", "40"))
 
@@ -57,20 +57,20 @@ class ClientProgramTests(FunctionalTestCase):
         self.assertEqual(self.counted(), ("40", "40"))
 
     def test_fork_without_hooks(self) -> None:
-        """field-A1: the same in the children of a server that forks without Python's hooks, such as uWSGI."""
+        """The same in the children of a server that forks without Python's hooks, such as uWSGI."""
         self.assertEqual(self.run_program("without hooks"), [[[0, 0, 0], "15", "15"]])
 
     def test_reactors(self) -> None:
-        """field-A1: Twisted clients work in each child that starts the reactor, and raise a clear error otherwise."""
+        """Twisted clients work in each child that starts the reactor, and raise a clear error otherwise."""
         self.assertEqual(self.run_program("reactors"), [[0, 0, 0, 0, "80"]])
 
     def test_signals(self) -> None:
-        """field-A5: an exception from a signal handler ends the present call, and does not affect other calls."""
+        """An exception from a signal handler ends the present call, and does not affect other calls."""
         expected = {"interrupted": True, "threads": True, "next call": 1, "held": None}
         self.assertEqual(self.run_program("interrupted"), [expected])
 
     def test_loops(self) -> None:
-        """field-A6: several event loops can use a client in turn; in a forked child, a new loop is required."""
+        """Several event loops can use a client in turn; in a forked child, a new loop is required."""
         self.assertEqual(self.run_program("loops"), [[1, 2, 3, 4, 5, 0, "7"]])
 
     def test_end(self) -> None:
@@ -79,7 +79,7 @@ class ClientProgramTests(FunctionalTestCase):
         self.assertEqual(self.node.get("calls"), "6")
 
     def test_gunicorn(self) -> None:
-        """field-A1: gunicorn's workers share a client that was created before the fork, and count every request."""
+        """gunicorn's workers share a client that was created before the fork, and count every request."""
         port = free_port()
         command = [self.python, "-m", "gunicorn", "--preload", "--workers=3", f"--bind=127.0.0.1:{port}"]
         serving = subprocess.Popen(

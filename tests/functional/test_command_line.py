@@ -49,7 +49,7 @@ class CommandTests(CommandTestCase):
         self.assertTrue(done.stderr.startswith("Error: "))
 
     def test_tls(self) -> None:
-        """field-B8: ``get``, ``set`` and ``status`` work with ``https``, and with an IPv6 address."""
+        """``get``, ``set`` and ``status`` work with ``https``, and with an IPv6 address."""
         node = self.make_node()
         authority = Authority(str(self.folder / "certs"))
         proxy = Proxy(node.http_port, host="::1", tls=authority.server_context("::1"))
@@ -66,7 +66,7 @@ class CommandTests(CommandTestCase):
         self.assertEqual(saved.returncode, 0, saved.stderr)
 
     def test_other_nodes(self) -> None:
-        """field-B9: without an address, the other nodes of the example cluster are used if the first is down."""
+        """Without an address, the other nodes of the example cluster are used if the first is down."""
         node = self.make_node()
         node.start()
         self.wait_ready(node)
@@ -79,7 +79,7 @@ class CommandTests(CommandTestCase):
         self.assertRegex(done.stderr, r"^Error: no node answers at .* give the HTTP address of a node with -a\n$")
 
     def test_bytes(self) -> None:
-        """field-B10: keys and values are stored as the bytes that the shell passes."""
+        """Keys and values are stored as the bytes that the shell passes."""
         node = self.make_node()
         node.start()
         self.wait_ready(node)
@@ -93,7 +93,7 @@ class CommandTests(CommandTestCase):
         self.assertEqual((done.returncode, done.stderr), (0, ""))
 
     def test_interrupted(self) -> None:
-        """field-B10: neither Ctrl-C nor a closed pipe causes a traceback."""
+        """Neither Ctrl-C nor a closed pipe causes a traceback."""
         node = self.make_node()
         node.start()
         self.wait_ready(node)

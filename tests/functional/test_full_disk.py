@@ -174,7 +174,7 @@ class CopyOnWriteTests(FunctionalTestCase):
     """One node on a copy-on-write file system."""
 
     def test_btrfs(self) -> None:
-        """field-A10: on a full btrfs, a node writes to its reserve, refuses further writes, and accepts deletes."""
+        """On a full btrfs, a node writes to its reserve, refuses further writes, and accepts deletes."""
         try:
             self.disk = self.enterContext(btrfs(self.folder))
         except NoSmallDisk as reason:

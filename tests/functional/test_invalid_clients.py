@@ -32,7 +32,7 @@ class IdleClientTests(FunctionalTestCase):
     """Clients that connect and send nothing."""
 
     def test_few_descriptors(self) -> None:
-        """field-A3: idle clients cannot use up the file descriptors of nodes that may open 256 files; the nodes accept
+        """Idle clients cannot use up the file descriptors of nodes that may open 256 files; the nodes accept
         writes and begin segments.
         """
         peers = {name: f"127.0.0.1:{free_port()}" for name in ("n1", "n2", "n3")}

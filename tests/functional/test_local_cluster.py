@@ -72,7 +72,7 @@ class LocalClusterTests(FunctionalTestCase):
         self.assertEqual(command.wait(60), 1, self.said())
 
     def test_reader_gone(self) -> None:
-        """field-B10: if its output is closed, the command stops its nodes and ends."""
+        """If its output is closed, the command stops its nodes and ends."""
         nodes = self.configurations()
         command = subprocess.Popen(
             [*RAFTKV, "cluster", *(node.path.name for node in nodes)],

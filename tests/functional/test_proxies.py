@@ -33,7 +33,7 @@ backend nodes
 
 
 class CacheTests(ProxyTestCase):
-    """field-B2: caches with their default settings."""
+    """Caches with their default settings."""
 
     def check_cache(self, node: Node, port: int) -> None:
         """Check that responses through a cache are equal to the node's."""
@@ -77,7 +77,7 @@ class CacheTests(ProxyTestCase):
 
     @skipUnless(VARNISH, "varnishd is not installed")
     def test_varnish(self) -> None:
-        """field-B2: Varnish, which caches responses without Cache-Control for two minutes, returns no old values."""
+        """Varnish, which caches responses without Cache-Control for two minutes, returns no old values."""
         node, port = self.started(), free_port()
         name, address = str(self.folder / "varnish"), f"127.0.0.1:{port}"
         backend = f"127.0.0.1:{node.http_port}"
@@ -86,7 +86,7 @@ class CacheTests(ProxyTestCase):
 
     @skipUnless(NGINX, "nginx is not installed")
     def test_nginx(self) -> None:
-        """field-B2: nginx with a cache for all cacheable responses returns no old values."""
+        """nginx with a cache for all cacheable responses returns no old values."""
         node = self.started()
         self.check_cache(node, self.run_nginx("proxy_cache all; proxy_cache_valid any 10m;", node))
 
@@ -114,11 +114,11 @@ class GrpcProxyTests(ProxyTestCase, EtcdctlTestCase):
 
 
 class BalancerTests(ProxyTestCase):
-    """field-B3: HAProxy with its default health check."""
+    """HAProxy with its default health check."""
 
     @skipUnless(HAPROXY, "haproxy is not installed")
     def test_haproxy(self) -> None:
-        """field-B3: HAProxy sends requests only to the node that is ready."""
+        """HAProxy sends requests only to the node that is ready."""
         ready = self.started()
         alone = self.make_node("n2", peers={name: f"127.0.0.1:{free_port()}" for name in ("n2", "n3", "n4")})
         alone.start()

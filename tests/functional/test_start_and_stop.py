@@ -116,7 +116,7 @@ class RefusedStartTests(FunctionalTestCase):
         self.assert_refused(done, "none.yaml: the configuration file cannot be read: No such file or directory")
 
     def test_slow_checksums(self) -> None:
-        """Without a library that computes checksums in C, the line says what to install (field-A9)."""
+        """Without a library that computes checksums in C, the line says what to install."""
         patch = self.folder / "patch"
         patch.mkdir()
         hidden = 'import sys\nsys.modules["google_crc32c.cext"] = sys.modules["crc32c"] = None\n'
@@ -198,7 +198,7 @@ class ForegroundTests(FunctionalTestCase):
             self.assertEqual((self.folder / "twistd.pid").read_text(), content)
 
     def test_path_with_a_variable(self) -> None:
-        """field-C1: the data directory may be named by a variable; its absolute path is logged."""
+        """The data directory may be named by a variable; its absolute path is logged."""
         node = self.make_node(dataDir="$KV_DATA/n1")
         node.wrapper = ("env", f"KV_DATA={self.folder}/data")
         node.start()
@@ -253,7 +253,7 @@ class OtherProgramTests(FunctionalTestCase):
         self.assertNotIn("Traceback", node.log())
 
     def test_twist(self) -> None:
-        """``twist raftkv`` runs a node, with the log level of its configuration (field-B10)."""
+        """``twist raftkv`` runs a node, with the log level of its configuration."""
         node = self.make_node(logLevel="warn")
         node.command = (sys.executable, "-m", "twisted", "raftkv", "--config", node.path.name)
         self.check_runs(node)
@@ -265,7 +265,7 @@ class OtherProgramTests(FunctionalTestCase):
         self.check_application(example, status=-signal.SIGTERM)  # twistd's own behaviour
 
     def test_application_of_the_plugin(self) -> None:
-        """A ``.tac`` file can use the options and the service of the twistd plugin, too (field-B18)."""
+        """A ``.tac`` file can use the options and the service of the twistd plugin, too."""
         self.check_application(APPLICATION, status=0)
 
     def check_application(self, text: str, *, status: int) -> None:
@@ -308,7 +308,7 @@ class UserTests(FunctionalTestCase):
 
     def test_files(self) -> None:
         """All files belong to the user of the node, in the foreground and as a daemon; so do a pid file and a log in a
-        folder of root (field-A2).
+        folder of root.
         """
         node = self.make_node(logSegmentBytes=1024 * 1024)
         node.options = ("-n", *self.options)
@@ -329,7 +329,7 @@ class UserTests(FunctionalTestCase):
             self.assertFalse(pidfile.exists() and pidfile.read_text())
 
     def test_files_of_root(self) -> None:
-        """A data directory with files of root is refused, with the command that corrects it (field-A2)."""
+        """A data directory with files of root is refused, with the command that corrects it."""
         node = self.make_node()
         node.start()
         self.wait_ready(node)
@@ -370,7 +370,7 @@ class DaemonTests(FunctionalTestCase):
         self.assertFalse((self.folder / "twistd.log").exists())
 
     def test_signals(self) -> None:
-        """SIGHUP does not end a daemon, and SIGUSR1 begins a new log after the old one was moved (field-C5)."""
+        """SIGHUP does not end a daemon, and SIGUSR1 begins a new log after the old one was moved."""
         node = self.make_node()
         self.daemonize(node)
         pidfile, log = node.data_dir / "raftkv.pid", node.data_dir / "raftkv.log"

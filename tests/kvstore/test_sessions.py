@@ -214,13 +214,13 @@ class ExpiryTests(SynchronousTestCase):
         self.assertEqual(self.store._sessions._dropped, [])
 
     def test_short_sessions_are_freed_soon(self) -> None:
-        """field-A4: sessions with one write are freed hundreds at a time, so that they do not accumulate."""
+        """Sessions with one write are freed hundreds at a time, so that they do not accumulate."""
         apply(self.store, *(in_session(b"%d" % n, 1, put(b"a", b"")) for n in range(900)))
         apply(self.store, expire_sessions(5000))
         self.assertLess(len(self.store._sessions._dropped), 100)
 
     def test_few_at_a_time(self) -> None:
-        """field-A4: the oldest idle sessions can be removed first; sessions with equal times are removed together."""
+        """The oldest idle sessions can be removed first; sessions with equal times are removed together."""
         store = Store()
         for at_ms in (1, 2, 3, 3, 3, 4):
             apply(store, in_session(b"%d" % store.session_count, 1, put(b"a", b"")), at_ms=at_ms)

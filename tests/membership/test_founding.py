@@ -72,7 +72,7 @@ class DecideTests(SynchronousTestCase):
                 self.assertEqual(decision, Rejoin(peers=("c",), addresses=("c:2",)))
 
     def test_other_cluster_ids(self) -> None:
-        """field-B6: a node that lost its disk derives another cluster id if addresses have changed. It joins the
+        """A node that lost its disk derives another cluster id if addresses have changed. It joins the
         cluster of the others, and waits if they belong to several."""
 
         def of(cluster_id: str, name: str, *, holds: bool | None = True) -> Standing:

@@ -432,7 +432,7 @@ class NewClusterTests(BackupTestCase):
         self.assertEqual({name: disk.read(name) for name in before}, before)
 
     def test_fresh_volume(self) -> None:
-        """field-C6: files that do not belong to a node are accepted, and are kept even if the restore fails."""
+        """Files that do not belong to a node are accepted, and are kept even if the restore fails."""
         disk = MemoryDisk()
         disk.make_folder("lost+found")
         write_whole(disk, "README", b"kv")

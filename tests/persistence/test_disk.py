@@ -256,7 +256,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         disk.release()
 
     def test_folder_that_cannot_be_synced(self) -> None:
-        """field-C7: a file system that cannot sync folders (EINVAL) is used; any other error counts."""
+        """A file system that cannot sync folders (EINVAL) is used; any other error counts."""
         real = os.fsync
         self.patch(os, "fsync", self.failing(errno.EINVAL))
         disk = LocalDisk(os.path.join(self.mktemp(), "data"))
@@ -292,7 +292,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         return call
 
     def test_lock_on_a_full_disk(self) -> None:
-        """field-A10: a node starts even if there is no disk space for the process id."""
+        """A node starts even if there is no disk space for the process id."""
         root = self.mktemp()
         os.makedirs(root)
         self.patch(os, "pwrite", self.failing(errno.ENOSPC))
@@ -302,7 +302,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         self.assertIsNone(self.assertRaises(DirectoryLocked, LocalDisk(root).prepare).holder)
 
     def test_read_from_the_medium(self) -> None:
-        """field-C9: what memory holds of a file can be dropped, so that the medium is read."""
+        """What memory holds of a file can be dropped, so that the medium is read."""
         calls: list[tuple[int, int, int]] = []
         self.patch(os, "posix_fadvise", lambda descriptor, *arguments: calls.append(arguments))
         file = self.disk.open("f", create=True)
@@ -389,7 +389,7 @@ class FileSystemTests(SynchronousTestCase):
         self.assertEqual(file_system("/srv", self.mktemp()), "")
 
     def test_warning(self) -> None:
-        """field-A10: a directory is named if its file system copies, and the attribute against it cannot be set."""
+        """A directory is named if its file system copies, and the attribute against it cannot be set."""
         root = self.mktemp()
         os.makedirs(os.path.join(root, "log"))
         self.patch(disk, "file_system", lambda path: "zfs")

@@ -30,7 +30,7 @@ class AddressCheckTests(SynchronousTestCase):
         self.network.server("a:raft").listen(Factory.forProtocol(Protocol))
 
     def test_nothing_listens(self) -> None:
-        """field-B5: an address where nothing listens causes one warning, which names the setting and the listener."""
+        """An address where nothing listens causes one warning, which names the setting and the listener."""
         self.check.startService()
         self.network.advance(60, step=1)
         (line,) = self.lines.texts()

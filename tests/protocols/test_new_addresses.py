@@ -38,14 +38,14 @@ class NewAddressTests(PeerTestCase):
             self.assertEqual(self.nodes[name].connected_peers(), set(names) - {name}, name)
 
     def test_all_addresses_changed(self) -> None:
-        """field-B6: nodes that all have new addresses find each other at those in their configuration files."""
+        """Nodes that all have new addresses find each other at those in their configuration files."""
         self.restart({"a": "10.1.0.1:1", "b": "10.1.0.2:1", "c": "[fd00::3]:1"})
         self.network.advance(3)
         self.assert_connected("a", "b", "c")
         self.assertEqual([node.problems() for node in self.nodes.values()], [{}, {}, {}])
 
     def test_one_file_is_new(self) -> None:
-        """field-B6: a node that reaches the others is also reached by them, whatever addresses their files have."""
+        """A node that reaches the others is also reached by them, whatever addresses their files have."""
         self.restart({"a": "x:1", "b": "y:1", "c": "z:1"}, know="a")
         self.network.advance(3)
         self.assertEqual(self.nodes["a"].connected_peers(), {"b", "c"})
@@ -101,7 +101,7 @@ class NewAddressTests(PeerTestCase):
         self.assert_connected("a", "b")
 
     def test_older_configuration(self) -> None:
-        """field-B6: a member that has sent its new address stays reachable if an older configuration arrives, such as
+        """A member that has sent its new address stays reachable if an older configuration arrives, such as
         that of a snapshot."""
         self.node("b", who=moved("b", "new:1")).set_members(members("a", "b"))
         self.node("a").set_members(members("a", "b", b="older:1"))
@@ -122,7 +122,7 @@ class NewAddressTests(PeerTestCase):
         self.assertIn("data directory", self.nodes["a"].problems()["b"])
 
     def test_wiped_and_moved(self) -> None:
-        """field-B6: a member that has lost its disk gets a response although it sends the cluster id of the new
+        """A member that has lost its disk gets a response although it sends the cluster id of the new
         addresses; an unknown node does not."""
         self.restart({"a": "a:raft"})
         for name, answered in (("b", True), ("x", False)):
@@ -162,7 +162,7 @@ class NewAddressTests(PeerTestCase):
         self.assertEqual(self.receivers["a"].messages, [])
 
     def test_problems(self) -> None:
-        """field-B6: a node reports the members that it cannot reach, the addresses that it tries, and the reasons."""
+        """A node reports the members that it cannot reach, the addresses that it tries, and the reasons."""
         self.restart({"a": "a:raft"})
         self.nodes["a"].suggest({"b": "10.1.0.2:1"})
         self.network.advance(3)
@@ -172,7 +172,7 @@ class NewAddressTests(PeerTestCase):
         self.assertIn("c cannot be reached at c:raft (", problems["c"])
 
     def test_own_port_not_reached(self) -> None:
-        """field-B5: a node that others cannot connect to reports its own address."""
+        """A node that others cannot connect to reports its own address."""
         self.network.aliases["b:raft"] = "nowhere:1"
         self.restart({"a": "a:raft"})
         self.nodes["a"].suggest({"b": "b.example:1"})

@@ -616,7 +616,7 @@ class LimitTests(RpcTestCase):
 
     def test_connections(self) -> None:
         """B70: a client above the limit is refused with the reason; other nodes are accepted, since their clients
-        depend on them (field-A3)."""
+        depend on them."""
         clients = [self.client() for _ in range(SETTINGS.limits.max_connections)]
         refused = self.raw()
         self.network.flush()
@@ -627,7 +627,7 @@ class LimitTests(RpcTestCase):
         self.client()
 
     def test_descriptors(self) -> None:
-        """At the limit of open files clients are refused first, and then also nodes (field-A3)."""
+        """At the limit of open files clients are refused first, and then also nodes."""
         quota = ConnectionQuota(4)  # one of them spare
         self.service._quota = self.service._totals._quota = quota
         nodes = [self.client(Purpose.NODE) for _ in range(3)]
@@ -793,7 +793,7 @@ class ForwarderTests(RpcTestCase):
         self.assertIsInstance(failure.value, errors.NoLeader)
 
     def test_prepared(self) -> None:
-        """field-B5: a connection can be opened before the first request, and reports why an address cannot be
+        """A connection can be opened before the first request, and reports why an address cannot be
         reached."""
         for address in ("a:rpc", "z:rpc", "z:rpc"):
             self.forwarder.prepare(address)

@@ -47,7 +47,7 @@ class RpcPortTests(RpcTestCase):
         return talker
 
     def test_http(self) -> None:
-        """field-B11: an HTTP client gets the address of the HTTP port, and is logged once."""
+        """An HTTP client gets the address of the HTTP port, and is logged once."""
         for method in (b"GET", b"POST", b"OPTIONS", b"HEAD", b"PRI"):
             talker = self.say(method + b" /v1/kv/a HTTP/1.1\r\nHost: a\r\n\r\n")
             head, _, body = talker.answer.partition(b"\r\n\r\n")
@@ -65,7 +65,7 @@ class RpcPortTests(RpcTestCase):
         self.assertIn(b" 400 ", talker.answer)
 
     def test_tls(self) -> None:
-        """field-B11: a TLS client gets a response that is not TLS, which TLS libraries report."""
+        """A TLS client gets a response that is not TLS, which TLS libraries report."""
         talker = self.say(CLIENT_HELLO)
         self.assertIn(b"HTTP is served at http://a:http", talker.answer)
         self.assertIn("speaks TLS on the RPC port", self.lines.texts()[0])
@@ -76,7 +76,7 @@ class RpcPortTests(RpcTestCase):
         self.assertIn("closed the connection", self.lines.texts()[0])
 
     def test_forwarder_meets_http(self) -> None:
-        """field-B11: a node reports that a peer's RPC address is an HTTP port."""
+        """A node reports that a peer's RPC address is an HTTP port."""
         web = Talker(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         self.network.server("web:1").listen(type("F", (), {"buildProtocol": lambda _, address: web})())
         call = self.forwarder.call("web:1", "cluster", {})
@@ -89,7 +89,7 @@ class RaftPortTests(PeerTestCase):
     """The Raft port."""
 
     def test_http(self) -> None:
-        """field-B11: an HTTP client gets the same response as on the RPC port."""
+        """An HTTP client gets the same response as on the RPC port."""
         self.node("a")
         talker = Talker(b"G", b"ET / HTTP/1.0\r\n\r\n")
         self.network.client("a:raft").connect(type("F", (), {"buildProtocol": lambda _, address: talker})())

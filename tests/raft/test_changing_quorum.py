@@ -30,7 +30,7 @@ class GraceTests(SynchronousTestCase):
         return any(answer.vote_granted for answer in answers)
 
     def test_whose_vote_counts_for_others(self) -> None:
-        """field-D1: a restarted server votes at once only if it is the only voter. In a joint configuration it must be
+        """A restarted server votes at once only if it is the only voter. In a joint configuration it must be
         the only one on both sides.
         """
         self.assertTrue(self.grants_at_once(configuration("b")))
@@ -40,7 +40,7 @@ class GraceTests(SynchronousTestCase):
         self.assertFalse(self.grants_at_once(configuration("a", "b", "c", outgoing=["b"])))
 
     def test_no_stale_lease_read(self) -> None:
-        """field-D1: a leader relies on the promise of the only new voter. After a restart, this voter must not help to
+        """A leader relies on the promise of the only new voter. After a restart, this voter must not help to
         elect another leader, whose writes the first one would miss.
         """
         cluster = Cluster("a", "b", "c", **LEASES)
@@ -77,7 +77,7 @@ class GraceTests(SynchronousTestCase):
         self.assertIn(Role.LEADER, (cluster["b"].role, cluster["c"].role))
 
     def test_passes_while_leading(self) -> None:
-        """field-D3: the time without votes passes in every role, also while a restarted server leads."""
+        """The time without votes passes in every role, also while a restarted server leads."""
         cluster = Cluster("a", "b", "c", **LEASES)
         cluster.stabilize()
         cluster.elect("a")
@@ -105,7 +105,7 @@ class ReadTests(SynchronousTestCase):
     """Rounds of read confirmation that the configuration overtakes (thesis 6.4)."""
 
     def test_last_voter_answers(self) -> None:
-        """field-D2: a read round ends when the leader becomes the only voter; otherwise all later reads would wait for
+        """A read round ends when the leader becomes the only voter; otherwise all later reads would wait for
         it.
         """
         cluster = Cluster("a", "b")
@@ -131,7 +131,7 @@ class QuorumCheckTests(SynchronousTestCase):
     """A leader that has not heard a majority steps down (thesis 6.2); new voters get the time to be heard."""
 
     def test_new_voters_count_as_heard(self) -> None:
-        """field-D4: a leader that adds two voters keeps leading at the next check of the quorum, however soon it is. If
+        """A leader that adds two voters keeps leading at the next check of the quorum, however soon it is. If
         they remain silent, it steps down at the second check.
         """
         for ticks_before in range(ELECTION_TICKS):

@@ -12,7 +12,7 @@ class ReplayTests(SynchronousTestCase):
     """Campaigns during a replay of the log."""
 
     def test_others_first(self) -> None:
-        """field-A12: when the leader is gone, a server that replays its log lets the others campaign first."""
+        """When the leader is gone, a server that replays its log lets the others campaign first."""
         for closed in (False, True):
             cluster = Cluster("a", "b", "c")
             cluster.stabilize()
@@ -48,7 +48,7 @@ class ReplayTests(SynchronousTestCase):
         self.assertIs(cluster["b"].role, Role.LEADER)
 
     def test_alone(self) -> None:
-        """The only voter waits for no election timeout, as there is no other leader to wait for (field-A12)."""
+        """The only voter waits for no election timeout, as there is no other leader to wait for."""
         node = make_node("a", members=configuration("a", learners=["b"]))
         node.tick()
         self.assertIs(node.role, Role.CANDIDATE)

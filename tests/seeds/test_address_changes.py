@@ -13,7 +13,7 @@ class AddressChangeTests(SynchronousTestCase):
     """Some seeds."""
 
     def test_nothing_fails(self) -> None:
-        """field-B6: a cluster recovers, with a correct history, whichever nodes change their addresses and have
+        """A cluster recovers, with a correct history, whichever nodes change their addresses and have
         outdated files."""
         counts: Counter[str] = Counter()
         # In 45, a member gets a snapshot whose configuration is older than the address at which it was found.

@@ -311,13 +311,13 @@ class ShrinkageTests(BrokenRuleTestCase):
         self.patch(simulation, "draw_survivor", lambda rng: survivor)
 
     def test_no_grace_in_a_joint_configuration(self) -> None:
-        """If the only new voter votes right after its restart, a leader returns stale lease reads (field-D1)."""
+        """If the only new voter votes right after its restart, a leader returns stale lease reads."""
         self.patch(Configuration, "is_only_voter", lambda configuration, member: configuration.voters == {member})
         self.shrink_to("follower")
         self.assert_caught("linearizability", "read misses a write")
 
     def test_round_waits_for_those_who_left(self) -> None:
-        """If the confirmation of reads waits for removed voters, reads never return (field-D2)."""
+        """If the confirmation of reads waits for removed voters, reads never return."""
 
         def append(leadership: LeaderState, configuration: Configuration) -> Entry:
             entry = leadership._append(EntryKind.CONFIGURATION, configuration.encode())

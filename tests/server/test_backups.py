@@ -127,7 +127,7 @@ class OpenTests(BackupsTestCase):
         self.assertEqual(self.result(self.backups.open("stale")).facts["revision"], 2)
 
     def test_too_many(self) -> None:
-        """Concurrent downloads are limited, since each has an open file; closing one allows the next (field-A3)."""
+        """Concurrent downloads are limited, since each has an open file; closing one allows the next."""
         opened = [self.result(self.backups.open(None)) for _ in range(MAX_OPEN_BACKUPS)]
         checksum = opened[0].facts["checksum"]
         for refused in (self.backups.open(None), self.backups.open_again(checksum)):

@@ -69,7 +69,7 @@ class FounderTests(FounderTestCase):
         self.assertIn("restore raft.peers", str(error))
 
     def test_other_addresses_before_the_log_says_who(self) -> None:
-        """field-B6: the same peers at other addresses are accepted, whatever the log says."""
+        """The same peers at other addresses are accepted, whatever the log says."""
         self.crash()
         self.config = replace(self.config, peers={name: f"{name}.example:1" for name in PEERS})
         super().start()

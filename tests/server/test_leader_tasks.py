@@ -71,7 +71,7 @@ class SessionExpiryTests(SynchronousTestCase):
         self.assertEqual(self.store.session_count, 0)
 
     def test_many(self) -> None:
-        """field-A4: many idle sessions end by several commands, one after the other, so that no node pauses."""
+        """Many idle sessions end by several commands, one after the other, so that no node pauses."""
         self.patch(housekeeping, "_SESSIONS_DROPPED_AT_ONCE", 2)
         for at_ms in range(1, 6):
             self.apply(at_ms, in_session(b"%d" % at_ms, 1, put(b"k", b"v")))
@@ -350,7 +350,7 @@ class CompactionTests(HousekeepingTestCase):
         self.assertEqual(self.store.compact_revision, 20)
 
     def test_range_under_way(self) -> None:
-        """field-B17: the revision of a range is kept while its next page is asked for within a minute."""
+        """The revision of a range is kept while its next page is asked for within a minute."""
         compaction = self.compaction(revisions=100)
         self.put_many(10)
         for _ in range(10):
@@ -364,7 +364,7 @@ class CompactionTests(HousekeepingTestCase):
         self.assertEqual(self.store.compact_revision, 210)
 
     def test_range_under_way_is_bounded(self) -> None:
-        """field-B17: but only until the history is four times as large as otherwise."""
+        """But only until the history is four times as large as otherwise."""
         for bound, write, size in (
             ({"revisions": 100}, self.put_many, lambda: self.store.history_revisions / 100),
             ({"size_bytes": 3_000_000}, self.store_much, lambda: self.store.history_bytes / 3_000_000),
@@ -388,7 +388,7 @@ class CompactionTests(HousekeepingTestCase):
         self.assertEqual(self.store.compact_revision, 100)
 
     def test_election(self) -> None:
-        """field-B17: a new leader does not know what is being read, and keeps everything for a minute."""
+        """A new leader does not know what is being read, and keeps everything for a minute."""
         compaction = self.compaction(revisions=100)
         self.put_many(200)
         compaction.soft_state_changed(SoftState(role=Role.LEADER, term=2, leader="a"))

@@ -257,7 +257,7 @@ class CountAlarmTests(ProposalsTestCase):
         return self.proposals.alarms()
 
     def test_sessions(self) -> None:
-        """field-A4: an alarm is raised at 80 % of the sessions, and ends when well below."""
+        """An alarm is raised at 80 % of the sessions, and ends when well below."""
         clients = [in_session(b"%d" % n, 1, put(b"k", b"v")) for n in range(9)]
         self.assertEqual(self.alarms_after(*clients[:7]), [])
         self.assertEqual(self.alarms_after(clients[7]), ["sessions_nearly_full"])
@@ -395,7 +395,7 @@ class FollowerTests(ProposalsTestCase):
         self.assertEqual((self.answers["old"], self.answers["plain"]), ([(0, 2)], [(0, 3)]))
 
     def test_leader_with_a_lower_limit(self) -> None:
-        """field-A4: if the leader allows fewer sessions than this node, only writes of new clients are refused."""
+        """If the leader allows fewer sessions than this node, only writes of new clients are refused."""
         self.proposals._shared_limits._limits = dataclasses.replace(self.limits, max_sessions=100)
         self.store.apply(1, pack_batch(0, 0, [in_session(b"old", 1, put(b"k", b"v"))]))
         self.submit("old", in_session(b"old", 2, put(b"k", b"v")))

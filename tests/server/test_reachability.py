@@ -92,7 +92,7 @@ class ReachabilityTests(LoggingTestCase):
         self.assertEqual(str(self.reachability.error()), self.reachability.problem())
 
     def test_leader_without_rpc_port(self) -> None:
-        """field-B5: a node that cannot forward writes says at which address it cannot reach the leader, and why."""
+        """A node that cannot forward writes says at which address it cannot reach the leader, and why."""
         self.node.leader = "b"
         self.reachability.soft_state_changed(SoftState(role=Role.FOLLOWER, term=1, leader="b"))
         self.assertEqual((self.others.prepared, self.reachability.problem()), (["b:rpc"], ""))
@@ -104,7 +104,7 @@ class ReachabilityTests(LoggingTestCase):
         self.assertEqual(self.reachability.problem(), "")
 
     def test_log(self) -> None:
-        """field-B6: what is not reached is logged after a while, again when it changes, and when all is well."""
+        """What is not reached is logged after a while, again when it changes, and when all is well."""
         self.node.leader = "b"
         self.others.unreached = {"c": "c cannot be reached at c:1 (no answer)"}
         self.assertEqual(self.run_for(2), [])
@@ -116,7 +116,7 @@ class ReachabilityTests(LoggingTestCase):
         self.assertEqual(self.run_for(40), ["a is connected to all other members"])
 
     def test_asks_for_addresses(self) -> None:
-        """field-B6: without a leader, the members that answer are asked where those are that this node cannot find."""
+        """Without a leader, the members that answer are asked where those are that this node cannot find."""
         self.run_for(5)
         self.assertEqual(self.others.asked, [])
         self.others.unreached = {"c": "c cannot be reached at c:1 (no answer)"}
@@ -133,7 +133,7 @@ class ReachabilityTests(LoggingTestCase):
         self.assertEqual(self.others.suggested, {"c": "new:1"})
 
     def test_leader_asks(self) -> None:
-        """field-B6: a leader that lacks members asks, too: its own file may have the only address that is right."""
+        """A leader that lacks members asks, too: its own file may have the only address that is right."""
         self.node.role, self.node.leader = Role.LEADER, "a"
         self.others.unreached = {"c": "c cannot be reached at c:1 (no answer)"}
         self.run_for(4)

@@ -235,7 +235,7 @@ class StoppingTests(ReplicaTestCase):
         self.assertEqual(self.fatal, [])
 
     def test_leaves_a_snapshot(self) -> None:
-        """If there is much log to replay, a stop leaves a snapshot for the next start (field-A12)."""
+        """If there is much log to replay, a stop leaves a snapshot for the next start."""
         self.run_for(3)
         self.write(put(b"k", b"v"))
         self.run_for(0.1)
@@ -248,7 +248,7 @@ class StoppingTests(ReplicaTestCase):
         self.assertEqual(self.replica.driver.node.snapshot_index, last_index)
 
     def test_gives_a_slow_snapshot_up(self) -> None:
-        """A stop waits five seconds for the snapshot, and leaves nothing of one that takes longer (field-A12)."""
+        """A stop waits five seconds for the snapshot, and leaves nothing of one that takes longer."""
         self.run_for(3)
         self.write(put(b"k", b"v"))
         self.run_for(0.1)

@@ -84,7 +84,7 @@ class ApplyTests(StateMachineTestCase):
 
     def test_in_slices(self) -> None:
         """Many small commands, as in a replay, are applied in several turns, so that heartbeats are answered between
-        them (field-A12)."""
+        them."""
         puts = [put(b"k%d" % number, b"v") for number in range(1_000)]
         batches = [
             Entry(index=i, term=1, kind=EntryKind.COMMANDS, payload=pack_batch(i, 0, puts)) for i in range(1, 11)

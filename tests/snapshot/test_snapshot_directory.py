@@ -89,7 +89,7 @@ class WritingTests(SnapshotTestCase):
         self.assertEqual(self.disk.names("snapshots"), [])
 
     def test_stated_size(self) -> None:
-        """field-B14: a chunk that would unpack to more than it claims is refused before memory is taken for it."""
+        """A chunk that would unpack to more than it claims is refused before memory is taken for it."""
         info = self.take(7)
         image = self.disk.read(f"snapshots/{info.name}")
         first = encode_frame(compress(CHUNKS[0]), len(CHUNKS[0]))
@@ -393,7 +393,7 @@ class ReceivingTests(SnapshotTestCase):
 
 
 class NestedArrayTests(SynchronousTestCase):
-    """field-B14: nested arrays are refused by the length that they claim."""
+    """Nested arrays are refused by the length that they claim."""
 
     def test_archived_entries(self) -> None:
         """Of archived entries only the outermost list may be long."""

@@ -11,7 +11,7 @@ class PolicyTests(SynchronousTestCase):
     """Plain arithmetic."""
 
     def test_due(self) -> None:
-        """A snapshot is due if the log is large or slow to replay (field-A12), and the snapshot holds something new."""
+        """A snapshot is due if the log is large or slow to replay, and the snapshot holds something new."""
         for log_bytes, replay_seconds, applied, due in (
             (99, 3.9, 10, False),
             (100, 0.0, 10, True),

@@ -21,7 +21,7 @@ class LimitTests(SynchronousTestCase):
         return made
 
     def test_raised(self) -> None:
-        """The soft limit is raised to what is needed, as far as the hard one goes, and never lowered (field-A3)."""
+        """The soft limit is raised to what is needed, as far as the hard one goes, and never lowered."""
         unlimited = resource.RLIM_INFINITY
         for soft, hard, made, result in (
             (1024, 4096, [(4096, 4096)], 4096),
@@ -55,12 +55,12 @@ class QuotaTests(SynchronousTestCase):
         self.assertGreaterEqual(ConnectionQuota.of_process(descriptors_for(12_000)).port_limit, 12_000)
 
     def test_few(self) -> None:
-        """Files and peers come first; a few clients are served in any case (field-A3)."""
+        """Files and peers come first; a few clients are served in any case."""
         self.assertEqual(ConnectionQuota.of_process(256).limit, 256 - 128 - 32)
         self.assertGreater(ConnectionQuota.of_process(64).port_limit, 0)
 
     def test_one_port(self) -> None:
-        """The clients of one port leave some places to those of the other (field-A3)."""
+        """The clients of one port leave some places to those of the other."""
         quota = ConnectionQuota.of_process(256)
         for _ in range(quota.port_limit):
             quota.opened()

@@ -199,7 +199,7 @@ class SilenceTests(SynchronousTestCase):
     """A connection whose other machine may go without a word."""
 
     def test_message_connections(self) -> None:
-        """On the ports of RPC and Raft, too, what is sent has to be acknowledged within a minute (field-B15)."""
+        """On the ports of RPC and Raft, too, what is sent has to be acknowledged within a minute."""
         if not hasattr(socket, "TCP_USER_TIMEOUT"):
             raise SkipTest("this system has no TCP_USER_TIMEOUT")
         with socket.create_server(("127.0.0.1", 0)) as listener:

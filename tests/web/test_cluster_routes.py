@@ -89,7 +89,7 @@ class HealthTests(ApiTestCase):
         self.assertEqual(refused.headers[b"Retry-After"], b"1")
 
     def test_options(self) -> None:
-        """field-B3: OPTIONS, with which HAProxy checks, has the status that GET has, and so has HEAD."""
+        """OPTIONS, with which HAProxy checks, has the status that GET has, and so has HEAD."""
         for ready in (True, False):
             self.each(lambda server, ready=ready: setattr(server.node, "ready", (ready, "no leader")))  # type: ignore[misc]
             for path, status in (("/health/ready", 200 if ready else 503), ("/health/live", 200)):
@@ -98,7 +98,7 @@ class HealthTests(ApiTestCase):
         self.assertEqual(self.ask("OPTIONS", "/health/live").headers[b"Allow"], b"GET, HEAD, OPTIONS")
 
     def test_root(self) -> None:
-        """field-B3: the path that load balancers check by default reports whether the node is ready."""
+        """The path that load balancers check by default reports whether the node is ready."""
         for ready, status in ((True, 200), (False, 503)):
             self.each(lambda server, ready=ready: setattr(server.node, "ready", (ready, "no leader")))  # type: ignore[misc]
             for method, path in (("GET", "/"), ("HEAD", "/"), ("OPTIONS", "/"), ("OPTIONS", "*")):
@@ -174,7 +174,7 @@ class MetricsTests(ApiTestCase):
             self.assertEqual((name, samples[name]), (name, value))
 
     def test_pending_writes_are_a_gauge(self) -> None:
-        """field-B13: a number that can decrease is a gauge, without the suffix of counters; the old name is kept."""
+        """A number that can decrease is a gauge, without the suffix of counters; the old name is kept."""
         families = {
             family.name: (family.type, family.samples[0].value)
             for family in text_string_to_metric_families(self.ask("GET", "/metrics").body.decode())

@@ -73,14 +73,14 @@ class ConditionTests(ApiTestCase):
 
 
 class RepresentationTests(ApiTestCase):
-    """JSON and raw bytes of one key (field-B1)."""
+    """JSON and raw bytes of one key."""
 
     def setUp(self) -> None:
         super().setUp()
         self.ask_json("PUT", "/v1/kv/a", body=b"x")
 
     def test_each_has_its_own_tag(self) -> None:
-        """field-B1: JSON has "n" and the raw bytes have "n-raw"; neither is taken for the other."""
+        """JSON has "n" and the raw bytes have "n-raw"; neither is taken for the other."""
         tags = {(): b'"1"', (RAW,): b'"1-raw"'}
         for accept, tag in tags.items():
             self.assertEqual(self.ask("GET", "/v1/kv/a", *accept).headers[b"ETag"], tag)
@@ -90,7 +90,7 @@ class RepresentationTests(ApiTestCase):
                     self.assertEqual((accept, listed, answer.status), (accept, listed, 304 if known == tag else 200))
 
     def test_either_names_the_key_in_a_write(self) -> None:
-        """field-B1: a client that read either form may write on the condition that it is still current."""
+        """A client that read either form may write on the condition that it is still current."""
         for tag in ('"1"', '"1-raw"'):
             self.assertEqual(self.ask("GET", "/v1/kv/a", f"If-Match: {tag}").status, 200)
             self.assertEqual(self.ask("GET", "/v1/kv/a", RAW, f"If-Match: {tag}").status, 200)
@@ -110,7 +110,7 @@ class RepresentationTests(ApiTestCase):
 
 
 class ConditionalWriteTests(ApiTestCase):
-    """Lists of tags on writes, which are one atomic decision of the state machine (field-B13)."""
+    """Lists of tags on writes, which are one atomic decision of the state machine."""
 
     TAGS = ('"1"', '"2"', '"3-raw"', 'W/"3"', '"other"', '"03"', '"0"', '"99999999999999999999"', '","')
 
@@ -134,7 +134,7 @@ class ConditionalWriteTests(ApiTestCase):
         return [f"{name}: {value}" for name, value in named if value is not None]
 
     def test_every_combination(self) -> None:
-        """field-B13: each write happens exactly if RFC 9110 says so; else it is 412 with the present revision."""
+        """Each write happens exactly if RFC 9110 says so; else it is 412 with the present revision."""
         lists = ["*", *self.TAGS, *(", ".join(pair) for pair in itertools.combinations(self.TAGS[:5], 2))]
         cases: list[tuple[str | None, str | None]] = [(tags, None) for tags in lists]
         cases += [(None, tags) for tags in lists]
@@ -204,10 +204,10 @@ class ConditionalWriteTests(ApiTestCase):
 
 
 class CacheControlTests(ApiTestCase):
-    """The headers for caches between client and node (field-B2)."""
+    """The headers for caches between client and node."""
 
     def test_every_answer_says_so(self) -> None:
-        """field-B2: caches may store keys and snapshots if they revalidate them, and nothing else, errors included."""
+        """Caches may store keys and snapshots if they revalidate them, and nothing else, errors included."""
         self.ask_json("PUT", "/v1/kv/a", body=b"x")
         targets = {
             "/v1/kv/a": b"no-cache",

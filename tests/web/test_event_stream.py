@@ -1,4 +1,4 @@
-"""Watches as a browser's EventSource uses them: it gives up for good on any status but 200 (field-B4)."""
+"""Watches as a browser's EventSource uses them: it gives up for good on any status but 200."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class EventSourceTests(StreamTestCase):
         self.each(lambda server: server.clock.pump([1.0] * round(seconds)))
 
     def test_waits_for_a_leader(self) -> None:
-        """field-B4: without a leader the stream opens and waits, and begins as soon as there is one."""
+        """Without a leader the stream opens and waits, and begins as soon as there is one."""
         self.write(put(b"a", b"1"))
         for error in (NoLeader(), Fenced(), RequestTimeout("no answer in time", "not_applied")):
             self.each(ApiServer.hang_up)
@@ -106,12 +106,12 @@ class EventSourceTests(StreamTestCase):
         self.assertEqual(self.ask("GET", "/v1/watch?key=", *EVENT_SOURCE).status, 400)
 
     def test_a_browser_may_ask_for_progress(self) -> None:
-        """field-B4: an EventSource is recognised by what browsers add, also if it asks for signs of life."""
+        """An EventSource is recognised by what browsers add, also if it asks for signs of life."""
         self.refuse(NoLeader())
         self.assertEqual(self.open("/v1/watch?progress=5", *EVENT_SOURCE), "")
 
     def test_compacted(self) -> None:
-        """field-B4: after a compaction the page gets one event. Its reconnection gets 204, which stops browsers."""
+        """After a compaction the page gets one event. Its reconnection gets 204, which stops browsers."""
         self.write(*[put(b"a", b"")] * 5, compact(4))
         told = self.open("/v1/watch?key=a&from_revision=2", *EVENT_SOURCE)
         self.assertEqual(told, 'event: compacted\nid: compacted\ndata: {"compact_revision":4}\n\n')

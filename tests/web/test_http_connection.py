@@ -429,7 +429,7 @@ class ConnectionLimitTests(ApiTestCase):
         self.assert_refused(answer, 429, "overloaded", "limits.maxConnections")
 
     def test_too_many_with_a_browser(self) -> None:
-        """field-B4: an EventSource that is one too many gets an empty stream, after which it comes back."""
+        """An EventSource that is one too many gets an empty stream, after which it comes back."""
         self.configure(max_connections=1)
         self.each(lambda server: setattr(server.key_value, "holds", True))
         self.send(GET)
@@ -441,7 +441,7 @@ class ConnectionLimitTests(ApiTestCase):
 
     def test_idle_ones_give_way(self) -> None:
         """Connections that have been idle for a while are closed if others come, and only as many as are needed soon;
-        one that is busy stays (field-A3)."""
+        one that is busy stays."""
         self.configure(max_connections=2)
         self.each(lambda server: setattr(server.key_value, "holds", True))
         self.send(GET)
@@ -455,7 +455,7 @@ class ConnectionLimitTests(ApiTestCase):
         self.assertIn(b"404", self.send(GET))
 
     def test_descriptors(self) -> None:
-        """Past the limit of open files a connection is refused with the reason, and then not accepted (field-A3)."""
+        """Past the limit of open files a connection is refused with the reason, and then not accepted."""
         quotas = [ConnectionQuota(8), ConnectionQuota(8)]  # two of them spare
         for server, quota in zip(self.servers, quotas, strict=True):
             server.hang_up()
@@ -501,12 +501,12 @@ class OtherProtocolTests(ApiTestCase):
     """The HTTP port."""
 
     def test_tls(self) -> None:
-        """field-B11: a TLS client is answered at once, without TLS."""
+        """A TLS client is answered at once, without TLS."""
         (response,) = parse_responses(self.send(CLIENT_HELLO))
         self.assert_refused(response, 400, "bad_request", "without TLS")
 
     def test_msgpack(self) -> None:
-        """field-B11: a node or a native client gets an error in its own protocol, which names the port."""
+        """A node or a native client gets an error in its own protocol, which names the port."""
         kind, reason = msgpack.unpackb(self.send(NODE_HELLO).removesuffix(b"\n"))
         self.assertEqual(kind, 1)
         self.assertIn("this is the HTTP port (httpAddr)", reason)

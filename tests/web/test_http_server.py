@@ -126,7 +126,7 @@ class SilenceTests(ServiceTestCase):
         self.lose(connection)
 
     def check_user_timeout(self, connection: HttpConnection, handle: socket.socket) -> None:
-        """The peer must acknowledge data within a minute, too (field-B15). A client that does not read its responses
+        """The peer must acknowledge data within a minute, too. A client that does not read its responses
         has the time of ``limits.idleTimeout``."""
         found = []
         for change in (lambda: None, connection.pauseProducing, connection.resumeProducing):

@@ -137,7 +137,7 @@ class DownloadTests(SnapshotsTestCase):
             self.assertEqual(self.download("/v1/snapshots/latest", f"Range: {odd}").status, 200)
 
     def test_conditions(self) -> None:
-        """field-B13: If-Match and If-None-Match hold for GET and HEAD, with lists and weak tags."""
+        """If-Match and If-None-Match hold for GET and HEAD, with lists and weak tags."""
         tag = self.direct.backups.backup.facts["checksum"]
         for method in ("GET", "HEAD"):
             for listed, matches, is_strong in (

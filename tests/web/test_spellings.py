@@ -1,4 +1,4 @@
-"""Requests as people, browsers and HTTP libraries spell them, through both servers (field-B12)."""
+"""Requests as people, browsers and HTTP libraries spell them, through both servers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ class PathTests(ApiTestCase):
     """Slashes at the end of a path."""
 
     def test_ranges(self) -> None:
-        """field-B12: /v1/kv/ is /v1/kv if a range is asked for; without one, the key is missing."""
+        """/v1/kv/ is /v1/kv if a range is asked for; without one, the key is missing."""
         for key in ("a1", "a2", "b"):
             self.ask_json("PUT", f"/v1/kv/{key}", body=b"x")
         for query in ("?prefix=a", "?count_only=true", "?start=&consistency=stale", "?prefix=a&start=b", "?wrong=1"):
@@ -66,7 +66,7 @@ class DocumentTests(ApiTestCase):
         self.assert_refused(answer, 400, "bad_request", *words)
 
     def test_other_encodings(self) -> None:
-        """field-B12: a document in Latin-1 or UTF-16 is refused with the place of the first byte that is not UTF-8."""
+        """A document in Latin-1 or UTF-16 is refused with the place of the first byte that is not UTF-8."""
         text = '{"key": "greeting", "value": "\u00a1Ol\u00e9!"}'
         for charset in ("", "; charset=iso-8859-1"):
             self.refused(

@@ -577,7 +577,7 @@ class ProgressTests(WatchTestCase):
         self.assertEqual(reader.progresses, [2, 4, 6, 8])
 
     def test_without_a_leader(self) -> None:
-        """field-B16: a node without a leader may be cut off, and is silent to watches that ask for regular progress."""
+        """A node without a leader may be cut off, and is silent to watches that ask for regular progress."""
         world = self.world
         readers = [
             world.watch(on_key(b"a", progress_seconds=3.0, is_progress_regular=is_regular))
