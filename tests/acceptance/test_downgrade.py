@@ -7,21 +7,23 @@ import subprocess
 from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, MixedClusterTestCase, released_program
+from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
 
 
 class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     """Three nodes."""
+
+    release = SECOND_RELEASE
 
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         nodes = self.make_mixed_cluster(released=3)
         for node, engine in zip(nodes, ("rocksdb", "lmdb"), strict=False):
             node.configure(raft={**node.settings["raft"], "engine": engine})
-            self.restart_with(node, NEWEST_RELEASE)
+            self.restart_with(node, SECOND_RELEASE)
         level = nodes[0].status()["feature_level"]
         await self.switch_load()
-        for revision in (None, NEWEST_RELEASE):
+        for revision in (None, SECOND_RELEASE):
             for position, node in enumerate(nodes):
                 await self.control(node, "POST", "/v1/snapshots")
                 await self.step(self.restart_with, node, revision)
@@ -71,7 +73,7 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
             [*RAFTKV, "feature-level", "2", "-a", third.url], env=environment(token), capture_output=True, check=True
         )
         for node in nodes:
-            self.restart_with(node, NEWEST_RELEASE)
+            self.restart_with(node, SECOND_RELEASE)
             self.make_leader(node)
             self.assertEqual(node.request("PUT", "/v1/kv/back", b"v").status, 200)
         self.assert_same_state(nodes)

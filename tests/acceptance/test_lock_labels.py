@@ -6,7 +6,7 @@ import os
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import Node, free_port
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, MixedClusterTestCase, released_program
+from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
 
 
 class LabelTests(MixedClusterTestCase):
@@ -55,7 +55,7 @@ class LabelTests(MixedClusterTestCase):
 
     def test_newest_release(self) -> None:
         """Beside the newest release."""
-        self.upgrade_and_return(NEWEST_RELEASE)
+        self.upgrade_and_return(SECOND_RELEASE)
 
     def test_founded_with_a_release(self) -> None:
         """A cluster that has had an older founder is no new one."""

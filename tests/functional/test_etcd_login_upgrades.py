@@ -6,13 +6,15 @@ import time
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
-from tests.released.programs import NEWEST_RELEASE, MixedClusterTestCase
+from tests.released.programs import SECOND_RELEASE, MixedClusterTestCase
 
 TTL_SECONDS = 12
 
 
 class MixedTests(MixedClusterTestCase):
     """The first node runs the newest release."""
+
+    release = SECOND_RELEASE
 
     timeout = 300
 
@@ -51,6 +53,6 @@ class MixedTests(MixedClusterTestCase):
         self.wait_until(lambda: not self.works(other, headers), "the end of the token")
         self.assertGreater(time.time(), end - TTL_SECONDS / 2)  # the first renewal is tried after a quarter
 
-        self.restart_with(new, NEWEST_RELEASE)
+        self.restart_with(new, SECOND_RELEASE)
         self.assertEqual([node.status()["feature_level"] for node in nodes], [2] * 3)
         self.assert_same_state(nodes)

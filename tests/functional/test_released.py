@@ -19,7 +19,7 @@ from urllib.parse import quote
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, Node
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, released_program
+from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, released_program
 
 RELEASED = ROOT / "tests" / "released"
 
@@ -159,7 +159,7 @@ class ReleasedTests(ClusterTestCase):
 
 
 class NewestReleaseTests(ReleasedTests):
-    revision = NEWEST_RELEASE
+    revision = SECOND_RELEASE
 
 
 class ReleasedFeatureTests(ClusterTestCase):
@@ -180,8 +180,8 @@ class ReleasedFeatureTests(ClusterTestCase):
 
     def check(self, feature: str) -> None:
         """Check state, rights, routes and metrics of the stored node, and the keys of its backup."""
-        expected = json.loads((RELEASED / NEWEST_RELEASE / "features.json").read_text())[feature]
-        unpack(RELEASED / NEWEST_RELEASE / "features.tar.gz", self.folder / "data")
+        expected = json.loads((RELEASED / SECOND_RELEASE / "features.json").read_text())[feature]
+        unpack(RELEASED / SECOND_RELEASE / "features.tar.gz", self.folder / "data")
         node = self.node_with(feature, f"data/{feature}")
         node.start()
         self.wait_ready(node)

@@ -16,7 +16,8 @@ from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT, Node, free_port
 
 FIRST_RELEASE = "61d546c"
-NEWEST_RELEASE = "ad3ab6f"
+SECOND_RELEASE = "ad3ab6f"
+NEWEST_RELEASE = "ab90e17"
 
 
 @cache
@@ -34,7 +35,9 @@ def released_program(revision: str = NEWEST_RELEASE) -> str:
 
 
 class MixedClusterTestCase(ClusterTestCase):
-    """Clusters in which nodes of the newest release run beside nodes of this program."""
+    """Clusters in which nodes of a release run beside nodes of this program."""
+
+    release = NEWEST_RELEASE
 
     def make_mixed_cluster(self, *, released: int = 1, size: int = 3, **settings: Any) -> list[Node]:
         """Start a cluster, and return its nodes when all are ready.
@@ -45,7 +48,7 @@ class MixedClusterTestCase(ClusterTestCase):
         peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in range(1, size + 1)}
         nodes = [self.make_node(name, peers=peers, **settings) for name in peers]
         for position, node in enumerate(nodes):
-            node.start(first_path=released_program() if position < released else None)
+            node.start(first_path=released_program(self.release) if position < released else None)
         self.wait_ready(*nodes, limit_seconds=90)
         return nodes
 
