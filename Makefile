@@ -6,33 +6,36 @@ PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip' 2>/dev/null && echo 
 VENV := .venv
 BIN := $(VENV)/bin
 JOBS ?= 2
+# Variables and not options, so that pip also pins the tools that it installs to build a package.
+INSTALL := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check
 
 SEED ?= 1
 SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional long components acceptance simulate rehearsal mutants bench docs lint format clean distclean
+.PHONY: help cluster test unit functional long components acceptance simulate rehearsal mutants bench docs lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 # Reinstalled only if the requirements have changed. A stamp is written last, so a failed installation is repeated.
-$(VENV)/.product: setup.cfg pyproject.toml
+$(VENV)/.product: setup.cfg pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "raftkv needs Python 3.11 or later; run: make PYTHON=/path/to/python3.11"; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable .
+	$(INSTALL) --editable .
 	@touch $@
 
 $(VENV)/.installed: $(VENV)/.product
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[dev]'
+	$(INSTALL) --editable '.[dev]'
 	@touch $@
 
 cluster: $(VENV)/.product ## Run a cluster of three nodes on this machine until Ctrl-C
 	@$(BIN)/raftkv cluster
 
-test: $(VENV)/.installed ## Run the tests, except the long ones; the last line is "N passed, N failed"
+test: $(VENV)/.installed ## Run the tests, except the long ones; the last line is "N passed, N failed, N skipped"
 	@$(BIN)/python tests/run.py -j $(JOBS)
 
 unit: $(VENV)/.installed ## Run only the unit tests
@@ -42,7 +45,7 @@ functional: $(VENV)/.installed ## Run only the tests with real processes
 	@$(BIN)/python tests/run.py -j $(JOBS) --functional
 
 long: $(VENV)/.installed ## Run the tests that are listed in tests/long_tests.txt
-	@$(BIN)/python tests/run.py -j $(JOBS) --long
+	@$(BIN)/python tests/run.py -j $(JOBS) --long $(FLAGS)
 
 # Without them, these tests are skipped.
 components: ## Install programs that some tests need (as root)
@@ -51,10 +54,10 @@ components: ## Install programs that some tests need (as root)
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@# Debian has no Consul.
 	@command -v consul >/dev/null || test -x .components/bin/consul || \
-		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul || echo "tests with Consul are skipped"
-	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5 || echo "tests with etcd 3.5 are skipped"
+		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul
+	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
 	@test -x .components/kubernetes/bin/kube-apiserver || micromamba create -qy -p "$(CURDIR)/.components/kubernetes" \
-		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34 || echo "tests with Kubernetes are skipped"
+		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34
 
 acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null && command -v ip >/dev/null && test -d /usr/lib/postgresql || \
@@ -77,7 +80,7 @@ mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate e
 	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
 bench: $(VENV)/.installed ## Compare with etcd in 25 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[bench]' || \
+	@$(INSTALL) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
 	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart docs/performance.svg \
@@ -95,6 +98,10 @@ lint: $(VENV)/.installed ## Run ruff and mypy
 
 format: $(VENV)/.installed ## Format the source
 	@$(BIN)/ruff format .
+
+upgrade: $(VENV)/.installed ## Write constraints.txt again, with the newest versions that setup.cfg allows
+	@echo setuptools | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --no-annotate \
+		--custom-compile-command "make upgrade" --all-extras --output-file constraints.txt setup.cfg -
 
 clean: ## Remove files of tests and builds; keeps the nodes' data
 	rm -rf _trial_temp* docs/_build build dist .mypy_cache .ruff_cache .hypothesis

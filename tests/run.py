@@ -1,9 +1,11 @@
 """Run tiers of the test suite, each spread over processes; ``CONTRIBUTING.md`` describes the tiers.
 
-``python tests/run.py [-j JOBS] [--unit | --functional | --long | --acceptance] [MODULE...]`` shows trial's own output,
-the time of each tier and the slowest tests. It ends with one line, ``N passed, N failed``, added up from what trial
-reported. The status is 0 only if something ran and nothing failed. Skipped tests are listed with their reasons by
-trial, and counted in a line of their own; among the acceptance tests, they count as failures.
+``python tests/run.py [-j JOBS] [--unit | --functional | --long | --acceptance] [MODULE...]`` shows trial's own output
+and the time of each tier. It ends with one line, ``N passed, N failed, N skipped``, added up from what trial reported.
+The status is 0 only if something ran and nothing failed. Among the acceptance tests, a skipped one counts as a failure.
+
+A test that lacks a component, such as etcd, skips itself with the words "not installed". These tests are listed in
+``_trial_temp/without-components``, so that ``.ci/run`` can repeat them after it has installed the components.
 """
 
 from __future__ import annotations
@@ -40,16 +42,18 @@ _WAITING_JOBS = {"unit": 2, "functional": 1}
 
 # "PASSED (skips=1, successes=20)" or "FAILED (failures=2, errors=1, successes=18)": trial's last line.
 _VERDICT = re.compile(r"^(PASSED|FAILED)(?: \((.*)\))?\s*$")
+_MISSING_COMPONENT = re.compile(r"^\[SKIPPED\]\n.*not installed.*\n\n((?:\w[\w.]*\n)+)", re.MULTILINE)
 _GOOD = ("successes", "expectedFailures")
 _BAD = ("failures", "errors", "unexpectedSuccesses")
 
 
 class TierResult(NamedTuple):
-    """What trial counted in a tier, and how long it took."""
+    """What trial counted in a tier, how long it took, and the tests that it skipped for a missing component."""
 
     tier: str
     counts: Counter[str]
     seconds: float
+    without_components: list[str]
 
 
 def parse_verdict(line: str) -> Counter[str] | None:
@@ -72,18 +76,21 @@ def run_trial(name: str, command: list[str], output: TextIO) -> TierResult:
     if name.endswith(("unit", "seeds")):  # real nodes keep their different orders of sets
         environment.setdefault("PYTHONHASHSEED", "1")  # so that a test that has passed once passes again
     counts: Counter[str] | None = None
+    lines = []
     began = time.monotonic()
     with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True) as trial:
         assert trial.stdout is not None
         for line in trial.stdout:
             print(line, end="", file=output, flush=True)
+            lines.append(line)
             counts = parse_verdict(line) or counts
     if counts is None:
         print(f"{name}: trial ended with status {trial.returncode} and without a verdict", file=output, flush=True)
         counts = Counter(errors=1)
     elif trial.returncode != 0 and not any(counts[bad] for bad in _BAD):
         counts["errors"] += 1
-    return TierResult(name, counts, time.monotonic() - began)
+    without_components = "".join(_MISSING_COMPONENT.findall("".join(lines))).split()
+    return TierResult(name, counts, time.monotonic() - began, without_components)
 
 
 def run_tier(tier: str, jobs: int, output: TextIO, *before: str) -> TierResult:
@@ -91,10 +98,8 @@ def run_tier(tier: str, jobs: int, output: TextIO, *before: str) -> TierResult:
 
     :param before: a command that runs it, such as ``nice``.
     """
-    times = TEMPORARY / f"{tier}.times"
-    times.write_text("")
     options = [f"--jobs={jobs}", f"--temp-directory={TEMPORARY / tier}"]
-    return run_trial(tier, [*before, sys.executable, "-m", "tests.tiers", tier, str(times), *options], output)
+    return run_trial(tier, [*before, sys.executable, "-m", "tests.tiers", tier, *options], output)
 
 
 def run_step(tiers: tuple[str, ...], jobs: int) -> list[TierResult]:
@@ -109,22 +114,15 @@ def run_step(tiers: tuple[str, ...], jobs: int) -> list[TierResult]:
     return results
 
 
-def describe_times(results: list[TierResult], times: str) -> str:
-    """Return a table of the tiers and of the ten slowest tests.
+def summarize(counts: Counter[str], failing_skips: int = 0) -> tuple[str, int]:
+    """Return the last line and the exit status for the counts of all runs.
 
-    :param times: a line for each test, with its seconds and its name.
+    :param failing_skips: so many of the skipped tests count as failures.
     """
-    tiers = [(each.seconds, f"{each.tier}: {each.counts.total():,} tests") for each in results]
-    tests = sorted((float(seconds), name) for seconds, name in map(str.split, times.splitlines()))
-    rows = [f"{seconds:6.0f} s  {name}" for seconds, name in (*tiers, *tests[:-11:-1])]
-    return "\n".join(["== time", *rows[: len(tiers)], "== slowest tests", *rows[len(tiers) :]])
-
-
-def summarize(counts: Counter[str], *, may_skip: bool = True) -> tuple[str, int]:
-    """Return the last line and the exit status for the counts of all runs."""
     passed = sum(counts[name] for name in _GOOD)
-    failed = sum(counts[name] for name in _BAD) + (0 if may_skip else counts["skips"])
-    return f"{passed} passed, {failed} failed", 0 if passed and not failed else 1
+    failed = sum(counts[name] for name in _BAD) + failing_skips
+    line = f"{passed} passed, {failed} failed, {counts['skips'] - failing_skips} skipped"
+    return line, 0 if passed and not failed else 1
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -134,6 +132,7 @@ def main(arguments: list[str] | None = None) -> int:
     which = parser.add_mutually_exclusive_group()
     for name in [*PLANS][1:]:
         which.add_argument(f"--{name}", dest="plan", action="store_const", const=name, help=f"only the {name} tests")
+    parser.add_argument("--require-components", action="store_true", help="fail a test whose component is missing")
     parser.add_argument("modules", nargs="*", help="what to run instead of a tier, such as tests.raft")
     options = parser.parse_args(arguments)
     # A plain "trial" wants the same folder. It replaces one with its marker, and chooses another while that is locked.
@@ -147,11 +146,15 @@ def main(arguments: list[str] | None = None) -> int:
         results = [run_trial("chosen", [*trial, *jobs, *options.modules], sys.stdout)]
     else:
         results = [result for step in PLANS[options.plan or "test"] for result in run_step(step, options.jobs)]
-        print(describe_times(results, "".join((TEMPORARY / f"{each.tier}.times").read_text() for each in results)))
+    for each in results:
+        print(f"{each.seconds:6.0f} s  {each.tier}: {each.counts.total():,} tests")
     counts = sum((each.counts for each in results), Counter[str]())
-    line, status = summarize(counts, may_skip=options.plan != "acceptance")
-    if counts["skips"]:
-        print(f"{counts['skips']} skipped")
+    without_components = [name for each in results for name in each.without_components]
+    (TEMPORARY / "without-components").write_text("".join(f"{name}\n" for name in without_components))
+    if options.plan == "acceptance":
+        line, status = summarize(counts, counts["skips"])
+    else:
+        line, status = summarize(counts, len(without_components) if options.require_components else 0)
     print(line, flush=True)
     return status
 

@@ -7,8 +7,11 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from configparser import ConfigParser
 from pathlib import Path
 
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.functional.processes import ROOT
@@ -26,6 +29,19 @@ class PackagingTests(SynchronousTestCase):
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
         (installation,) = (line for line in done.stdout.splitlines() if " pip install " in line)
         self.assertTrue(installation.endswith(" --editable ."), installation)
+
+    def test_constraints(self) -> None:
+        """Each requirement is pinned to a version in its range, and the file has only pins, so it names no index."""
+        lines = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
+        pinned = {}
+        for pin in map(Requirement, lines):
+            self.assertRegex(str(pin.specifier), r"^==[\w.]+$")
+            pinned[canonicalize_name(pin.name)] = str(pin.specifier).removeprefix("==")
+        settings = ConfigParser()
+        settings.read(ROOT / "setup.cfg")
+        groups = (settings["options"]["install_requires"], *settings["options.extras_require"].values())
+        for wanted in map(Requirement, " ".join(groups).split()):
+            self.assertIn(pinned[canonicalize_name(wanted.name)], wanted.specifier, f"{wanted}: run make upgrade")
 
     def test_import_from_an_archive(self) -> None:
         """The package can be imported from a ZIP file, as that of ``zipapp``."""

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+import io
 from collections import Counter
+from contextlib import redirect_stdout
+from pathlib import Path
 
 from twisted.trial.runner import TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.run import PLANS, TierResult, describe_times, parse_verdict, summarize
+from tests import run
+from tests.run import PLANS, parse_verdict, summarize
 from tests.tiers import TESTS, long_names, modules_of, select
+
+SAMPLE = """
+import unittest
+class Tests(unittest.TestCase):
+    def test_a(self): pass
+    def test_b(self): self.skipTest("etcd is not installed")
+    def test_c(self): self.skipTest("etcd is not installed")
+    def test_d(self): self.skipTest("needs root")
+"""
 
 
 class VerdictTests(SynchronousTestCase):
@@ -27,22 +40,27 @@ class VerdictTests(SynchronousTestCase):
 
     def test_summary(self) -> None:
         """The status is that of success only if something passed and nothing failed in any way."""
-        self.assertEqual(summarize(Counter(successes=3, expectedFailures=1, skips=2)), ("4 passed, 0 failed", 0))
-        self.assertEqual(summarize(Counter(successes=3, errors=1, failures=1)), ("3 passed, 2 failed", 1))
-        self.assertEqual(summarize(Counter(successes=1, unexpectedSuccesses=1)), ("1 passed, 1 failed", 1))
-        self.assertEqual(summarize(Counter()), ("0 passed, 0 failed", 1))
-        self.assertEqual(summarize(Counter(skips=5)), ("0 passed, 0 failed", 1))
+        for counts, line, status in (
+            (Counter(successes=3, expectedFailures=1, skips=2), "4 passed, 0 failed, 2 skipped", 0),
+            (Counter(successes=3, errors=1, failures=1), "3 passed, 2 failed, 0 skipped", 1),
+            (Counter(successes=1, unexpectedSuccesses=1), "1 passed, 1 failed, 0 skipped", 1),
+            (Counter(), "0 passed, 0 failed, 0 skipped", 1),
+            (Counter(skips=5), "0 passed, 0 failed, 5 skipped", 1),
+        ):
+            self.assertEqual(summarize(counts), (line, status))
 
     def test_missing_component(self) -> None:
-        """Among the acceptance tests, a skipped one is a failure."""
-        self.assertEqual(summarize(Counter(successes=3, skips=2), may_skip=False), ("3 passed, 2 failed", 1))
-
-    def test_times(self) -> None:
-        """The table has each tier and the ten slowest tests, the slowest first."""
-        times = "".join(f"{number}.0 test_{number}\n" for number in range(12))
-        rows = describe_times([TierResult("unit", Counter(successes=12), 66.0)], times).splitlines()
-        self.assertEqual(rows[1:4], ["    66 s  unit: 12 tests", "== slowest tests", "    11 s  test_11"])
-        self.assertEqual(rows[-1], "     2 s  test_2")
+        """Tests that lack a component are listed, and fail if components are required. Other skips remain skips."""
+        folder = Path(self.mktemp()).resolve()
+        folder.mkdir()
+        (folder / "sample.py").write_text(SAMPLE)
+        self.patch(run, "ROOT", folder)
+        self.patch(run, "TEMPORARY", folder / "temporary")
+        with redirect_stdout(io.StringIO()) as output:
+            self.assertEqual(run.main(["--jobs=1", "--require-components", "sample"]), 1)
+        self.assertEqual(output.getvalue().splitlines()[-1], "1 passed, 2 failed, 1 skipped")
+        listed = (folder / "temporary" / "without-components").read_text().split()
+        self.assertEqual(listed, ["sample.Tests.test_b", "sample.Tests.test_c"])
 
 
 class TierTests(SynchronousTestCase):

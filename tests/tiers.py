@@ -1,20 +1,17 @@
 """Selects the tests of a tier, and runs them with trial. ``tests/run.py`` starts this module once for each tier.
 
-``python -m tests.tiers TIER TIMES_FILE [OPTION OF TRIAL...]`` also writes the duration of each test to a file.
+Usage: ``python -m tests.tiers TIER [OPTION OF TRIAL...]``.
 """
 
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 from unittest import TestCase, TestSuite
 
 from twisted.scripts import trial
-from twisted.trial._dist import disttrial
-from twisted.trial._dist.distreporter import DistReporter
 from twisted.trial.runner import TestLoader
 
 TESTS = Path(__file__).resolve().parent
@@ -51,30 +48,9 @@ def _tests_in(suite: Any) -> Iterator[TestCase]:
         yield suite
 
 
-class _TimingReporter(DistReporter):
-    """Records how long each test takes in its worker; trial's own reporters are called only after its end."""
-
-    path = ""
-
-    def __init__(self, original: Any) -> None:
-        super().__init__(original)
-        self.began: dict[str, float] = {}
-
-    def startTest(self, test: TestCase) -> None:
-        self.began[test.id()] = time.monotonic()
-        super().startTest(test)
-
-    def stopTest(self, test: TestCase) -> None:
-        super().stopTest(test)
-        with open(self.path, "a") as file:
-            file.write(f"{time.monotonic() - self.began.pop(test.id()):.2f} {test.id()}\n")
-
-
-def main(tier: str, times_path: str, *options: str) -> None:
+def main(tier: str, *options: str) -> None:
     """Run trial, which ends the process."""
     loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
-    _TimingReporter.path = times_path
-    disttrial.DistTrialRunner._distReporterFactory = _TimingReporter
     # A module that cannot be imported has its name as id, and so fails again in trial.
     sys.argv = ["trial", *options, *select(tier, (test.id() for test in _tests_in(loaded)), long_names())]
     trial.run()

@@ -1,9 +1,11 @@
 # In the root of the repository: docker build -t raftkv:local -f deploy/container/Dockerfile .
 FROM docker.io/library/python:3.11-slim AS build
-COPY LICENSE README.md pyproject.toml setup.cfg setup.py /usr/src/raftkv/
+COPY LICENSE README.md constraints.txt pyproject.toml setup.cfg setup.py /usr/src/raftkv/
 COPY raftkv /usr/src/raftkv/raftkv
 COPY twisted /usr/src/raftkv/twisted
-RUN python3 -m venv /opt/raftkv && /opt/raftkv/bin/pip install --no-cache-dir '/usr/src/raftkv[lmdb,rocksdb]'
+RUN python3 -m venv /opt/raftkv \
+    && PIP_CONSTRAINT=/usr/src/raftkv/constraints.txt PIP_BUILD_CONSTRAINT=/usr/src/raftkv/constraints.txt \
+    /opt/raftkv/bin/pip install --no-cache-dir '/usr/src/raftkv[lmdb,rocksdb]'
 
 FROM docker.io/library/python:3.11-slim
 RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/* \

@@ -1,4 +1,4 @@
-"""The lowest versions that ``setup.cfg`` allows, installed and run."""
+"""The lowest and the newest versions that ``setup.cfg`` allows, installed and run."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ SUITE = (
 )
 
 
-def lowest_requirements() -> list[str]:
-    """Return ``name==version`` for each library that the product needs."""
+def requirements() -> list[str]:
+    """Return ``name>=version`` for each library that the product needs."""
     settings = configparser.RawConfigParser()
     settings.read(ROOT / "setup.cfg")
-    return [line.replace(">=", "==") for line in settings["options"]["install_requires"].split()]
+    return settings["options"]["install_requires"].split()
 
 
-class LowestVersionsTests(TestCase):
+class VersionRangeTests(TestCase):
     """An environment of its own."""
 
     timeout = 900
@@ -50,14 +50,21 @@ class LowestVersionsTests(TestCase):
         """Run a command in the root of the repository."""
         return subprocess.run(command, cwd=ROOT, env=environment(), capture_output=True, text=True, check=False)
 
-    def test_suite(self) -> None:
+    def test_lowest(self) -> None:
         """A short suite passes with the lowest versions."""
+        self.run_suite([line.replace(">=", "==") for line in requirements()])
+
+    def test_newest(self) -> None:
+        """A short suite passes with the newest versions, which pip installs without ``constraints.txt``."""
+        self.run_suite(requirements())
+
+    def run_suite(self, libraries: list[str]) -> None:
         folder = Path(self.mktemp()).resolve()
         made = self.run_here(sys.executable, "-m", "venv", str(folder))
         self.assertEqual(made.returncode, 0, made.stderr)
         python = str(folder / "bin" / "python")
         pip = (python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
-        installed = self.run_here(*pip, *lowest_requirements())
+        installed = self.run_here(*pip, *libraries)
         if "Could not find a version" in installed.stderr or "ConnectionError" in installed.stderr:
             raise SkipTest(f"no package index can be reached: {installed.stderr}")
         self.assertEqual(installed.returncode, 0, installed.stderr)
