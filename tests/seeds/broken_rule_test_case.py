@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.server.node import assemble
@@ -11,6 +13,7 @@ from raftkv.simulation.faults import FaultSettings
 from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.watchers import WatcherSettings
 from raftkv.testing.cluster import Composition
+from tests.seeds.seed_search import assert_caught
 
 
 class BrokenRuleTestCase(SynchronousTestCase):
@@ -21,19 +24,9 @@ class BrokenRuleTestCase(SynchronousTestCase):
         self.patch(simulation, "draw_watchers", lambda rng: WatcherSettings(watchers=0))
         self.patch(simulation, "draw_steps", lambda rng: {})  # so have long entries
 
-    def assert_caught(self, *rules: str, start: int = 0, within: int = 20, compose: Composition = assemble) -> None:
-        """Check that one of some seeds fails, with one of these rules.
-
-        :param start: the first seed; to save time, one near the failure if the rule is rarely broken visibly.
-        """
-        for seed in range(start, start + within):
-            failure = run_seed(seed, compose).failure
-            # A cluster that never gets anywhere is caught too, but proves nothing about the check in question.
-            if failure and (not failure.startswith("Violation: liveness") or "liveness" in rules):
-                self.assertTrue(any(rule in failure for rule in rules), f"seed {seed} was caught by {failure}")
-                self.flushLoggedErrors()
-                return
-        self.fail(f"not caught by any of {within} seeds")
+    def assert_caught(self, *rules: str, start: int = 0, compose: Composition = assemble) -> None:
+        """Check that a seed fails with one of these rules; the search begins at ``start``."""
+        assert_caught(self, partial(run_seed, compose=compose), *rules, start=start)
 
     def only(self, *kinds: str) -> None:
         """Inject only these faults, frequently, into a cluster with constant members."""

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import lease_rights
 from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.seed_search import assert_caught
 
 SHARES = ("writes_over_quota", "writes_over_share", "writes_over_limit", "writes_in_reserve")
 RESERVES = ("writes_at_session_limit", "watches_in_reserve", "renewals_over_rate")
@@ -26,12 +29,9 @@ class AccountSimulationTests(SynchronousTestCase):
     def test_leader_that_does_not_wait(self) -> None:
         """Without the wait for account changes, a write is committed after its right was revoked."""
         self.patch(WriteAuthorization, "changes_rights", lambda self, write: False)
-        self.assertTrue(
-            any("written without the right" in run_seed(seed, features=["accounts"]).failure for seed in range(10))
-        )
+        assert_caught(self, partial(run_seed, features=["accounts"]), "written without the right")
 
     def test_leases_without_rights(self) -> None:
         """If owning a lease is enough, the log has a renewal or revocation without the right to a key."""
         self.patch(lease_rights, "_holdings_refusal", lambda *arguments: None)
-        failures = (run_seed(seed, features=["accounts"]).failure for seed in range(1, 10))
-        self.assertTrue(any("lease used without the right" in failure for failure in failures))
+        assert_caught(self, partial(run_seed, features=["accounts"]), "lease used without the right", start=1)

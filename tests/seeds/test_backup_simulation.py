@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import succeed
@@ -14,10 +15,10 @@ from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
-from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.program_changes import Downgrade
 from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.snapshot.log_archive import ArchiveWriter
+from tests.seeds.seed_search import assert_caught
 
 
 class BackupSimulationTests(SynchronousTestCase):
@@ -48,21 +49,14 @@ class BackupSimulationTests(SynchronousTestCase):
 class BrokenRuleTests(SynchronousTestCase):
     """Bugs in backups, archives and restores."""
 
-    def first_failure(self, start: int) -> Outcome:
-        """Run seeds until one fails.
-
-        :param start: the first seed; one shortly before the failure.
-        """
-        for seed in range(start, start + 40):
-            outcome = run_seed(seed, features=["backups"])
-            if outcome.failure:
-                return outcome
-        raise self.failureException("no story has noticed")
+    def assert_caught(self, rule: str, *, start: int) -> None:
+        """Check that a seed with backups fails with a rule."""
+        assert_caught(self, partial(run_seed, features=["backups"]), rule, start=start)
 
     def test_uncommitted_entries(self) -> None:
         """An archive with uncommitted entries is detected."""
         self.patch(Archiver, "_target", property(lambda archiver: archiver._node.stable_index))
-        self.assertRegex(self.first_failure(20).failure, "archive|Gap|backup|entry|Archive|StopIteration|term")
+        self.assert_caught("archive|Gap|backup|entry|Archive|StopIteration|term", start=20)
 
     def test_lost_entry(self) -> None:
         """An archive without one of the entries is detected."""
@@ -73,7 +67,7 @@ class BrokenRuleTests(SynchronousTestCase):
             writer._last_index += 1
 
         self.patch(ArchiveWriter, "write", careless)
-        self.assertIn("Violation", self.first_failure(0).failure)
+        self.assert_caught("Violation", start=0)
 
     def test_log_that_does_not_wait(self) -> None:
         """A log that is compacted before it is archived leaves a gap in the archives."""
@@ -92,7 +86,7 @@ class BrokenRuleTests(SynchronousTestCase):
         self.patch(Backups, "_until_readable", lambda backups, consistency: _at_once())
         # A downgrade needs current snapshots too, and would fail first.
         self.patch(Downgrade, "run", lambda downgrade: None)
-        self.assertIn("was committed before", self.first_failure(1).failure)
+        self.assert_caught("was committed before", start=1)
 
     def test_moving_state(self) -> None:
         """B48: a snapshot that is not consistent is detected."""
@@ -104,12 +98,12 @@ class BrokenRuleTests(SynchronousTestCase):
             return view
 
         self.patch(Store, "capture", late)
-        self.assertNotEqual(self.first_failure(2).failure, "")
+        self.assert_caught(".", start=2)
 
     def test_revisions_that_go_back(self) -> None:
         """B61: a restored cluster that continues at the old revision is detected."""
         self.patch(Store, "begin_anew", lambda store, margin: None)
-        self.assertIn("Violation", self.first_failure(1).failure)
+        self.assert_caught("Violation", start=1)
 
     def test_wrong_index(self) -> None:
         """A snapshot with a wrong index is detected."""
@@ -126,7 +120,7 @@ class BrokenRuleTests(SynchronousTestCase):
             return take(snapshotter, renews=renews)
 
         self.patch(Snapshotter, "take", shifted)
-        self.assertNotEqual(self.first_failure(1).failure, "")
+        self.assert_caught(".", start=1)
 
 
 def _at_once() -> Any:

@@ -162,9 +162,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
         self.patch(
             ElectionState, "would_grant", lambda election, request: election._state.voted_for in (None, request.sender)
         )
-        self.assert_caught(
-            "leader completeness", "committed entry overwritten", "state machine safety", start=23, within=60
-        )
+        self.assert_caught("leader completeness", "committed entry overwritten", "state machine safety", start=23)
 
     def test_old_entries_counted(self) -> None:
         """A leader that commits entries of earlier terms by counting is detected (Figure 8, B11)."""
@@ -204,7 +202,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
         """A follower that does not check the previous entry is detected (section 5.3)."""
         self.patch(follower, "_matches", lambda state, index, term: index <= state.log.last_index)
         rules = ("log matching", "committed", "state machine safety", "InvariantViolation", "CorruptData")
-        self.assert_caught(*rules, start=19, within=60)
+        self.assert_caught(*rules, start=19)
 
     def test_late_message_truncates(self) -> None:
         """A follower that truncates its log after a repeated message is detected (B14)."""
@@ -217,27 +215,23 @@ class BrokenRuleTests(BrokenRuleTestCase):
             return len(entries)
 
         self.patch(follower, "_append_new", append_new)
-        self.assert_caught(
-            "committed", "durable", "acknowledged", "InvariantViolation", "leader completeness", start=6, within=60
-        )
+        self.assert_caught("committed", "durable", "acknowledged", "InvariantViolation", "leader completeness", start=6)
 
     def test_reads_without_confirmation(self) -> None:
         """A leader that answers reads without confirming its leadership returns stale values (B28), and reports a wrong
         age."""
         self.patch(Replication, "echoed", lambda replication, read_round: True)
-        self.assert_caught(
-            "linearizability", "read misses a write", "staler than reported", "staler than asked", within=60
-        )
+        self.assert_caught("linearizability", "read misses a write", "staler than reported", "staler than asked")
 
     def test_reads_before_the_first_commit(self) -> None:
         """A new leader that answers reads before its first commit returns stale values (B29)."""
         self.patch(LeaderState, "_may_start_round", True)
-        self.assert_caught("linearizability", "read misses a write", within=100)
+        self.assert_caught("linearizability", "read misses a write")
 
     def test_reads_before_apply(self) -> None:
         """A read that does not wait until its index is applied is stale (B32)."""
         self.patch(StateMachine, "when_applied", lambda machine, index, ready: ready())
-        self.assert_caught("linearizability", "read misses a write", within=60)
+        self.assert_caught("linearizability", "read misses a write")
 
     def test_repeats_applied(self) -> None:
         """A store that applies a repeated write of a session again is detected (B63)."""
@@ -257,12 +251,12 @@ class BrokenRuleTests(BrokenRuleTestCase):
                 proposals._answer_each(proposed.writes[: len(results)], results)
 
         self.patch(Proposals, "applied", applied)
-        self.assert_caught("wrong answer", "liveness", "linearizability", within=60)
+        self.assert_caught("wrong answer", "liveness", "linearizability")
 
     def test_unknown_called_not_applied(self) -> None:
         """A node that reports an unknown outcome as "not applied" is detected."""
         self.patch(OutcomeUnknown, "outcome", "not_applied")
-        self.assert_caught("applied after all", "linearizability", start=14, within=60)
+        self.assert_caught("applied after all", "linearizability", start=14)
 
     def test_states_that_differ(self) -> None:
         """A state machine that depends on anything but the log is detected (B38, B40)."""
@@ -284,7 +278,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
             return False
 
         self.patch(ElectionState, "tick", tick)
-        self.assert_caught("liveness", within=1)
+        self.assert_caught("liveness")
 
     def test_wiped_voter(self) -> None:
         """A node that restarts with an empty disk and votes as before is detected (B24)."""
@@ -299,7 +293,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
 
         self.patch(founding, "decide", begins_again)
         self.patch(ElectionState, "reason_to_ignore", anybody)
-        self.assert_caught("leader completeness", "committed entry overwritten", "one vote", start=26, within=2)
+        self.assert_caught("leader completeness", "committed entry overwritten", "one vote", start=26)
 
 
 class ShrinkageTests(BrokenRuleTestCase):

@@ -53,7 +53,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         honest = Store._revision_to_read
         self.patch(Store, "_revision_to_read", lambda store, revision: revision and honest(store, revision))
         self.mix(2)
-        self.assert_caught("wrong read", start=14, within=40)
+        self.assert_caught("wrong read", start=14)
 
     def test_compacted_and_read(self) -> None:
         """A store that reads compacted revisions is detected."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from functools import partial
+from itertools import count, islice
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -13,22 +15,16 @@ from raftkv.server.replica import Replica
 from raftkv.simulation.churn import draw_churn
 from raftkv.simulation.corruption import draw_corruption
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.seed_search import assert_caught
 
 
-def seeds_with_corruption(count: int) -> list[int]:
-    """Return the first seeds with corrupted states."""
-    found: list[int] = []
-    seed = 0
-    while len(found) < count:
-        churn = draw_churn(random.Random(f"raftkv churn {seed}"))[1]
-        drawn = draw_corruption(random.Random(f"corruption {seed}"), members_change=bool(churn.weights))
-        if drawn[0]:
-            found.append(seed)
-        seed += 1
-    return found
+def has_corruption(seed: int) -> bool:
+    """Return whether a seed corrupts states."""
+    churn = draw_churn(random.Random(f"raftkv churn {seed}"))[1]
+    return bool(draw_corruption(random.Random(f"corruption {seed}"), members_change=bool(churn.weights))[0])
 
 
-SEEDS = seeds_with_corruption(12)
+SEEDS = list(islice(filter(has_corruption, count()), 12))
 
 
 class CorruptionTests(SynchronousTestCase):
@@ -47,7 +43,7 @@ class CorruptionTests(SynchronousTestCase):
 
     def assert_detected(self, compose, rule: str) -> None:
         """Run seeds until one violates a rule. Others may fail earlier, as a wrong state can spoil a snapshot."""
-        self.assertTrue(any(rule in run_seed(seed, compose).failure for seed in SEEDS), "no seed has noticed")
+        assert_caught(self, partial(run_seed, compose=compose), rule, suits=has_corruption)
 
     def test_serving_while_fenced(self) -> None:
         """A node that serves a state which it knows to be wrong is detected."""

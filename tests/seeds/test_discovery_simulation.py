@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.simulation.discovery_simulation import run_discovery_seed
+from tests.seeds.seed_search import assert_caught
 
 
 class DiscoverySimulationTests(SynchronousTestCase):
@@ -24,7 +25,7 @@ class DiscoverySimulationTests(SynchronousTestCase):
     def test_without_promises(self) -> None:
         """The simulator finds two clusters if nodes found one as soon as all report the same set."""
         self.patch(FoundingAgreement, "_collect_promises", lambda agreement, survey: agreement._found())
-        self.assertTrue(any("two clusters" in run_discovery_seed(seed).failure for seed in range(10)))
+        assert_caught(self, run_discovery_seed, "two clusters")
 
     def test_same_story(self) -> None:
         """The same seed gives the same run."""

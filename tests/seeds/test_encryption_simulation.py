@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import struct
+from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.persistence import file_cipher
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.seed_search import assert_caught
 
 
 class EncryptionSimulationTests(SynchronousTestCase):
@@ -22,6 +24,4 @@ class EncryptionSimulationTests(SynchronousTestCase):
     def test_wrong_key_taken_for_damage(self) -> None:
         """Without the check value in its label, a file with a wrong key looks damaged, and the run fails."""
         self.patch(file_cipher, "_LABEL", struct.Struct("32s16s0s16x"))
-        self.assertTrue(
-            any("unreadable" in run_seed(seed, features=["encryption", "backups"]).failure for seed in range(1, 5))
-        )
+        assert_caught(self, partial(run_seed, features=["encryption", "backups"]), "unreadable", start=1)

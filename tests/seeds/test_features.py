@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from itertools import combinations
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -11,6 +12,7 @@ from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.lock_waiters import _Request
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.seed_search import assert_caught
 
 MIXED = range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 200)
 
@@ -37,9 +39,6 @@ class DrawTests(SynchronousTestCase):
 
 
 class RunTests(SynchronousTestCase):
-    def first_failure(self, feature: str, seeds: range) -> str:
-        return next((failure for seed in seeds if (failure := run_seed(seed, features=[feature]).failure)), "")
-
     def test_combined(self) -> None:
         """Accounts, encryption, backups and ports work in one run, which can be repeated."""
         first, second = (run_seed(1, features=["accounts", "encryption", "backups", "ports"]) for _ in range(2))
@@ -58,9 +57,9 @@ class RunTests(SynchronousTestCase):
     def test_late_cancellation(self) -> None:
         """A node that releases the lock of an abandoned request without a condition is detected."""
         self.patch(_Request, "is_repeatable", False)
-        self.assertIn("lock lost", self.first_failure("locks", range(5, 45)))
+        assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=5)
 
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""
         self.patch(DelayedKeepalives, "tick", lambda keepalives, now: None)
-        self.assertIn("renewed lease lost", self.first_failure("long-commands", range(5)))
+        assert_caught(self, partial(run_seed, features=["long-commands"]), "renewed lease lost")

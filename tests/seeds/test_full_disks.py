@@ -13,6 +13,7 @@ from raftkv.raft.messages import Entry
 from raftkv.server.disk_space import DiskSpace, DiskSpaceMonitor
 from raftkv.simulation.disk_faults import draw_storage_faults
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.seed_search import assert_caught
 
 
 class WrongRefusalTests(SynchronousTestCase):
@@ -32,11 +33,7 @@ class WrongRefusalTests(SynchronousTestCase):
         from raftkv.server.requests import proposals
 
         self.patch(proposals, "needs_room", lambda commands: False)
-        for seed in range(200):
-            if "fill_all" in _kinds(seed) and (failure := run_seed(seed).failure):
-                self.assertIn("applied after all", failure)
-                return
-        self.fail("not found out")
+        assert_caught(self, run_seed, "applied after all", suits=lambda seed: "fill_all" in _kinds(seed))
 
 
 class WrongBudgetTests(SynchronousTestCase):
@@ -50,11 +47,7 @@ class WrongBudgetTests(SynchronousTestCase):
             return honest(watch, found, level) if level is Room.NONE else None
 
         self.patch(DiskSpaceMonitor, "_budget", budget)
-        for seed in range(1000):
-            if _kinds(seed) == ("fill_again",) and (failure := run_seed(seed).failure):
-                self.assertIn("No space left", failure)
-                return
-        self.fail("not found out")
+        assert_caught(self, run_seed, "No space left", suits=lambda seed: _kinds(seed) == ("fill_again",))
 
 
 def _kinds(seed: int) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from raftkv.server.watching import event_delivery
 from raftkv.server.watching.watch_hub import Watches
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from raftkv.web.http.grpc_call import GrpcCall
+from tests.seeds.seed_search import assert_caught
 
 
 class SeedTests(SynchronousTestCase):
@@ -36,10 +37,9 @@ class PlantedBugTests(SynchronousTestCase):
         original = getattr(owner, name)
         self.patch(owner, name, lambda *arguments, **keywords: bug(original, *arguments, **keywords))
 
-    def assert_caught(self, rule: str, seed: int = 0) -> None:
+    def assert_caught(self, rule: str, start: int = 0) -> None:
         """Check that a seed breaks a rule. Later seeds stand in if a change of the nodes gives it another course."""
-        failures = (run_kubernetes_seed(each).failure for each in range(seed, seed + 60))
-        self.assertTrue(any(each.startswith(f"Violation: {rule}:") for each in failures))
+        assert_caught(self, run_kubernetes_seed, f"^Violation: {rule}:", start=start)
 
     def test_ordered(self) -> None:
         """Past events are sent in reverse."""
@@ -86,7 +86,7 @@ class PlantedBugTests(SynchronousTestCase):
             "request_progress",
             lambda watches: watches.send(-1, watches.stream.call.store.revision()),
         )
-        self.assert_caught("watch bookmark", seed=3)
+        self.assert_caught("watch bookmark", start=3)
 
     def test_progress_is_not_sent(self) -> None:
         """A progress request is ignored."""

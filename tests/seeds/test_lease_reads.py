@@ -15,6 +15,7 @@ from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.watchers import WatcherSettings
 from raftkv.simulation.workload import WorkloadSettings
 from raftkv.testing.cluster import ClusterSettings
+from tests.seeds.seed_search import assert_caught
 
 DRIFT = 0.7  # far beyond what any clock does, so that few stories suffice
 
@@ -34,17 +35,6 @@ class LeaseTestCase(SynchronousTestCase):
         self.patch(simulation, "draw_leases", draw_leases)
         self.patch(simulation, "draw_reads", draw_reads)
 
-    def assert_caught(self, *rules: str, start: int, within: int = 40) -> None:
-        """Check that one of some seeds fails, with one of these rules."""
-        for seed in range(start, start + within):
-            failure = run_seed(seed).failure
-            # With clocks like these a cluster may get nowhere, too, which proves nothing about the check in question.
-            if failure and not failure.startswith("Violation: liveness"):
-                self.assertTrue(any(rule in failure for rule in rules), f"seed {seed} was caught by {failure}")
-                self.flushLoggedErrors()
-                return
-        self.fail(f"not caught by any of {within} seeds")
-
 
 class ClockTests(LeaseTestCase):
     """How wrong the clocks may be."""
@@ -59,12 +49,12 @@ class ClockTests(LeaseTestCase):
     def test_leases_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, lease reads miss writes, which is detected."""
         self.choose(bound=0.0, lease_share=1.0)
-        self.assert_caught("linearizability", "read misses a write", start=3)
+        assert_caught(self, run_seed, "linearizability", "read misses a write", start=3)
 
     def test_ages_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
         self.choose(bound=0.0, lease_share=0.0)
-        self.assert_caught("staler than reported", "staler than asked", start=35)
+        assert_caught(self, run_seed, "staler than reported", "staler than asked", start=35)
 
 
 class BrokenRuleTests(LeaseTestCase):
@@ -80,13 +70,13 @@ class BrokenRuleTests(LeaseTestCase):
             replication, "lease_end", lambda answer, *, drift_bound: answer.sent_at + 3 * answer.promised_seconds
         )
         self.choose(bound=DRIFT, lease_share=1.0)
-        self.assert_caught("linearizability", "read misses a write", start=3)
+        assert_caught(self, run_seed, "linearizability", "read misses a write", start=3)
 
     def test_before_the_first_commit(self) -> None:
         """A new leader that serves lease reads before its first commit is detected (B29)."""
         self.patch(LeaderState, "_has_committed_in_term", lambda leadership: True)
         stale = ("linearizability", "read misses a write", "staler than reported", "staler than asked")
-        self.assert_caught(*stale, "InvariantViolation", "ProposalDropped", start=1)
+        assert_caught(self, run_seed, *stale, "InvariantViolation", "ProposalDropped", start=1)
 
     def test_counted_from_the_answer(self) -> None:
         """A node that counts the age of its state from the response, and not from the request, is detected."""
@@ -94,4 +84,4 @@ class BrokenRuleTests(LeaseTestCase):
             StateAge, "confirmed", lambda fresh, asked: setattr(fresh, "_complete_as_of", fresh._steady_seconds())
         )
         self.choose(bound=0.0, lease_share=0.0, drift=0.0)
-        self.assert_caught("staler than reported", "staler than asked", start=0)
+        assert_caught(self, run_seed, "staler than reported", "staler than asked", start=0)

@@ -15,6 +15,7 @@ from raftkv.simulation.faults import FaultSettings
 from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.workload import WorkloadSettings
 from raftkv.testing.cluster import ClusterSettings
+from tests.seeds.seed_search import assert_caught
 
 
 class LeaseTests(SynchronousTestCase):
@@ -50,10 +51,4 @@ class LeaseTests(SynchronousTestCase):
             start_early_election(election)
 
         self.patch(ElectionState, "start_early_election", forget)
-        for seed in range(10):
-            failure = run_seed(seed).failure
-            if failure:
-                self.assertIn("linearizability", failure)
-                self.flushLoggedErrors()
-                return
-        self.fail("no seed has failed")
+        assert_caught(self, run_seed, "linearizability")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count, islice
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -15,6 +17,7 @@ from raftkv.server.replica import Replica
 from raftkv.server.watching import Watches
 from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.watches import WatchEvent, WatchReceiver
+from tests.seeds.seed_search import assert_caught
 
 
 class Lying:
@@ -71,6 +74,11 @@ def lying_node(liar: type[Lying]) -> Callable[[NodeConfig, Environment], Replica
     return compose
 
 
+def has_watchers(seed: int) -> bool:
+    """Return whether a seed draws watchers."""
+    return bool(Simulation(seed).watchers.settings.watchers)
+
+
 class WatcherTests(SynchronousTestCase):
     """Whole runs with watchers."""
 
@@ -82,11 +90,6 @@ class WatcherTests(SynchronousTestCase):
         simulation.watchers.settings = dataclasses.replace(simulation.watchers.settings, **settings)
         return simulation
 
-    def seeds(self, count: int, start: int = 0) -> list[int]:
-        """Return seeds that have watchers."""
-        found = [seed for seed in range(start, start + 8 * count) if Simulation(seed).watchers.settings.watchers]
-        return found[:count]
-
     def test_nodes_that_lie(self) -> None:
         """A node that drops or repeats events, or reports too much progress, is detected within a few seeds."""
         for liar, rules in (
@@ -94,9 +97,7 @@ class WatcherTests(SynchronousTestCase):
             (Repeating, ("watch unique",)),
             (Hurried, ("watch bookmark", "watch unique", "watch order", "watch resumed", "stale watch")),
         ):
-            composition = lying_node(liar)
-            failure = next((found for seed in self.seeds(6) if (found := run_seed(seed, composition).failure)), "")
-            self.assertTrue(any(rule in failure for rule in rules), f"{liar.__name__}: {failure}")
+            assert_caught(self, partial(run_seed, compose=lying_node(liar)), *rules, suits=has_watchers)
 
     def test_node_that_begins_in_the_past(self) -> None:
         """B54: a node that begins watches at its own, possibly old, state is detected."""
@@ -112,13 +113,17 @@ class WatcherTests(SynchronousTestCase):
                 watches._barrier = barrier
 
         self.patch(Watches, "begin", at_once)
-        failure = next((failure for seed in self.seeds(12) if (failure := run_seed(seed).failure)), "")
-        self.assertTrue(any(rule in failure for rule in ("stale watch", "watch resumed")), failure)
+        assert_caught(self, run_seed, "stale watch", "watch resumed", suits=has_watchers)
 
     def test_much_happens(self) -> None:
         """A run with slow and restless watchers succeeds, and their streams end for several reasons."""
         simulation = self.story(
-            self.seeds(2)[1], reading_seconds=1.0, window=1, stay_seconds=3.0, break_share=0.02, away_share=0.3
+            next(islice(filter(has_watchers, count()), 1, None)),
+            reading_seconds=1.0,
+            window=1,
+            stay_seconds=3.0,
+            break_share=0.02,
+            away_share=0.3,
         )
         outcome = simulation.run()
         self.assertEqual(outcome.failure, "")
@@ -130,5 +135,5 @@ class WatcherTests(SynchronousTestCase):
 
     def test_without_watchers(self) -> None:
         """Some runs have no watchers."""
-        seed = next(seed for seed in range(100) if not Simulation(seed).watchers.settings.watchers)
+        seed = next(seed for seed in range(100) if not has_watchers(seed))
         self.assertEqual(Simulation(seed).watchers.expected.revision, 0)
