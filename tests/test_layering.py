@@ -109,7 +109,7 @@ class LayeringTests(SynchronousTestCase):
             "key_text",
             *("discovery", "tls"),
             *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),
-            *("engine", "offline", "protocols", "transport", "watches", "__version__"),
+            *("engine", "etcd", "offline", "protocols", "transport", "watches", "__version__"),
         },
         "watches": {"errors"},
         "http2": set(),
@@ -141,7 +141,7 @@ class LayeringTests(SynchronousTestCase):
             "key_text",
             *("access", "discovery", "tls", "mirror", "node_urls", "reading"),
             *("errors", "alarms", "bench", "client", "config", "persistence", "offline", "__version__"),
-            *("transport", "quick_imports"),
+            "transport",
         },
         "workers": {
             *("errors", "interfaces", "config", "kvstore", "transport", "access"),

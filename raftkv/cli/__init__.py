@@ -19,7 +19,6 @@ import click
 
 from raftkv import __version__
 from raftkv.cli.failures import JSONFailure, failure_of
-from raftkv.quick_imports import lazy_dataclass_methods
 
 #: By section of the help and by name: the module of a command, and its summary.
 COMMANDS = {
@@ -87,8 +86,7 @@ class LazyCommands(click.Group):
         """Run a command as the program of this process."""
         gc.set_threshold(_YOUNG_CONTAINERS)
         atexit.register(gc.freeze)  # or Python would search all modules for garbage before it exits
-        with lazy_dataclass_methods():
-            return self.main(*args, **kwargs)
+        return self.main(*args, **kwargs)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in alphabetical order."""

@@ -7,14 +7,14 @@ from functools import partial
 from typing import Final
 
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision, LeaseNotFound, Overloaded
-from raftkv.etcd import kv_translation
+from raftkv.etcd import client_compaction, kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, server_error
 from raftkv.etcd.level_zero import write_at_level_zero
 from raftkv.etcd.response_memory import Reservation
 from raftkv.etcd.sorted_ranges import RevisionReader, is_in_key_order
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore import client_compaction, commands
+from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Operation
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 

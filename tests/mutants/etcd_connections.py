@@ -87,7 +87,7 @@ MUTANTS = (
     _mutant(
         "one-compaction-is-regular",
         "A single Compact does not lift the limits of the history.",
-        Edit("raftkv/kvstore/client_compaction.py", "store, _REPEATED_CALL, now_ms", "store, _ANY_CALL, now_ms"),
+        Edit("raftkv/etcd/client_compaction.py", "store, _REPEATED_CALL, now_ms", "store, _ANY_CALL, now_ms"),
         "tests.etcd.test_client_compaction",
     ),
 )

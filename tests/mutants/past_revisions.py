@@ -285,7 +285,7 @@ MUTANTS = (
         name="kubernetes-overtaken",
         rule="The history is kept for Kubernetes before its first Compact.",
         reference="our design",
-        edits=(Edit("raftkv/kvstore/client_compaction.py", " or store.get(_KUBERNETES_KEY) is not None", ""),),
+        edits=(Edit("raftkv/etcd/client_compaction.py", " or store.get(_KUBERNETES_KEY) is not None", ""),),
         hints=HOUSEKEEPING_TESTS,
     ),
     Mutant(

@@ -6,9 +6,9 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.etcd import kv_translation, watch_service
+from raftkv.etcd import client_compaction, kv_translation, watch_service
 from raftkv.etcd.etcd_calls import EtcdCall
-from raftkv.kvstore import client_compaction, commands
+from raftkv.kvstore import commands
 from raftkv.server.watching import event_delivery
 from raftkv.server.watching.watch_hub import Watches
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed

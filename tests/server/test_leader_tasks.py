@@ -8,8 +8,8 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader
+from raftkv.etcd.client_compaction import REGULAR_MS, remembered_compaction
 from raftkv.kvstore import Store
-from raftkv.kvstore.client_compaction import REGULAR_MS, remembered_compaction
 from raftkv.kvstore.commands import (
     COMPACT,
     EXPIRE,

@@ -15,8 +15,9 @@ from typing import Any, ClassVar
 from twisted.logger import Logger
 
 from raftkv.errors import RaftKVError
+from raftkv.etcd import client_compaction
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore import Store, client_compaction
+from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import expire_tokens, free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions
 from raftkv.raft.node import RaftNode
