@@ -11,9 +11,9 @@ read any further.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, ClassVar, Final, NoReturn
 
 import msgpack
@@ -45,10 +45,6 @@ _NEWLINE: Final = 10
 _NOTHING: Final = object()
 _NEVER: Final = float("inf")
 
-#: Packs one message; shared, since all protocols run in the reactor's thread.
-pack: Final[Callable[[Any], bytes]] = msgpack.Packer(use_bin_type=True).pack
-_line_packer: Final = msgpack.Packer(use_bin_type=True, autoreset=False)
-
 #: Registers a function that is called when everything that should be sent together is queued. Returns ``False`` if no
 #: such call is planned; then the messages are sent in the next turn of the reactor.
 AtTurnEnd = Callable[[Callable[[], None]], bool]
@@ -75,13 +71,34 @@ class FrameLimits:
     linger_seconds: float = 5.0
 
 
+class _ThreadBuffers(threading.local):
+    """The buffers that the connections of one thread share. Several nodes and clients can be threads of one process.
+
+    :ivar spare_unpackers: at most one unpacker without unread bytes for each set of limits.
+    """
+
+    def __init__(self) -> None:
+        self.pack: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True).pack
+        self.line_packer = msgpack.Packer(use_bin_type=True, autoreset=False)
+        self.spare_unpackers: dict[FrameLimits, list[Any]] = {}
+
+
+_buffers: Final = _ThreadBuffers()
+
+
+def pack(message: Any) -> bytes:
+    """Pack one message, without its newline."""
+    return _buffers.pack(message)
+
+
 def pack_lines(messages: Iterable[Any]) -> bytes:
     """Pack messages, each with its newline. This copies them once less than joining results of :func:`pack`."""
-    _line_packer.reset()
+    packer = _buffers.line_packer
+    packer.reset()
     for message in messages:
-        _line_packer.pack(message)
-        _line_packer.pack(_NEWLINE)
-    lines: bytes = _line_packer.bytes()
+        packer.pack(message)
+        packer.pack(_NEWLINE)
+    lines: bytes = packer.bytes()
     return lines
 
 
@@ -108,12 +125,6 @@ def make_unpacker(limits: FrameLimits) -> Any:
         max_map_len=limits.max_map_length,
         max_ext_len=0,
     )
-
-
-@lru_cache(maxsize=4)
-def _spare_unpacker(limits: FrameLimits) -> list[Any]:
-    """Return the place for one unpacker without unread bytes, which the connections with these limits share."""
-    return []
 
 
 @implementer(IPushProducer)
@@ -155,7 +166,7 @@ class MessageLineReceiver(Protocol):
         self._limits = limits
         self._warnings = warnings
         self._unpacker: Any = None
-        self._spare = _spare_unpacker(limits) if self.releases_buffers else []
+        self._spare = _buffers.spare_unpackers.setdefault(limits, []) if self.releases_buffers else []
         self._has_large_buffer = False  # in the unpacker, which never shrinks it
         self._ignores_input = False
         self._received_bytes = 0  # since the unpacker was created

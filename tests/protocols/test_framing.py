@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import tracemalloc
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgpack
@@ -12,7 +13,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, pack
+from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, pack, pack_lines
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from tests.protocols.support import Recorder
 
@@ -342,3 +343,22 @@ class RateLimitedLogTests(SynchronousTestCase):
         self.assertIn("97 similar lines were suppressed", lines.texts()[3])
         log.warn("closed {peer}", peer=101)
         self.assertEqual(lines.texts()[4], "closed 101")
+
+
+class ThreadTests(SynchronousTestCase):
+    def test_own_buffers(self) -> None:
+        """A thread that packs in the middle of another thread's message changes neither result."""
+        for function in (pack, pack_lines):
+            self.assert_independent(function)
+
+    def assert_independent(self, function: Callable[[Any], bytes]) -> None:
+        others = []
+
+        class SwitchingMap(dict):
+            def items(self) -> Any:
+                with ThreadPoolExecutor() as thread:
+                    others.append(thread.submit(function, ["other"]).result())
+                return super().items()
+
+        self.assertEqual(function(["first", SwitchingMap(a=1)]), function(["first", {"a": 1}]))
+        self.assertEqual(others, [function(["other"])])
