@@ -329,7 +329,11 @@ def _open_database(path: str, map_bytes: int) -> Any:
             is_writable = os.access(f"{path}/{_DATA}", os.W_OK)
             if is_writable:
                 _record_faults(f"{path}/{_FAULT}")
-            database = lmdb.open(path, map_bytes, readonly=not is_writable, lock=is_writable, readahead=False)
+            # Free pages are released only in the format of LMDB 0.9. An existing file keeps its format.
+            version: dict[str, Any] = {} if status.st_size else {"lib_version": 0}
+            database = lmdb.open(
+                path, map_bytes, readonly=not is_writable, lock=is_writable, readahead=False, **version
+            )
             _databases[status.st_dev, status.st_ino] = database
     # Processes that failed or were killed leave their transactions. These keep pages, and LMDB allows only 126.
     database.reader_check()

@@ -12,7 +12,7 @@ from typing import Any
 from klein import Klein
 from klein.resource import KleinResource
 from twisted.web.iweb import IRequest
-from werkzeug.routing import BaseConverter, Map, Rule
+from werkzeug.routing import BaseConverter
 
 from raftkv.web.request_credentials import NAMESPACE_PATH, split_namespace
 from raftkv.web.routes import HttpRoute
@@ -23,17 +23,6 @@ class _RestOfPath(BaseConverter):
 
     regex = ".*"
     part_isolating = False
-
-
-class _UrlMap(Map):
-    """Compiles the functions that build a rule's URLs only when they are used: they take 0.1 s for all routes."""
-
-    def add(self, rulefactory: Any) -> None:
-        def builder(append_unknown: bool) -> Callable[..., Any]:
-            return lambda rule, **values: Rule._compile_builder(rule, append_unknown)(rule, **values)
-
-        rulefactory._compile_builder = builder
-        super().add(rulefactory)
 
 
 class ApiResource(KleinResource):
@@ -64,7 +53,7 @@ class ApiKlein(Klein):
 
     def __init__(self, routes: Iterable[HttpRoute], handler_of: Callable[[HttpRoute], Callable[..., Any]]) -> None:
         super().__init__()
-        self._url_map = _UrlMap(converters={"rest": _RestOfPath})
+        self.url_map.converters["rest"] = _RestOfPath
         self.direct_endpoints: set[str] = set()
         # Matches of the URL map, in which a search takes half as long as a whole read: by path, and by its beginning.
         self._matches: dict[bytes, str] = {}

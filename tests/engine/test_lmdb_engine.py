@@ -197,6 +197,21 @@ class LmdbTableTests(SynchronousTestCase):
                 statuses.append(status_in_child(read) and status_in_child(read))  # the first one may be killed
         self.assertEqual(set(statuses), {0, 7})
 
+    def test_newer_format(self) -> None:
+        """An existing database in the format of LMDB 1.0 is read and written."""
+        newer = Path(self.mktemp())
+        with (
+            lmdb.open(str(self.data.parent)) as source,
+            lmdb.open(str(newer), lib_version=1) as target,
+            source.begin() as reading,
+        ):
+            for _ in range(source.info()["last_txnid"]):
+                with target.begin(write=True) as writing:
+                    writing.cursor().putmulti(reading.cursor())
+        self.data.write_bytes((newer / "data.mdb").read_bytes())
+        self.engine.write("b", "a", [(b"0050", b"v")])
+        self.assert_table("b", {**self.values, b"0050": b"v"})
+
     def test_hidden_keys(self) -> None:
         """B113: the keys of a bucket that LMDB has lost do not count as missing."""
         with lmdb.open(str(self.data.parent)) as database, database.begin(write=True) as transaction:
