@@ -7,7 +7,13 @@ import subprocess
 from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.released.programs import (
+    FIRST_RELEASE,
+    NEWEST_RELEASE,
+    SECOND_RELEASE,
+    MixedClusterTestCase,
+    released_program,
+)
 
 
 class DowngradeTests(LoadTestCase, MixedClusterTestCase):
@@ -17,13 +23,21 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
 
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
+        self.release = NEWEST_RELEASE
+        await self.upgrade_and_return()
+
+    async def test_second_release(self) -> None:
+        """The same with the release before it."""
+        await self.upgrade_and_return()
+
+    async def upgrade_and_return(self) -> None:
         nodes = self.make_mixed_cluster(released=3)
         for node, engine in zip(nodes, ("rocksdb", "lmdb"), strict=False):
             node.configure(raft={**node.settings["raft"], "engine": engine})
-            self.restart_with(node, SECOND_RELEASE)
+            self.restart_with(node, self.release)
         level = nodes[0].status()["feature_level"]
         await self.switch_load()
-        for revision in (None, SECOND_RELEASE):
+        for revision in (None, self.release):
             for position, node in enumerate(nodes):
                 await self.control(node, "POST", "/v1/snapshots")
                 await self.step(self.restart_with, node, revision)
@@ -73,7 +87,7 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
             [*RAFTKV, "feature-level", "2", "-a", third.url], env=environment(token), capture_output=True, check=True
         )
         for node in nodes:
-            self.restart_with(node, SECOND_RELEASE)
+            self.restart_with(node, self.release)
             self.make_leader(node)
             self.assertEqual(node.request("PUT", "/v1/kv/back", b"v").status, 200)
         self.assert_same_state(nodes)

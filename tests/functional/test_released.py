@@ -19,7 +19,7 @@ from urllib.parse import quote
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, Node
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, released_program
+from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, released_program
 
 RELEASED = ROOT / "tests" / "released"
 
@@ -158,12 +158,18 @@ class ReleasedTests(ClusterTestCase):
         return None if answer.status == 503 else answer
 
 
-class NewestReleaseTests(ReleasedTests):
+class SecondReleaseTests(ReleasedTests):
     revision = SECOND_RELEASE
+
+
+class NewestReleaseTests(ReleasedTests):
+    revision = NEWEST_RELEASE
 
 
 class ReleasedFeatureTests(ClusterTestCase):
     """Closed nodes with accounts and a namespace, whose last write is only in the log."""
+
+    revision = SECOND_RELEASE
 
     def node_with(self, feature: str, data_dir: str) -> Node:
         """Return a node that is not started, and whose requests are those of the administrator."""
@@ -180,8 +186,8 @@ class ReleasedFeatureTests(ClusterTestCase):
 
     def check(self, feature: str) -> None:
         """Check state, rights, routes and metrics of the stored node, and the keys of its backup."""
-        expected = json.loads((RELEASED / SECOND_RELEASE / "features.json").read_text())[feature]
-        unpack(RELEASED / SECOND_RELEASE / "features.tar.gz", self.folder / "data")
+        expected = json.loads((RELEASED / self.revision / "features.json").read_text())[feature]
+        unpack(RELEASED / self.revision / "features.tar.gz", self.folder / "data")
         node = self.node_with(feature, f"data/{feature}")
         node.start()
         self.wait_ready(node)
@@ -229,3 +235,9 @@ class ReleasedFeatureTests(ClusterTestCase):
     def test_encrypted(self) -> None:
         """Encrypted files are opened."""
         self.check("encrypted")
+
+
+class NewestFeatureTests(ReleasedFeatureTests):
+    """The same at feature level 4, with past values on disk."""
+
+    revision = NEWEST_RELEASE

@@ -17,7 +17,7 @@ from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
 from tests.kvstore.accounts_test_case import on_prefix
 from tests.kvstore.helpers import restore, snapshot
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, released_program
+from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, released_program
 
 REPLAY = """
 import sys, msgpack
@@ -59,7 +59,7 @@ class ReplayTests(SynchronousTestCase):
         store = self.replay(FIRST_RELEASE, [commands.pack_batch(100 * n, n, batch) for n, batch in enumerate(log)])
         self.assertEqual((len(store), store.feature_level), (1, 0))
 
-    def test_newest_release(self) -> None:
+    def test_later_releases(self) -> None:
         """Entries that a leader would not propose keep their effect, and so does a flood of tokens."""
         bob, secrets = (1, "", "::1", 0, False), [number.to_bytes(32) for number in range(KEPT_CHANGES // 2)]
         accounts = [set_role("prod", [on_prefix(b"prod/")]), set_user("bob", roles=["prod"])]
@@ -72,7 +72,8 @@ class ReplayTests(SynchronousTestCase):
             ([each for secret in secrets for each in (add_token(secret, 1), revoke_token(token_id(secret)))], bob),
         ]
         payloads = [commands.pack_batch(n, n, batch, [(author, len(batch))]) for n, (batch, author) in enumerate(log)]
-        store = self.replay(SECOND_RELEASE, payloads)
+        self.replay(SECOND_RELEASE, payloads)
+        store = self.replay(NEWEST_RELEASE, payloads)
         self.assertEqual((len(store), store.feature_level), (0, 2))
         trail = audit_page(store, AuditQuery(), limit=2).entries
         self.assertEqual([each.action for each in trail], ["set_role", "set_user"])
