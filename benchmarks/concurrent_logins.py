@@ -18,12 +18,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 from statistics import quantiles
 
+import click
+
 from benchmarks.processes import Server, free_ports
 from raftkv.access.passwords import hash_password
 
-USERS = [f"user{number}" for number in range(200)]
 PASSWORD = "only for this benchmark"
-IDLE_SECONDS = 5.0
 
 
 def log_in(port: int, user: str) -> str:
@@ -41,17 +41,17 @@ def log_in(port: int, user: str) -> str:
     raise RuntimeError(f"{user} cannot log in: {document['error']}")
 
 
-def log_in_all(port: int) -> list[str]:
+def log_in_all(port: int, users: list[str]) -> list[str]:
     """Return a token of each user."""
-    with ThreadPoolExecutor(len(USERS)) as threads:
-        return list(threads.map(partial(log_in, port), USERS))
+    with ThreadPoolExecutor(len(users)) as threads:
+        return list(threads.map(partial(log_in, port), users))
 
 
 def read_until(is_over: Callable[[], bool], port: int, token: str, title: str) -> float:
     """Print the latencies of reads, and return their p99."""
-    took_ms, first = [], time.perf_counter()
+    took_ms, first = list[float](), time.perf_counter()
     with closing(HTTPConnection("127.0.0.1", port)) as connection:
-        while not is_over():
+        while len(took_ms) < 2 or not is_over():  # quantiles need two
             began = time.perf_counter()
             connection.request("GET", "/v1/kv/k", headers={"Authorization": f"Bearer {token}"})
             if b"key_not_found" not in (body := connection.getresponse().read()):
@@ -63,22 +63,26 @@ def read_until(is_over: Callable[[], bool], port: int, token: str, title: str) -
     return cuts[98]
 
 
-def main() -> None:
+@click.command()
+@click.option("--users", "count", type=click.IntRange(1), default=200, show_default=True, help="Number of logins.")
+@click.option("--seconds", default=5.0, show_default=True, help="Duration of the reads before the logins.")
+def main(count: int, seconds: float) -> None:
     """Start a node, measure, and print a table."""
+    users = [f"user{number}" for number in range(count)]
     with tempfile.TemporaryDirectory() as name, ProcessPoolExecutor(1) as other_process:
         accounts, config, ports = Path(name, "accounts.yaml"), Path(name, "node.yaml"), free_ports(3)
         user = {"roles": ["admin"], "password_hash": hash_password(PASSWORD)}
-        accounts.write_text(json.dumps({"users": dict.fromkeys(["reader", *USERS], user)}))
+        accounts.write_text(json.dumps({"users": dict.fromkeys(["reader", *users], user)}))
         settings = {key: f"127.0.0.1:{ports[n]}" for n, key in enumerate(("httpAddr", "rpcAddr", "raft.bindAddr"))}
         settings |= {"raft.nodeID": "n1", "raft.dataDir": f"{name}/data", "auth.initial": str(accounts)}
         config.write_text(json.dumps(settings))
         node = Server("raftkv", [sys.executable, "-m", "raftkv.cli", "run", str(config)], Path(name, "log"))
         node.start()
         try:
-            token, end = log_in(ports[0], "reader"), time.monotonic() + IDLE_SECONDS
+            token, end = log_in(ports[0], "reader"), time.monotonic() + seconds
             print(f"{'':12}{'seconds':>8}{'reads':>8}{'p50 ms':>8}{'p99 ms':>8}{'max ms':>8}")
             idle_ms = read_until(lambda: time.monotonic() > end, ports[0], token, "idle")
-            logins = other_process.submit(log_in_all, ports[0])
+            logins = other_process.submit(log_in_all, ports[0], users)
             busy_ms = read_until(logins.done, ports[0], token, "logins")
             print(f"p99 during {len(logins.result())} logins: {busy_ms / idle_ms:.2f} times the idle one")
         finally:

@@ -10,13 +10,14 @@ raftkv's own code.
 from __future__ import annotations
 
 import argparse
+import importlib
 import multiprocessing
 import selectors
 import socket
 import time
 from collections.abc import Callable, Sequence
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.task import Clock
 
@@ -78,8 +79,7 @@ def make_site(clock: Any, uses_direct_path: bool) -> ApiSite:
 
 def serve(pipe: Connection, uses_direct_path: bool, profile: bool) -> None:
     """Run a server until a message arrives on the pipe; return the CPU seconds between its first two messages."""
-    from twisted.internet import reactor
-
+    reactor = importlib.import_module("twisted.internet.reactor")
     port = reactor.listenTCP(0, make_site(reactor, uses_direct_path), interface="127.0.0.1")
     pipe.send(port.getHost().port)
 
@@ -150,7 +150,7 @@ class Load:
         started = time.monotonic()
         while (elapsed := time.monotonic() - started) < seconds:
             for key, _ in self._selector.select(0.1):
-                client = key.fileobj
+                client = cast(socket.socket, key.fileobj)
                 data = client.recv(1 << 20)
                 if not data:
                     raise RuntimeError("the server closed a connection")
@@ -220,6 +220,7 @@ def measure_in_memory(uses_direct_path: bool, message: bytes, arguments: argpars
     """Return requests per second of CPU time without sockets and reactor."""
     clock = Clock()
     connection = make_site(clock, uses_direct_path).buildProtocol(None)
+    assert connection is not None
     connection.makeConnection(Sink())
     data = message * arguments.pipeline
     count = 0

@@ -27,7 +27,7 @@ from rich.table import Table
 from twisted.internet.task import deferLater
 
 from benchmarks.pauses import Probe
-from benchmarks.reactor_pause import STATUS, Writer, build, dictionary_sizes, key_of, resident_bytes, run, settle
+from benchmarks.reactor_pause import STATUS, Writer, build, key_of, resident_bytes, run, settle
 from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
@@ -78,9 +78,10 @@ MADE: Final[dict[str, tuple[str, Callable[[int, random.Random], Command], int]]]
 }
 
 
-def memory_of(name: str) -> dict[str, Any]:
-    """Create many objects, and return how much the process has grown."""
+def memory_of(name: str, most: int) -> dict[str, Any]:
+    """Create up to ``most`` objects, and return how much the process has grown."""
     _, make, count = MADE[name]
+    count = min(count, most)
     chance = random.Random(3)
     store = Store()
     store.apply(1, pack_batch(0, 0, [put(b"key-%03d" % number, b"x" * VALUE_BYTES) for number in range(1000)]))
@@ -140,7 +141,7 @@ class Ranges:
         self._chance = random.Random(2)
         self._new = 0
         self._writer = Writer(reactor, replica, self._chance)
-        self.probe = Probe(reactor, lambda: dictionary_sizes(replica))
+        self.probe = Probe(reactor)
         self.readers: dict[str, list[dict[str, Any]]] = {}
 
     async def fill(self, keys: int) -> None:
@@ -297,12 +298,12 @@ def main(keys: int, as_json: bool, memory: str | None, port: int | None, target:
         print(json.dumps(read_from(port, target, method, slow)))
         return
     if memory is not None:
-        print(json.dumps(memory_of(memory)))
+        print(json.dumps(memory_of(memory, keys)))
         return
     result: dict[str, Any] = {"memory": {}}
     for name, (what, _, _) in MADE.items():
         STATUS.print(f"memory of {what} …")
-        result["memory"][name] = measured(["--memory", name])
+        result["memory"][name] = measured(["--memory", name, "--keys", str(keys)])
     folder = Path(tempfile.mkdtemp(prefix="raftkv-ranges-", dir="."))
     try:
         result |= run(lambda reactor: serve(reactor, folder, keys))

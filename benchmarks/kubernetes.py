@@ -88,7 +88,7 @@ class Run:
 
     def _start(self) -> None:
         self._apiserver.start([f"http://{self._cluster.http_address(which)}" for which in range(3)])
-        wait_until("kube-apiserver", lambda: time.sleep(0.2) or self._apiserver.is_ready(), [], _LIMIT_SECONDS)
+        wait_until("kube-apiserver", self._apiserver.is_ready, [], _LIMIT_SECONDS)
 
     def _in_parallel(self, count: int, work: Callable[[int, HTTPConnection], None]) -> None:
         def client(first: int) -> None:

@@ -27,7 +27,7 @@ VARIANTS = ("append", "truncate", "fallocate", "zeros", "zeros in steps")
 
 def measure(write_batch: Callable[[], None], seconds: float, batches: int) -> tuple[int, float, list[float]]:
     """Write batches for some time; return their number, the duration, and the sorted latencies."""
-    latencies = []
+    latencies: list[float] = []
     start = now = time.perf_counter()
     while now - start < seconds and len(latencies) < batches:
         write_batch()

@@ -15,6 +15,7 @@ import random
 import sys
 import tracemalloc
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice
 from time import process_time_ns
 from typing import Any, Protocol
@@ -224,10 +225,10 @@ def measure(keys: Sequence[bytes], rest: Sequence[bytes]) -> list[dict[str, Any]
             new, old = rest[at : at + size], keys[at : at + size]
             watch.run("new_key_us", candidate.set, new)
             watch.run("overwrite_us", candidate.set, old)
-            watch.run("range_of_100_us", lambda key, c=candidate: c.range(key, RANGE_KEYS), old[: size // 4])
+            watch.run("range_of_100_us", partial(lambda c, key: c.range(key, RANGE_KEYS), candidate), old[: size // 4])
             watch.run("delete_us", candidate.delete, old)
             mixed = [b"~" + key for key in new[: size // 4]]
-            watch.run("new_key_then_range_us", lambda key, c=candidate: (c.set(key), c.range(key, 1)), mixed)
+            watch.run("new_key_then_range_us", partial(lambda c, key: (c.set(key), c.range(key, 1)), candidate), mixed)
     for line, (_, watch) in zip(lines, runners, strict=True):
         line.update(watch.best_us, longest_step_ms=watch.longest_ms)
     return lines

@@ -2,7 +2,7 @@
 
 A timer of one millisecond is restarted each time it fires; its delay is the pause. The CPU time of the reactor's thread
 distinguishes work from waiting. That of other threads shows whether it waited for them (they share the interpreter's
-lock) or for other processes. Garbage collections and growing dictionaries are recorded too.
+lock) or for other processes. Garbage collections are recorded too.
 """
 
 from __future__ import annotations
@@ -10,13 +10,10 @@ from __future__ import annotations
 import gc
 import time
 from array import array
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 INTERVAL_SECONDS: Final = 0.001
-
-Sizes = Callable[[], tuple[int, ...]]  #: bytes of the dictionaries that are watched
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +49,6 @@ class Pause:
 class Phase:
     """The pauses of one phase of a benchmark.
 
-    :ivar longest: without turns in which a dictionary grew, which are in ``growing``.
     :ivar busiest: the turn with the most CPU time of the reactor's thread, which does not depend on other processes.
     :ivar ours_longest: upper bound of this process's contribution to one pause, in milliseconds: the CPU time of all
         threads, but at most the pause.
@@ -63,7 +59,6 @@ class Phase:
     seconds: float = 0.0
     lateness: array[float] = field(default_factory=lambda: array("d"))
     longest: Pause = field(default_factory=Pause)
-    growing: Pause = field(default_factory=Pause)
     busiest: Pause = field(default_factory=Pause)
     collector_longest: float = 0.0
     ours_longest: float = 0.0
@@ -88,7 +83,6 @@ class Phase:
             "ours_ms": round(self.ours_longest, 1),
             "busiest_ms": round(self.busiest.own, 1),
             "collector_ms": round(self.collector_longest, 1),
-            "dictionary_growth_ms": round(self.growing.late, 1),
         }
 
 
@@ -96,14 +90,11 @@ class Probe:
     """Measures the pauses of a reactor.
 
     :param reactor: the real one, with a monotonic clock.
-    :param sizes: returns the sizes of the dictionaries to watch; called each turn.
     """
 
-    def __init__(self, reactor: Any, sizes: Sizes) -> None:
+    def __init__(self, reactor: Any) -> None:
         self.phases: list[Phase] = []
         self._reactor = reactor
-        self._sizes = sizes
-        self._known_sizes = sizes()
         self._passes: list[tuple[float, int]] = []
         self._pass_began = 0.0
         self._due = self._own = self._all = 0.0
@@ -151,39 +142,14 @@ class Probe:
             collector=sum(took for took, _ in passes),
             generation=max((generation for _, generation in passes), default=-1),
         )
-        sizes = self._sizes()
-        grown, self._known_sizes = sizes != self._known_sizes, sizes
-        self._note(self.phases[-1], pause, grown)
+        self._note(self.phases[-1], pause)
         self._schedule()
 
-    def _note(self, phase: Phase, pause: Pause, grown: bool) -> None:
+    def _note(self, phase: Phase, pause: Pause) -> None:
         phase.collector_longest = max(phase.collector_longest, pause.collector)
-        if grown:
-            phase.growing = _longer(phase.growing, pause)
-            return
         phase.lateness.append(pause.late)
-        phase.longest = _longer(phase.longest, pause)
+        if pause.late > phase.longest.late:
+            phase.longest = pause
         phase.ours_longest = max(phase.ours_longest, min(pause.late, pause.own + pause.others))
         if pause.own > phase.busiest.own:
             phase.busiest = pause
-
-
-def _longer(one: Pause, other: Pause) -> Pause:
-    return other if other.late > one.late else one
-
-
-def growth_of_a_bare_dictionary(keys: Iterable[bytes]) -> list[tuple[int, float]]:
-    """Return the sizes at which a dictionary of these keys grew, and how many milliseconds each time took."""
-    import sys
-
-    grown: list[tuple[int, float]] = []
-    bare: dict[bytes, None] = {}
-    size = sys.getsizeof(bare)
-    for key in keys:
-        before = time.perf_counter()
-        bare[key] = None
-        took = time.perf_counter() - before
-        if sys.getsizeof(bare) != size:
-            size = sys.getsizeof(bare)
-            grown.append((len(bare), 1000 * took))
-    return grown

@@ -21,7 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -29,16 +29,13 @@ from typing import Any, Final
 import click
 from rich.console import Console
 from rich.table import Table
-from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater, react
-from zope.interface import implementer
 
-from benchmarks.pauses import Probe, growth_of_a_bare_dictionary
+from benchmarks.pauses import Probe
 from raftkv.config import Limits, NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.daemon.node_process import steady_seconds, tune_interpreter, use_monotonic_clock
-from raftkv.interfaces import Identity, IForwarder, IPeerTransport
-from raftkv.kvstore import Restorer
 from raftkv.kvstore.commands import Command, compact, delete_range, grant, put, revoke, transaction
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.segmented_log import LogSettings
@@ -46,9 +43,11 @@ from raftkv.persistence.worker import ThreadWorker
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.server.snapshots import state_store
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
+from raftkv.testing.clock import NodeClock, VirtualClock
+from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
+from raftkv.testing.transport import SimulatedForwarder, SimulatedTransport
 
 MIB: Final = 1024 * 1024
 PUTS_PER_SECOND: Final = 2000
@@ -58,70 +57,7 @@ STATUS = Console(stderr=True)
 LEGEND: Final = """\
 adds: longest pause less that of the same writes without a snapshot
 ours: the most that this process can have to do with one pause; the rest is the machine's
-most CPU: of the reactor's thread between two turns
-dict grew: the longest pause in which a dictionary grew; the other columns leave these out"""
-
-
-RESTORED: list[Restorer] = []  # the last one that was made
-
-
-class WatchedRestorer(Restorer):
-    """A restorer that is registered, so that its dictionary can be watched."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        RESTORED[:] = [self]
-
-
-@implementer(IPeerTransport, IForwarder)
-class NoPeers:
-    """The transport of a cluster of one."""
-
-    def start(self, receiver: Any) -> None:
-        """Do nothing."""
-
-    def set_members(self, configuration: Any) -> None:
-        """Do nothing."""
-
-    def suggest(self, addresses: Any) -> None:
-        """Do nothing."""
-
-    def trust(self, later: Any) -> None:
-        """Do nothing."""
-
-    def require_level(self, level: Any) -> None:
-        """Do nothing."""
-
-    def problems(self) -> Mapping[str, str]:
-        """Return nothing."""
-        return {}
-
-    def leave(self) -> None:
-        """Do nothing."""
-
-    def known_peers(self) -> Mapping[str, Identity]:
-        """Return nothing."""
-        return {}
-
-    def send(self, messages: Sequence[Any]) -> None:
-        """Return that nothing was sent."""
-        raise RuntimeError(f"a node alone wanted to send {messages!r}")
-
-    def send_snapshot(self, peer: str) -> None:
-        """Return that nothing was sent."""
-        raise RuntimeError(f"a node alone wanted to send a snapshot to {peer}")
-
-    def write(self, rpc_addr: str, commands: Any, done: Any) -> None:
-        """Return that nothing was sent."""
-        raise RuntimeError("a node alone wanted to forward a write")
-
-    def call(self, rpc_addr: str, name: str, arguments: Any) -> Deferred[Any]:
-        """Return that nothing was sent."""
-        raise RuntimeError(f"a node alone wanted to call {name}")
-
-    def stop(self) -> Deferred[None]:
-        """Do nothing."""
-        return succeed(None)
+most CPU: of the reactor's thread between two turns"""
 
 
 LIMITS: Final = Limits(max_batch_commands=COMMANDS_PER_ENTRY, request_timeout_seconds=60.0)
@@ -129,7 +65,6 @@ LIMITS: Final = Limits(max_batch_commands=COMMANDS_PER_ENTRY, request_timeout_se
 
 def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica, LocalDisk]:
     """Create a node in a folder, as :mod:`raftkv.composition` does, and read its data."""
-    state_store.Restorer = WatchedRestorer  # type: ignore[attr-defined]
     config = NodeConfig(
         node_id="alone",
         data_dir=str(folder),
@@ -139,7 +74,11 @@ def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica,
     )
     disk = LocalDisk(config.data_dir)
     disk.prepare()
-    no_peers = NoPeers()
+    idle = VirtualClock()  # a single node sends nothing, so the network needs no time
+    network = SimulatedNetwork(
+        clock=idle, random=random.Random(1), settings=NetworkSettings(), trace=Trace(idle.seconds)
+    )
+    connect = partial(network.join, clock=NodeClock(idle, name=config.node_id))
     world = Environment(
         clock=reactor,
         random=random.Random(1),
@@ -149,8 +88,8 @@ def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica,
         log_worker=ThreadWorker(reactor, "raftkv-log"),
         log_reader=ThreadWorker(reactor, "raftkv-log-reader"),
         snapshot_worker=ThreadWorker(reactor, "raftkv-snapshot"),
-        transport=lambda *_: no_peers,
-        forwarder=lambda _: no_peers,
+        transport=lambda identity, *_: SimulatedTransport(network, connect(identity)),
+        forwarder=lambda _: SimulatedForwarder(network, network.processes[config.node_id]),
         make_id=lambda: secrets.token_hex(16),
         fatal=_fatal,
         progress=lambda _done, _all: None,
@@ -163,13 +102,6 @@ def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica,
 def _fatal(error: BaseException) -> None:
     STATUS.print(f"the node stopped: {error!r}")
     os._exit(1)
-
-
-def dictionary_sizes(replica: Replica) -> tuple[int, ...]:
-    """Return the sizes of the dictionaries that grow with the state, also of one that is being restored."""
-    records = replica.state_machine.store._records
-    restored = RESTORED[-1]._records._by_key if RESTORED else ()
-    return sys.getsizeof(records._by_key), sys.getsizeof(restored)
 
 
 class Writer:
@@ -232,7 +164,7 @@ class Rounds:
         self._chance = random.Random(2)
         self._new = 0
         self.writer = Writer(reactor, replica, self._chance)
-        self.probe = Probe(reactor, lambda: dictionary_sizes(replica))
+        self.probe = Probe(reactor)
         self.figures: dict[str, list[float]] = {}
 
     async def fill(self) -> None:
@@ -421,7 +353,7 @@ async def start_process(reactor: Any, folder: Path, began: float) -> dict[str, A
     replica, disk = build(reactor, folder)
     assembled = time.monotonic()
     freeze_long_lived()
-    probe = Probe(reactor, lambda: dictionary_sizes(replica))
+    probe = Probe(reactor)
     probe.enter("start: snapshot restored, log applied")
     probe.start()
     collector = GarbageCollector(reactor)
@@ -503,7 +435,6 @@ def show(result: dict[str, Any]) -> None:
         "ours_ms": "ours",
         "busiest_ms": "most CPU",
         "collector_ms": "collector",
-        "dictionary_growth_ms": "dict grew",
     }
     table.add_column("phase")
     for title in columns.values():
@@ -516,7 +447,6 @@ def show(result: dict[str, Any]) -> None:
     figures = result["figures"]
     for name, value in figures.items():
         console.print(f"{name:32}{value / MIB:12,.1f} MiB" if name.endswith("_bytes") else f"{name:32}{value:12,.2f}")
-    console.print("a bare dictionary grew at " + ", ".join(f"{n:,} in {ms:.1f} ms" for n, ms in result["bare_growth"]))
     console.print(LEGEND)
     console.print(f"load average {', '.join(f'{load:.1f}' for load in result['load_average'])}; {result['python']}")
 
@@ -548,8 +478,6 @@ def main(keys: int, rounds: int, seconds: float, delete: str | None, as_json: bo
         shutil.rmtree(folder, ignore_errors=True)
     result["keys"] = keys
     result["phases"] = medians(result["phases"])
-    growth = growth_of_a_bare_dictionary(key_of(number) for number in range(keys))
-    result["bare_growth"] = [pair for pair in growth if pair[0] > keys // 20]
     result["load_average"] = os.getloadavg()
     result["python"] = f"Python {sys.version.split()[0]}, {os.cpu_count()} processors"
     if as_json:

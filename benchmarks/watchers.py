@@ -34,9 +34,9 @@ from benchmarks.reactor_pause import STATUS, build, resident_bytes, run, settle
 from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import Limits, NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
-from raftkv.daemon.node_process import raise_descriptor_limit
 from raftkv.kvstore.commands import put
 from raftkv.server.replica import Replica
+from raftkv.transport.descriptors import descriptors_for, raise_limit
 
 MAX_CONNECTIONS: Final = 20_000
 PUTS: Final = 5_000  # to keys that no watch covers
@@ -152,7 +152,7 @@ class Measuring:
         self._reactor = reactor
         self._replica = replica
         self._port = port
-        self._probe = Probe(reactor, lambda: (0,))
+        self._probe = Probe(reactor)
         self._is_probing = False
 
     async def with_others(self, count: int) -> dict[str, Any]:
@@ -236,7 +236,7 @@ class Measuring:
 async def measure(reactor: Any, folder: Path, counts: tuple[int, ...]) -> list[dict[str, Any]]:
     """Run a node and return a line of figures for each number of watches."""
     limits = Limits(max_watchers=MAX_CONNECTIONS, max_connections=MAX_CONNECTIONS, max_pending_writes=MAX_CONNECTIONS)
-    raise_descriptor_limit(MAX_CONNECTIONS)
+    raise_limit(descriptors_for(MAX_CONNECTIONS))
     replica, disk = build(reactor, folder, limits)
     config = NodeConfig(node_id="n1", data_dir=str(folder), limits=Limits(max_connections=MAX_CONNECTIONS))
     site = client_ports(replica, config, PortEnvironment(clock=reactor, wall_seconds=time.time)).site
@@ -292,7 +292,7 @@ def show(result: dict[str, Any]) -> None:
 def main(counts: tuple[int, ...], as_json: bool, port: int | None, count: int, prefix: str) -> None:
     """Measure the cost of puts while watches are open, and the memory of a watch."""
     if port is not None:
-        raise_descriptor_limit(MAX_CONNECTIONS)
+        raise_limit(descriptors_for(MAX_CONNECTIONS))
         read_streams(port, count, prefix)
         return
     folder = Path(tempfile.mkdtemp(prefix="raftkv-watchers-", dir="."))

@@ -9,7 +9,7 @@ import secrets
 import shutil
 import ssl
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
@@ -131,7 +131,7 @@ class Apiserver:
             raise AssertionError(f"{method} {path}: {answer.status} {answer.body[:500]!r}")
         return answer.json
 
-    def watch(self, path: str, resource_version: str) -> Iterator[Any]:
+    def watch(self, path: str, resource_version: str) -> Generator[Any, None, None]:
         """Yield the events of a collection after a resource version."""
         with closing(self.connect()) as connection:
             target = f"{path}?watch=1&resourceVersion={resource_version}"

@@ -1,0 +1,60 @@
+"""The arguments with which each program in ``benchmarks/`` ends soonest, and a test case that runs it."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.functional.processes import FunctionalTestCase, environment
+
+#: By module. ``make long`` runs these.
+SHORT_RUNS = {
+    "__main__": ["--quick --peer raftkv --only put-64"],
+    "authorized_put": [""],
+    "bulk_work": ["--keys 1000 --nodes 1"],
+    "concurrent_logins": ["--users 2 --seconds 0.1"],
+    "http_server": ["--connections 2 --seconds 0.05 --only set"],
+    "large_delete": ["--keys 10 --value-bytes 1000"],
+    "log_append": ["--directory . --seconds 0.01"],
+    "ordered_keys": ["--keys 50000"],
+    "put_bytecodes": ["--nodes 1 --rounds 1"],
+    "reactor_pause": ["--keys 1000 --rounds 1 --seconds 0.1", "--keys 1000 --rounds 1 --delete range"],
+    "recovery": ["--keys 1000 --entries 1000 --log-keys 100"],
+    "store_apply": ["--keys 10000"],
+    "watchers": ["--watchers 10"],
+}
+#: ``make acceptance`` runs these: they take ten seconds or more.
+LONG_RUNS = {
+    "__main__": ["--quick --brief --json results.json --chart results.svg"],
+    "encrypted_put": ["--rounds 1"],
+    "growth": ["keys --nodes 1 --first 1000 --last 1000", "clients --last 1"],
+    "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 0.1"],
+    "keeping_pace": ["--keys 1000 --seconds 1"],
+    "key_value": ["--keys 1000"],
+    "kubernetes": ["--scale 0.001 --rounds 1"],
+    "storage_engine": ["--keys 1000 --snapshots"],
+}
+
+
+class BenchmarkTestCase(FunctionalTestCase):
+    """A subclass with the keyword ``runs`` gets a test for each module in that table."""
+
+    timeout = 1800
+
+    def __init_subclass__(cls, runs: dict[str, list[str]]) -> None:
+        for module in runs:
+
+            def test(self: BenchmarkTestCase, module: str = module) -> None:
+                """The benchmark ends without an error, and prints figures."""
+                for arguments in runs[module]:
+                    self.check([sys.executable, "-m", f"benchmarks.{module}", *arguments.split()])
+
+            setattr(cls, f"test_{module.strip('_')}", test)
+
+    def check(self, command: list[str]) -> None:
+        done = subprocess.run(
+            command, cwd=self.folder, env=environment(), capture_output=True, text=True, timeout=1500, check=False
+        )
+        self.assertEqual(done.returncode, 0, done.stdout[-3000:] + done.stderr[-3000:])
+        self.assertNotIn("Traceback", done.stderr)
+        self.assertRegex(done.stdout, r"\d")
