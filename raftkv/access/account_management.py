@@ -67,7 +67,7 @@ class AccountManagement:
             password = fields.pop("password")
             if type(password) is not str or "password_hash" in fields:
                 raise BadRequest("password: expected a string, and no password_hash beside it")
-            fields["password_hash"] = await self._passwords.hash(password)
+            fields["password_hash"] = await self._passwords.hash(password, self._local.config.min_password_characters)
         if kind == "namespace":
             may_have_shares = self._local.key_value.state().feature_level >= TENANCY_LEVEL
             command = account_documents.namespace_command(name, fields, may_have_shares=may_have_shares)

@@ -22,8 +22,9 @@ from raftkv.access.caller_access import Access
 from raftkv.access.caller_rights import CallerRights, tls_refusal
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials, proof_of
 from raftkv.access.local_accounts import LocalAccounts
-from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, LoginAttempt, PasswordChecks, RunBlocking, remember
+from raftkv.access.passwords import LoginAttempt, PasswordChecks, RunBlocking, remember
 from raftkv.config import NodeConfig
+from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
 from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, IKeyValue, INode, Result
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, SETUP_FIRST_ADMINISTRATOR, SETUP_WHILE_OPEN
@@ -336,7 +337,7 @@ class Authorizer(Service):
     def hash_password(self, peer: ConnectionFacts, password: str) -> Deferred[str]:
         """Fire with the hash of a new password, unless it has come over a connection that a login could not use."""
         refusal = tls_refusal(self._local, peer)
-        return fail(refusal) if refusal else self._passwords.hash(password)
+        return fail(refusal) if refusal else self._passwords.hash(password, self._local.config.min_password_characters)
 
     def login(
         self, peer: ConnectionFacts, user: str, password: str, *, is_etcd: bool = False

@@ -13,13 +13,12 @@ from argon2.exceptions import InvalidHashError, VerificationError
 from twisted.internet.defer import Deferred, DeferredLock, fail, succeed
 from twisted.python.failure import Failure
 
+from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS, MIN_PASSWORD_CHARACTERS
 from raftkv.errors import BadRequest, Overloaded
 
 #: Calls a blocking function outside the reactor, and fires with its result.
 RunBlocking = Callable[[Callable[[], Any]], Deferred[Any]]
 
-MIN_PASSWORD_CHARACTERS: Final = 8
-MAX_PASSWORD_CHARACTERS: Final = 1024
 MAX_QUEUED: Final = 64  #: passwords that wait for the one that is being hashed
 
 _HASHER: Final = PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
@@ -34,13 +33,15 @@ _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 
 
-def hash_password(password: str) -> str:
+def hash_password(password: str, min_characters: int = MIN_PASSWORD_CHARACTERS) -> str:
     """Return the argon2id hash of a new password; blocks for some 40 ms.
 
     :raises BadRequest: the password is too short or too long.
     """
-    if not MIN_PASSWORD_CHARACTERS <= len(password) <= MAX_PASSWORD_CHARACTERS:
-        raise BadRequest(f"password: expected {MIN_PASSWORD_CHARACTERS} to {MAX_PASSWORD_CHARACTERS} characters")
+    if not min_characters <= len(password) <= MAX_PASSWORD_CHARACTERS:
+        raise BadRequest(
+            f"password: expected {min_characters} to {MAX_PASSWORD_CHARACTERS} characters (auth.minPasswordLength)"
+        )
     return _HASHER.hash(password)
 
 
@@ -117,9 +118,9 @@ class PasswordChecks:
         self._failures: dict[tuple[str, str], _Failures] = {}
         self._pending: dict[LoginAttempt, list[Deferred[bool]]] = {}
 
-    def hash(self, password: str) -> Deferred[str]:
+    def hash(self, password: str, min_characters: int) -> Deferred[str]:
         """Fire with the result of :func:`hash_password`."""
-        return self._queue(lambda: self._run(lambda: hash_password(password)))
+        return self._queue(lambda: self._run(lambda: hash_password(password, min_characters)))
 
     def is_remembered(self, attempt: LoginAttempt) -> bool:
         """Return whether the password was recently found to match this hash. HTTP Basic sends it with each request.

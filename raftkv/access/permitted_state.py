@@ -12,7 +12,7 @@ from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.callers import ANONYMOUS_USER
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right, scans_of
-from raftkv.kvstore.lease_rights import lease_refusal
+from raftkv.kvstore.lease_rights import keys_without, lease_refusal, readable_keys
 from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.page_cache import EncodedPage, Encoding
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
@@ -100,16 +100,24 @@ class PermittedState:
     # -- leases ------------------------------------------------------------------------------------------------------
 
     def lease(self, lease: int) -> LeaseView | None:
-        return self._store.lease(lease) if lease in self._holders or self._has_lease(lease) else None
+        is_shown = lease in self._holders or self._as_reader_of(lease) or self._has_lease(lease)
+        return self._store.lease(lease) if is_shown else None
 
     def lease_keys(self, lease: int, after: bytes = b"", *, limit: int) -> list[bytes]:
-        """Leave out the keys without any right, which an administrator has attached."""
+        """Leave out the keys without any right, which another user has attached."""
+        if reader := self._as_reader_of(lease):
+            return [*islice(readable_keys(self._store, *reader, lease, after + b"\0"), limit)]
         if not self._has_lease(lease):
             return []
         allows, namespace = self._require_leases().allows_key, self._rights.existing_namespace()
         keys = map(namespace.strip, self._store.lease_keys_from(lease, namespace.prefix + after + b"\0"))
         shown = (key for key in keys if allows(WRITE, namespace.name, key) or allows(READ, namespace.name, key))
         return [*islice(shown, limit)]
+
+    def require_all_keys(self, lease: int) -> None:
+        """Refuse a client that sees a lease only as a reader, and may not read all its keys."""
+        if (reader := self._as_reader_of(lease)) and any(keys_without(READ, self._store, *reader, lease)):
+            self._has_lease(lease)
 
     def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
         """Return the client's own leases; for an administrator, all leases of the namespace.
@@ -135,8 +143,26 @@ class PermittedState:
         users = None if permissions.is_admin else (user, ANONYMOUS_USER) if permissions.has_every_key else (user,)
         return self._store.owned_leases(self._rights.existing_namespace().number, users)
 
+    def _as_reader(self) -> tuple[Permissions, Namespace] | None:
+        """Return the client's rights and namespace, if it may read any key there."""
+        permissions, namespace = self._rights.permissions(), self._rights.namespace
+        if permissions is None or namespace is None or not permissions.has_any(READ, namespace.name):
+            return None
+        return permissions, namespace
+
+    def _as_reader_of(self, lease: int) -> tuple[Permissions, Namespace] | None:
+        """Return the same, if the client may not use a lease but may read one of its keys."""
+        reader = self._as_reader()
+        if reader is None or not self._is_hidden(lease) or not any(readable_keys(self._store, *reader, lease)):
+            return None
+        self._rights.enforce(None, READ, {"lease": lease})
+        return reader
+
     def _has_lease(self, lease: int) -> bool:
-        """Return whether a lease may exist in the namespace; raise the refusal if the client may not see it."""
+        """Return whether a lease may exist in the namespace; raise the refusal if the client may not use it."""
+        owner = self._store.lease_owner(lease)
+        if self._as_reader() and (owner is None or owner[1] != self._rights.existing_namespace().number):
+            return False  # a reader must be able to learn that a lease has ended
         self._require_leases()
         result = lease_refusal(self._store, self._rights.caller, lease)
         if result is not None and result[0] == LEASE_NOT_FOUND:

@@ -100,7 +100,7 @@ def _read_login(path: Path) -> tuple[str, str]:
     user, _, password = data.decode(encoding, "replace").strip("\r\n").partition(":")
     if not password or "\n" in user + password:
         raise click.BadParameter(f"expected one line with user:password in {path}")
-    return user.strip(), password
+    return user.strip().replace("%3A", ":"), password
 
 
 def _parse_urls(context: click.Context, parameter: click.Parameter, given: str) -> tuple[str, ...]:

@@ -194,12 +194,14 @@ def set_user(
 
 
 @user.command("hash")
+@click.option("--min-length", type=click.IntRange(1), help="Least length, like the setting auth.minPasswordLength.")
 @json_option
-def hash_(as_json: bool) -> None:
+def hash_(min_length: int | None, as_json: bool) -> None:
     """Print the password_hash for an accounts file. This needs no cluster."""
     from raftkv.access.passwords import hash_password
+    from raftkv.config.node_config import MIN_PASSWORD_CHARACTERS
 
-    hashed = hash_password(read_password(is_new=True))
+    hashed = hash_password(read_password(is_new=True), min_length or MIN_PASSWORD_CHARACTERS)
     click.echo(json_line({"password_hash": hashed}) if as_json else hashed, nl=not as_json)
 
 

@@ -21,6 +21,8 @@ DEFAULT_SEGMENT_BYTES: Final = 64 * MIB  #: of ``raft.logSegmentBytes``
 DEFAULT_LOG_CACHE_BYTES: Final = 32 * MIB  #: of ``raft.logCacheBytes``
 LogLevel = Literal["debug", "info", "warn", "error"]
 TlsMode = Literal["", "required", "migrating", "plaintext"]  #: empty: plain text, but not by choice
+MIN_PASSWORD_CHARACTERS: Final = 8  #: by default
+MAX_PASSWORD_CHARACTERS: Final = 1024
 NODE_ID_PATTERN: Final = r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}"
 DEFAULT_NODE_NAME: Final = "raftkv:node:{id}"  #: of ``tls.nodeName``
 NO_SOCKET: Final = "none"  #: as ``controlSocket``
@@ -187,6 +189,7 @@ class NodeConfig:
     login_ttl_seconds: float = 43_200.0
     etcd_login_max_age_seconds: float = 0.0
     etcd_open_accounts: bool = False
+    min_password_characters: int = MIN_PASSWORD_CHARACTERS
     max_staleness_seconds: float = 60.0
     encryption_key_file: str = ""
     audit_file: str = ""

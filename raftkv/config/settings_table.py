@@ -10,7 +10,7 @@ import dataclasses
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.config.node_config import GIB, KIB, MIB, Limits, NodeConfig
+from raftkv.config.node_config import GIB, KIB, MAX_PASSWORD_CHARACTERS, MIB, Limits, NodeConfig
 from raftkv.config.setting_kinds import (
     Addresses,
     Boolean,
@@ -470,6 +470,12 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Boolean(),
         doc="Whether any client of etcd's API can manage accounts, and so become an administrator, while the cluster "
         "is open.",
+    ),
+    Setting(
+        key="auth.minPasswordLength",
+        field="min_password_characters",
+        kind=Integer(1, MAX_PASSWORD_CHARACTERS),
+        doc="Least number of characters of a password that is set through this node. Existing passwords stay valid.",
     ),
     Setting(
         key="auth.maxStaleness",

@@ -6,6 +6,7 @@ import math
 from functools import partial
 from typing import Final
 
+from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision, LeaseNotFound, Overloaded
 from raftkv.etcd import client_compaction, kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
@@ -147,6 +148,8 @@ async def revoke(call: EtcdCall, request: Request) -> Response:
 async def time_to_live(call: EtcdCall, request: Request) -> Response:
     """Describe a lease. A lost lease is no error: its TTL is -1."""
     state = await call.read()
+    if request.keys and isinstance(state, PermittedState):
+        state.require_all_keys(request.ID)  # etcd's clients take the list for complete
     keys = page = state.lease_keys(request.ID, limit=MAX_LISTED) if request.keys else []
     while len(page) == MAX_LISTED:
         await call.pause()

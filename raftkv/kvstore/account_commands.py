@@ -17,6 +17,7 @@ from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Token, User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
+from raftkv.kvstore.feature_levels import PLAIN_NAME
 from raftkv.kvstore.namespaces import SHARE_FIELDS
 from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole, Grant
 
@@ -25,7 +26,9 @@ MAX_GRANT_BYTES: Final = 256 * 1024  #: of the bounds of all grants of a role
 MAX_TEXT_LENGTH: Final = 256  #: of a note, a password hash, and a name in a certificate
 _LATEST_MS: Final = 253_402_300_799_000  # the end of the year 9999; later times cannot be shown
 
-_NAME: Final = re.compile(r"[a-z0-9._-]{1,64}")
+#: Of a user or role. etcd's users are often common names of certificates. Left out are the characters that would make
+#: a name ambiguous: ``/`` and ``%`` in URLs, commas in lists, and the brackets of ``(node)`` in the audit trail.
+ACCOUNT_NAME: Final = re.compile(r"[A-Za-z0-9._:@+=*-](?:[A-Za-z0-9._:@+=* -]{0,126}[A-Za-z0-9._:@+=*-])?")
 _PASSWORD_HASH: Final = re.compile(
     r"\$argon2id\$v=19\$m=([0-9]+),t=([0-9]+),p=([0-9]+)\$[A-Za-z0-9+/]+\$[A-Za-z0-9+/]+"
 )
@@ -156,9 +159,15 @@ def check_account_command(command: Command) -> None:
 
 
 def check_name(name: Any, field: str = "name") -> None:
-    """Check the name of a user, role or namespace. ``.`` and ``..`` are refused, since a URL cannot hold them."""
-    if type(name) is not str or not _NAME.fullmatch(name) or name in (".", ".."):
+    """Check the name of a namespace. ``.`` and ``..`` are refused, since a URL cannot hold them."""
+    if type(name) is not str or not PLAIN_NAME.fullmatch(name) or name in (".", ".."):
         raise BadRequest(f"{field}: expected a name with 1 to 64 characters of a-z 0-9 . _ -, got {brief(name)}")
+
+
+def _check_account_name(name: Any, field: str = "name") -> None:
+    if type(name) is not str or not ACCOUNT_NAME.fullmatch(name) or name in (".", ".."):
+        characters = "A-Z a-z 0-9 . _ - : @ + = * and inner spaces"
+        raise BadRequest(f"{field}: expected a name with 1 to 128 characters of {characters}, got {brief(name)}")
 
 
 def _parts(value: Any, length: int) -> tuple[Any, ...]:
@@ -192,7 +201,7 @@ def _check_rate(rate: Any, field: str) -> None:
 
 def _check_names(names: Any, field: str) -> None:
     for name in _items(names, field):
-        check_name(name, field)
+        _check_account_name(name, field)
 
 
 def _check_rights(rights: Any, field: str, known: tuple[str, ...]) -> None:
@@ -244,7 +253,7 @@ def _check_fields(fields: Any, checks: _FieldChecks) -> None:
 
 
 def _check_role(name: Any, rights: Any) -> None:
-    check_name(name)
+    _check_account_name(name)
     if name in BUILT_IN_ROLES:
         raise BadRequest(f"name: the role {name} is built in, and cannot be changed or removed")
     if rights is None:
@@ -264,7 +273,7 @@ def _check_role(name: Any, rights: Any) -> None:
 
 
 def _check_user(name: Any, fields: Any) -> None:
-    check_name(name)
+    _check_account_name(name)
     if fields is not None:
         _check_fields(fields, USER_FIELDS)
     if name == OPEN_ANONYMOUS.name and (

@@ -52,7 +52,14 @@ from raftkv.kvstore.commands import (
     innermost,
     unpack_payload,
 )
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, HIGHEST_LEVEL, TENANCY_LEVEL, has_common_name
+from raftkv.kvstore.feature_levels import (
+    ACCOUNTS_LEVEL,
+    HIGHEST_LEVEL,
+    NAMES_LEVEL,
+    PLAIN_NAME,
+    TENANCY_LEVEL,
+    has_common_name,
+)
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
@@ -472,6 +479,9 @@ class EntryExecution:
         users = self.accounts.user_table.rows.values()
         if level < TENANCY_LEVEL and any(has_common_name(user.certificates) for user in users):
             return (FEATURES_IN_USE, ("common names in the certificates of users",))
+        accounts = (*self.accounts.user_table.rows, *self.accounts.role_table.rows)
+        if level < NAMES_LEVEL and (newer := sorted(name for name in accounts if not PLAIN_NAME.fullmatch(name))):
+            return (FEATURES_IN_USE, (f"names of users or roles such as {newer[0]!r}",))
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
         if level < TENANCY_LEVEL <= self.feature_level and (

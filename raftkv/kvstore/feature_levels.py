@@ -8,11 +8,13 @@ every member supports it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
 from raftkv.kvstore.command_table import ROWS, SINGLE_KEY_CODES
 from raftkv.kvstore.commands import (
+    ADD_TOKEN,
     ANY,
     COMPLETE,
     FENCED,
@@ -22,6 +24,7 @@ from raftkv.kvstore.commands import (
     SESSION,
     SET_FEATURE_LEVEL,
     SET_NAMESPACE,
+    SET_ROLE,
     SET_USER,
     TXN,
     Command,
@@ -32,8 +35,11 @@ from raftkv.kvstore.namespaces import SHARE_FIELDS, is_binary_key
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
 TENANCY_LEVEL: Final = 4  #: the commands and fields that revision ad3ab6f lacks, most of them for shared clusters
-HIGHEST_LEVEL: Final = 4  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 4  #: the highest level that nodes announce: one that is complete
+NAMES_LEVEL: Final = 5  #: names of users and roles that are not a :data:`PLAIN_NAME`
+HIGHEST_LEVEL: Final = 5  #: the highest level that this program implements
+ANNOUNCED_LEVEL: Final = 5  #: the highest level that nodes announce: one that is complete
+
+PLAIN_NAME: Final = re.compile(r"[a-z0-9._-]{1,64}")  #: of a namespace; below level 5, also of a user or role
 
 
 def level_of(command: Command) -> int:
@@ -60,6 +66,8 @@ def level_of(command: Command) -> int:
         return max(level, 1)
     if code == SET_NAMESPACE and any(field in SHARE_FIELDS for field, _ in command[2] or ()):
         return TENANCY_LEVEL
+    if code in (SET_USER, SET_ROLE, ADD_TOKEN) and not all(map(PLAIN_NAME.fullmatch, _account_names(command))):
+        return NAMES_LEVEL  # an older leader would refuse the command, and so could not even remove the account
     if code == SET_USER and has_common_name(dict(command[2] or ()).get("certificates", ())):
         return TENANCY_LEVEL
     return max(level, int(command[1])) if code == SET_FEATURE_LEVEL else level
@@ -68,6 +76,15 @@ def level_of(command: Command) -> int:
 def has_common_name(certificates: Iterable[str]) -> bool:
     """Return whether a user's ``certificates`` have a common name, which programs below level 4 would ignore."""
     return any(name.startswith("cn:") for name in certificates)
+
+
+def _account_names(command: Command) -> Iterable[str]:
+    """Return the users and roles that a command names."""
+    if command[0] == ADD_TOKEN:
+        _, _, _, roles, *_ = command
+        return roles or ()
+    code, name, fields, *_ = command
+    return (name, *dict(fields or ()).get("roles", ())) if code == SET_USER else (name,)
 
 
 def _level_of_operation(operation: Operation) -> int:

@@ -1,13 +1,13 @@
 """Decides who may use a lease: its owner, as far as it has the present rights to the keys and locks of the lease.
 
-Renewing a lease keeps them, and ending it deletes them, so both are writes to each of them. The reasons for the rules
-are in ``docs/decisions/replicated-accounts.md``.
+Renewing a lease keeps them, and ending it deletes them, so both are writes to each of them. Seeing it needs only the
+right to read one of its keys. The reasons for the rules are in ``docs/decisions/replicated-accounts.md``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, filterfalse
+from itertools import chain, filterfalse, takewhile
 
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, CONTROL_USER, Caller
@@ -26,7 +26,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.displaced_changes import TOKEN_ACTIONS
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.read_results import LockView
-from raftkv.kvstore.rights import LOCK, WRITE, Permissions
+from raftkv.kvstore.rights import LOCK, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
 
 
@@ -44,7 +44,7 @@ def refusal_for_leases(store: Store, caller: Caller, command: Command) -> Result
 
 
 def lease_refusal(store: Store, caller: Caller, lease: int, *, revokes: bool = False) -> Result | None:
-    """Return the result that refuses to renew, revoke or show a lease, or to attach to it; ``None`` if that is allowed.
+    """Return the result that refuses to renew, revoke or list a lease, or to attach to it; ``None`` if that is allowed.
 
     Only its creator and administrators may use a lease. One of ``anonymous`` is shared by all users, so that programs
     keep their leases when they get credentials.
@@ -66,6 +66,15 @@ def lease_refusal(store: Store, caller: Caller, lease: int, *, revokes: bool = F
         return (FOREIGN_LEASE, lease)  # it may lack keys that a failing transaction puts back
     user = store.accounts.user_by_number(caller.user) if owner[0] == caller.user and not revokes else None
     return _holdings_refusal(store, permissions, namespace, lease, user)
+
+
+def readable_keys(
+    store: Store, permissions: Permissions, namespace: Namespace, lease: int, first: bytes = b""
+) -> Iterator[bytes]:
+    """Yield the keys of a lease that a client may read, from ``first`` on. The other keys are not visited."""
+    for start, end in permissions.ranges(READ, namespace.name):
+        stored_start, stored_end = namespace.range(max(start, first), end)
+        yield from map(namespace.strip, takewhile(stored_end.__gt__, store.lease_keys_from(lease, stored_start)))
 
 
 def ends_changing_lease(store: Store, caller: Caller, command: Command) -> bool:
@@ -122,7 +131,7 @@ def _holdings_refusal(
             return (FOREIGN_LEASE, lease, LOCK)
         if not _may_write(permissions, namespace, ticket.key):
             return (FOREIGN_LEASE, lease, WRITE)
-    keys = _unwritable_keys(store, permissions, namespace, lease)
+    keys = keys_without(WRITE, store, permissions, namespace, lease)
     if owner is not None:
         keys = _possibly_attached_by(owner, store, namespace, lease, keys)
     return None if next(keys, None) is None else (FOREIGN_LEASE, lease, WRITE)
@@ -132,11 +141,13 @@ def _may_write(permissions: Permissions, namespace: Namespace, holder_key: bytes
     return not holder_key or permissions.allows_key(WRITE, namespace.name, namespace.strip(holder_key))
 
 
-def _unwritable_keys(store: Store, permissions: Permissions, namespace: Namespace, lease: int) -> Iterator[bytes]:
-    """Yield stored keys of a lease. Each granted range is skipped in one step, however many keys it has."""
+def keys_without(
+    right: str, store: Store, permissions: Permissions, namespace: Namespace, lease: int
+) -> Iterator[bytes]:
+    """Yield the stored keys of a lease to which a right is missing. Each granted range is skipped in one step."""
     keys = store.lease_keys_from(lease, b"")
     while (key := next(keys, None)) is not None:
-        end = permissions.granted_until(WRITE, namespace.name, namespace.strip(key))
+        end = permissions.granted_until(right, namespace.name, namespace.strip(key))
         if end is None:
             yield key
         elif end:

@@ -96,6 +96,10 @@ class Permissions:
         place = bisect_right(starts, key)
         return ends[place - 1] if place and not b"" < ends[place - 1] <= key else None
 
+    def ranges(self, right: str, namespace: str) -> Iterable[tuple[bytes, bytes]]:
+        """Return the starts and ends of the ranges to which a right is granted, in order."""
+        return [(b"", b"")] if self.has_every_key else zip(*self._ranges.get((right, namespace), ()), strict=True)
+
     def has_any(self, right: str, namespace: str) -> bool:
         """Return whether a right is granted to any key of a namespace."""
         return self.has_every_key or (right, namespace) in self._ranges

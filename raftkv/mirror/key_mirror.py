@@ -153,7 +153,7 @@ class Mirror:
                 original
                 and copy
                 and original.value == copy.value
-                and self._leases.holds(original.lease, copy.lease, copy.mod_revision)
+                and self._leases.holds(original, copy.lease, copy.mod_revision)
             ):
                 self._add([(key, original)], 0)
                 written += 1
@@ -283,7 +283,7 @@ class Mirror:
 
     def _commit(self, changes: Sequence[Change], revision: int, *, is_exact: bool) -> None:
         operations = [
-            {"request_put": {"key": key, "value": record.value, "lease": self._leases.copy_of(record.lease)}}
+            {"request_put": {"key": key, "value": record.value, "lease": self._leases.copy_of(record)}}
             if record
             else {"request_delete_range": {"key": key}}
             for key, record in changes

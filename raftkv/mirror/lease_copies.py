@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from raftkv.etcd.etcd_errors import PERMISSION_DENIED
 from raftkv.mirror.etcd_endpoint import EndpointError
 from raftkv.mirror.mirrored_range import MirroredRange
 
@@ -37,13 +38,14 @@ class LeaseCopies:
     def __len__(self) -> int:
         return len(self._granted_at)
 
-    def copy_of(self, lease: int) -> int:
-        """Return the id of a lease's copy, which is created if necessary; 0 for no lease."""
+    def copy_of(self, record: Any) -> int:
+        """Return the id of the copy of a source record's lease, which is created if necessary; 0 for no lease."""
+        lease: int = record.lease
         if lease and lease not in self._granted_at:
-            original = self._range.source.call("LeaseTimeToLive", ID=lease)
+            remaining, granted_ttl = self._times_of(record)
             now = self._now()
             # If the original has ended, later events delete its keys or detach them from it.
-            ttl = max(original.TTL + _GRACE_SECONDS, min(original.grantedTTL or MIN_TTL_SECONDS, MIN_TTL_SECONDS))
+            ttl = max(remaining + _GRACE_SECONDS, min(granted_ttl or MIN_TTL_SECONDS, MIN_TTL_SECONDS))
             try:
                 granted = self._grant(lease, ttl)
                 granted_at, ttl = granted.header.revision, granted.TTL
@@ -55,11 +57,24 @@ class LeaseCopies:
             heapq.heappush(self._due, (now + ttl / 3, lease, ttl, now + ttl))
         return lease and self._id(lease)
 
-    def holds(self, lease: int, copy_lease: int, mod_revision: int) -> bool:
+    def _times_of(self, record: Any) -> tuple[int, int]:
+        """Return the remaining and the granted time of a record's lease; -1 and 0 if the key has lost it."""
+        source = self._range.source
+        try:
+            original = source.call("LeaseTimeToLive", ID=record.lease)
+        except EndpointError as error:
+            # raftkv shows another user's lease only while it has a key that the mirror may read.
+            if error.code != PERMISSION_DENIED or record in source.call("Range", key=record.key).kvs:
+                raise
+            return -1, 0
+        return original.TTL, original.grantedTTL
+
+    def holds(self, record: Any, copy_lease: int, mod_revision: int) -> bool:
         """Return whether a record of the destination has the copy of a lease, and not an expired one of the same id."""
+        lease = record.lease
         if copy_lease != (lease and self._id(lease)):
             return False
-        self.copy_of(lease)
+        self.copy_of(record)
         return mod_revision > self._granted_at.get(lease, 0)
 
     def renew(self, *, everything: bool = False) -> None:
@@ -78,7 +93,14 @@ class LeaseCopies:
 
     def _check(self, lease: int, ttl: int, ends_at: float) -> _Copy | None:
         now, destination = self._now(), self._range.destination
-        remaining = self._range.source.call("LeaseTimeToLive", ID=lease).TTL
+        try:
+            remaining = self._range.source.call("LeaseTimeToLive", ID=lease).TTL
+        except EndpointError as error:
+            if error.code != PERMISSION_DENIED:
+                raise
+            # The original has no readable key left. Its copy is needed until the events for these keys have arrived.
+            copy = destination.call("LeaseTimeToLive", ID=self._id(lease), keys=True)
+            remaining = copy.grantedTTL if copy.keys else -1
         if remaining < 0:
             return None
         if not ttl:

@@ -40,7 +40,7 @@ _LIFE: Final = timedelta(days=365)
 _CLOCK_SKEW: Final = timedelta(hours=1)  # a new certificate is also valid on a machine whose clock is behind
 _USERS: Final = "users"
 _ISSUED_FILE: Final = "issued.pem"  # all certificates, so that a revocation includes those before a renewal
-_USER_NAME: Final = re.compile(r"(?!\.+$)[a-z0-9._-]{1,64}")
+_USER_NAME: Final = re.compile(r"(?!\.+$)[A-Za-z0-9._:@+=-]{1,128}")  # those that suit a file and a URI
 _HOST_NAME: Final = re.compile(r"(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")  # for commands and health checks on the node's machine
 
@@ -68,7 +68,9 @@ class CertificateFolder:
     def user_path(self, name: str) -> Path:
         """Return the path of a user's certificate."""
         if not _USER_NAME.fullmatch(name):
-            raise ConfigurationError(f"expected a user name of 1 to 64 characters of a-z 0-9 . _ -, got {name!r}")
+            raise ConfigurationError(
+                f"expected a user name of 1 to 128 characters of A-Z a-z 0-9 . _ - : @ + =, got {name!r}"
+            )
         return self.path / _USERS / f"{name}.crt"
 
     def certificate_paths(self) -> list[Path]:
@@ -125,10 +127,10 @@ class CertificateFolder:
     def revoke(self, name: str) -> list[x509.Certificate]:
         """Revoke all certificates of a node or user, copy the list to the nodes' folders, and return them.
 
-        :param name: with ``node:`` or ``user:`` before it, if a node and a user have this name.
+        :param name: with ``node:`` or ``user:`` before it, if a node and a user have this name, or if it begins so.
         """
         authority, key = self._authority()
-        kind, _, bare = name.rpartition(":")
+        kind, bare = name.split(":", 1) if name.startswith(("node:", "user:")) else ("", name)
         subjects = [_subject(each, bare) for each in ("node", "user") if bare and kind in ("", each)]
         issued = read_certificates(self.path / _ISSUED_FILE)
         found = [each for each in issued if each.subject in subjects and each.issuer == authority.subject]

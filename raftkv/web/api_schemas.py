@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftkv.access.passwords import MAX_PASSWORD_CHARACTERS, MIN_PASSWORD_CHARACTERS
 from raftkv.config import Limits
+from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
+from raftkv.kvstore import account_commands
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
+from raftkv.kvstore.feature_levels import PLAIN_NAME
 from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED
@@ -35,7 +37,8 @@ def _integer(lowest: int = 0, highest: int = LARGEST_INTEGER, **more: object) ->
 
 LISTED_LIMIT: Final[Schema] = _integer(1, MAX_LISTED, default=LISTED)  #: of ``limit`` in lists of leases and locks
 MAX_TOKEN_SECONDS: Final = 100 * 365 * 86_400
-ACCOUNT_NAME: Final[Schema] = {"type": "string", "pattern": "^[a-z0-9._-]{1,64}$"}
+ACCOUNT_NAME: Final[Schema] = {"type": "string", "pattern": f"^{account_commands.ACCOUNT_NAME.pattern}$"}
+NAMESPACE_NAME: Final[Schema] = {"type": "string", "pattern": f"^{PLAIN_NAME.pattern}$"}
 LEASE_ID: Final[Schema] = _integer(1)
 MEMBER_ID: Final[Schema] = {"type": "string", "pattern": "^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$"}
 
@@ -300,14 +303,19 @@ def _account_fields() -> dict[str, Schema]:
     return {
         "User": {**name, **lists, "requests_per_second": rate, **flags},
         "Role": {**name, "grants": _list(grant), "cluster": _list({"enum": list(CLUSTER_RIGHTS)})},
-        "Namespace": {**name, **quotas, "requests_per_second": rate, **usage},
+        "Namespace": {"name": {**NAMESPACE_NAME, "readOnly": True}, **quotas, "requests_per_second": rate, **usage},
     }
 
 
 def account_requests() -> dict[str, Schema]:
     """Return the schemas of the requests about accounts."""
     fields, secret = _account_fields(), {"type": "string", "format": "password"}
-    password = {**secret, "minLength": MIN_PASSWORD_CHARACTERS, "maxLength": MAX_PASSWORD_CHARACTERS}
+    password = {
+        **secret,
+        "description": "at least auth.minPasswordLength characters",
+        "minLength": 1,
+        "maxLength": MAX_PASSWORD_CHARACTERS,
+    }
     ttl = {"type": "number", "minimum": 1, "maximum": MAX_TOKEN_SECONDS}
     name, text = _either(ACCOUNT_NAME), _either(_TEXT)
     right = {"enum": [*RANGE_RIGHTS, *CLUSTER_RIGHTS]}
@@ -317,7 +325,9 @@ def account_requests() -> dict[str, Schema]:
         "SetRole": _request(fields["Role"]),
         "SetNamespace": _request(fields["Namespace"]),
         "AddToken": _request({"user": name, "roles": _either(_list(ACCOUNT_NAME)), "ttl": _either(ttl), "note": text}),
-        "CheckRight": _request({"key": text, "namespace": name}, {"user": ACCOUNT_NAME, "right": right}),
+        "CheckRight": _request(
+            {"key": text, "namespace": _either(NAMESPACE_NAME)}, {"user": ACCOUNT_NAME, "right": right}
+        ),
         "CloseCluster": _request({"plaintext": _FLAG}),
     }
 

@@ -13,6 +13,7 @@ from raftkv.web.api_schemas import (
     LEASE_ID,
     LISTED_LIMIT,
     MEMBER_ID,
+    NAMESPACE_NAME,
     Schema,
     document_schemas,
     parameter_schemas,
@@ -120,7 +121,9 @@ def _operation(
 
 
 def _path_schema(name: str, template: str) -> Schema:
-    if template.startswith(("/v1/auth/", "/v1/namespaces/")):
+    if template.startswith("/v1/namespaces/"):
+        return NAMESPACE_NAME
+    if template.startswith("/v1/auth/"):
         return ACCOUNT_NAME
     if name != "id":
         return {"type": "string", "minLength": 1}

@@ -61,6 +61,7 @@ def _authorization(header: bytes) -> Credentials:
     except UnicodeDecodeError:
         text = pair.decode("latin-1")  # as Python's requests sends it
     user, colon, password = text.partition(":")
+    user = user.replace("%3A", ":")  # Basic has no other way to send a name with a colon
     is_valid = scheme.lower() == b"basic" and user and colon
     return Credentials(user=user, password=password) if is_valid else MALFORMED_CREDENTIALS
 

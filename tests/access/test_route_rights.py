@@ -148,8 +148,8 @@ class KeyRightTests(ServedClusterTestCase):
         self.expect(403, f"GET /v1/kv?prefix=x&continue={token}", self.user("app"))
 
     def test_b75_foreign_lease(self) -> None:
-        """B75: a lease and its keys are hidden from other users, even if they may read the keys."""
-        ann, bob = self.user("ann"), self.user("bob")
+        """B75: a lease and its keys are hidden from other users, unless they may read the keys."""
+        ann, bob = self.user("ann"), self.user("bob", "write lock")
         lease = self.expect(200, "PUT /v1/kv/app/a?ttl=60", ann, body=b"v")["lease"]
         for header in (ann, basic("root")):
             self.assertEqual(self.expect(200, f"GET /v1/leases/{lease}", header)["keys"], ["app/a"])

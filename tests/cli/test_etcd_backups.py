@@ -122,14 +122,22 @@ class EtcdBackupTests(SynchronousTestCase):
         self.assertEqual([key for key in keys if app.allows_key("write", "default", key)], [b"app/1", b"zz"])
         self.assertEqual([reader.allows(right, "default", b"", b"") for right in ("read", "write")], [True, False])
 
+    def test_names_of_etcd(self):
+        """Names that are usual in etcd are restored, with the feature level that they need."""
+        self.database.add_role(b"Readers", (0, b"one", b""))
+        self.database.add_user(b"system:apiserver", b"Readers")
+        self.restore()
+        store = self.store()
+        self.assertEqual((store.accounts.user("system:apiserver").roles, store.feature_level), (("Readers",), 5))
+
     def test_built_in_names(self):
         """Roles and users with the names of built-in ones are unsupported, and skipping them grants nothing."""
-        for name in (b"admin", b"all", b"app", b"Upper"):
+        for name in (b"admin", b"all", b"app", b"<b>"):
             self.database.add_role(name, (0, b"one", b""))
-        self.database.add_user(b"app", b"Upper", b"admin", b"all")
+        self.database.add_user(b"app", b"<b>", b"admin", b"all")
         self.database.add_user(b"anonymous", b"app")
         self.database.enable_authentication()
-        self.assertRegex(self.restore(status=1).stderr, "(?s)role 'Upper'.*role 'admin'.*role 'all'.*user 'anonymous'")
+        self.assertRegex(self.restore(status=1).stderr, "(?s)role '<b>'.*role 'admin'.*role 'all'.*user 'anonymous'")
         self.restore("--skip-unsupported")
         self.assertEqual([self.store().accounts.user(name).roles for name in ("app", "anonymous")], [(), ()])
 

@@ -245,7 +245,7 @@ class ChangeTests(AccountTestCase):
         for path, body, text in (
             ("user/add", {"name": "app", "password": PASSWORD}, "^user name already exists$"),
             ("user/add", {"password": PASSWORD}, "^user name is empty$"),
-            ("user/add", {"name": "App@x", "password": PASSWORD}, "a-z 0-9"),
+            ("user/add", {"name": "<app>", "password": PASSWORD}, "a-z 0-9"),
             ("user/add", {"name": "b", "password": "short"}, "expected 8 to"),
             ("user/add", {"name": "b", "hashedPassword": "x"}, "bcrypt"),
             ("user/changepw", {"name": "b", "password": PASSWORD}, "^user name not found$"),

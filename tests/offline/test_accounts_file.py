@@ -40,7 +40,7 @@ class AccountsFileTests(SynchronousTestCase):
             "user: {}": "line 1: 'user': unknown section",
             "users: [a]": "users: expected a map",
             "users:\n  a:\n  a:": "'a' is in the lines 2 and 3",
-            "users:\n  a:\n  Bob:": "line 3: users.Bob: name: expected",
+            "users:\n  a:\n  b/b:": "line 3: users.b/b: name: expected",
             "users: {a: {password: canary}}": "expected password_hash",
             "users: {a: {password_hash: canary}}": "expected an argon2id hash",
             "users: {a: {password_hash: $argon2id$v=19$m=8,t=2,p=1$canary$canary}}": "in quotes",

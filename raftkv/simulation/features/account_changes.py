@@ -31,6 +31,7 @@ from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
 
 _USERS: Final = ("u1", "u2")  # each has the role with its name
+_ETCD_USERS: Final = ("u1", "system:U2")  # raise the feature level to 5
 _NAMESPACES: Final = ("default", "a", "b")
 _MAX_KEYS: Final = 3
 _TENANT_SHARE: Final = 0.5  # of the runs; in the others, the cluster stays below feature level 4
@@ -80,12 +81,14 @@ class AccountWorkload(ClusterObserver):
     """An administrator who changes accounts, and users who write, each at any node.
 
     :ivar counts: number of changes, and of writes by outcome.
+    :ivar users: their names.
     """
 
     def __init__(self, cluster: CheckedCluster, rng: random.Random) -> None:
         self.counts: Counter[str] = Counter()
         self._cluster = cluster
         self._rng = rng
+        self.users = _USERS
         self._model = RightsModel()
         self._index = 0
         self._is_over = False
@@ -117,7 +120,7 @@ class AccountWorkload(ClusterObserver):
 
     def _change(self) -> None:
         rng = self._rng
-        name, namespace = rng.choice(_USERS), rng.choice(_NAMESPACES[1:])
+        name, namespace = rng.choice(self.users), rng.choice(_NAMESPACES[1:])
         store = self._store(rng.choice(self._cluster.names))
         user = None if store is None else store.accounts.user(name)
         grants = [Grant(each, b"own/", b"own0", RANGE_RIGHTS) for each in _NAMESPACES if rng.random() < 0.7]
@@ -241,6 +244,8 @@ class Accounts(Feature):
         self.counts = self._accounts.counts
         rng = random.Random(f"tenants {simulation.seed}")
         self._tenants = TenantWorkload(self.cluster, rng, self.counts) if rng.random() < _TENANT_SHARE else None
+        if self._tenants is not None and random.Random(f"names {simulation.seed}").random() < 0.5:
+            self._accounts.users = _ETCD_USERS
         self._logins = LoginWorkload(self.cluster, random.Random(f"logins {simulation.seed}"), self.counts)
         self._leases = LeaseWorkload(self.cluster, random.Random(f"leases {simulation.seed}"), self.counts)
 

@@ -53,7 +53,6 @@ export function UserFields({ field }) {
       <${Field}
         label="Password"
         type="password"
-        minlength="8"
         autocomplete="new-password"
         placeholder=${field("has_password").value ? "unchanged" : "none"}
         value=${password.value}
