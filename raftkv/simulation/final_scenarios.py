@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from raftkv.errors import RaftKVError
@@ -64,6 +65,8 @@ class PersistentFault:
         cluster, require, kind = self._cluster, self._liveness.require, self._kind
         if not kind or cluster.allowed_failures.out_of_service:
             return
+        # Each lost vote costs an election timeout, so no deadline for a stable leader would hold for every seed.
+        cluster.network.settings = replace(cluster.network.settings, loss=0.0)
         # A disk that hung until now only counts as healthy after an election timeout. Its node may transfer leadership.
         cluster.clock.run_until(cluster.clock.seconds() + 2 * cluster.settings.election_timeout_seconds)
         require(lambda: cluster.leader() is not None, "a healthy cluster keeps its leader")
