@@ -18,6 +18,9 @@ from typing import Any, Final
 
 from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import Logger
+from zope.interface import implementer
+
+from raftkv.transport.reactor_calls import INodeReactor
 
 if sys.platform != "linux":
     raise ImportError("the node's reactor needs Linux")
@@ -39,6 +42,7 @@ def make_reactor() -> EPollReactor:
     return EPollReactor()
 
 
+@implementer(INodeReactor)
 class NodeReactor(EPollReactor):
     """Adds :meth:`call_soon` and :meth:`call_after_events` to Twisted's reactor."""
 
@@ -56,17 +60,10 @@ class NodeReactor(EPollReactor):
             self._poller.register(self._wake_descriptor, _EPOLLIN | select.EPOLLET)
 
     def call_soon(self, call: Callable[[], object]) -> None:
-        """Call a function after the events of this iteration were handled, and before waiting for new ones.
-
-        This costs a third of ``callLater(0, call)``. It cannot be cancelled, and only the reactor thread may use it.
-        """
+        """Queue a call, at a third of the cost of ``callLater(0, call)``."""
         self._soon.append(call)
 
     def call_after_events(self, call: Callable[[], object]) -> None:
-        """Call a function as if it were the last of the current events; outside of their handlers, of the next ones.
-
-        The functions that it passes to :meth:`call_soon` still run before the next events.
-        """
         self._after_events.append(call)
 
     def callFromThread(self, f: Callable[..., Any], *args: object, **kwargs: object) -> None:

@@ -41,6 +41,7 @@ from raftkv.etcd.snapshot_service import send_snapshot
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.transport.reactor_calls import reactor_calls
 
 #: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
 #: The handlers for users and roles check the right ``admin`` themselves, since it has exceptions.
@@ -139,7 +140,7 @@ class EtcdApi:
             random=random,
             version=version,
         )
-        self._call_soon = getattr(clock, "call_soon", None)  # of the node's own reactor
+        self._calls = reactor_calls(clock)
         self.version = version
         self.memory = self._member.memory
         self._batches = CallBatches(self._member, self._start_batch)
@@ -148,9 +149,9 @@ class EtcdApi:
         """Call a function after the responses of this turn; return false if that would need a timer."""
         if self._authorizer.at_turn_end(call):
             return True
-        if self._call_soon is not None:
-            self._call_soon(call)
-        return self._call_soon is not None
+        if self._calls.is_ordered:
+            self._calls.soon(call)
+        return self._calls.is_ordered
 
     def call(
         self, method: str, request: Request, context: CallContext, done: Callable[[Response | EtcdError], None]

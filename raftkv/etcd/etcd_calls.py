@@ -30,6 +30,7 @@ from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.transport.reactor_calls import reactor_calls
 
 if TYPE_CHECKING:
     from raftkv.kvstore.store import Store
@@ -122,7 +123,7 @@ class EtcdMember:
         self.backups = backups
         self.limits = limits
         self.clock = clock
-        self.call_soon: Callable[..., object] = getattr(clock, "call_soon", None) or partial(clock.callLater, 0)
+        self.call_soon = reactor_calls(clock).soon
         self.random = random
         self.queued_bytes = 0
         self.version = version

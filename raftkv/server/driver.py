@@ -24,6 +24,7 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, Message, SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import EntriesWanted, ReadState, Ready, Role, SoftState
+from raftkv.transport.reactor_calls import reactor_calls
 
 #: Followers learn of a new commit index within twice this time. Usually it travels with the next entries, which come
 #: sooner under load. A separate message for each entry, and its response, would be a third of the cost of a single
@@ -122,10 +123,7 @@ class Driver(Service):
         self._on_reads: Callable[[tuple[ReadState, ...]], None] = lambda reads: None
         self._ticking = LoopingCall(self._tick)
         self._ticking.clock = clock
-        # Of the node's own reactor; any other clock has callLater.
-        self._call_soon: Callable[[Callable[[], None]], object] = getattr(
-            clock, "call_soon", lambda call: clock.callLater(0, call)
-        )
+        self._call_soon = reactor_calls(clock).soon
         self._turn_is_due = False
         self._announcement: IDelayedCall | None = None
         self._announcement_index = 0  # commit index when ``_announcement`` was scheduled

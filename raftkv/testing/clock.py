@@ -16,6 +16,8 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
+from raftkv.transport.reactor_calls import INodeReactor
+
 _GRAIN_SECONDS: Final = 1e-9
 
 
@@ -90,7 +92,7 @@ class VirtualCall:
 class VirtualClock:
     """The virtual time of a whole simulation.
 
-    Unlike in a reactor, an error of a call ends the run. Calls without a delay, which are two of five, have a separate
+    Unlike in a reactor, an error of a call ends the run. Calls without a delay, which are frequent, have a separate
     queue, since that is faster than the heap.
 
     :param after_event: called after each event in a process, with the clock of the process.
@@ -195,9 +197,11 @@ class VirtualClock:
         return True
 
 
-@implementer(IReactorTime)
+@implementer(INodeReactor)
 class NodeClock:
     """The clock of one process, from its start to its end.
+
+    Everything that reaches the process at one instant counts as the events of one iteration of its reactor.
 
     :param name: name of the node.
     :param rate: speed of the clock; 1.01 is one percent fast.
@@ -209,8 +213,12 @@ class NodeClock:
         self.rate = rate
         self.is_dead = False
         self.is_paused = False
-        self._held: deque[Callable[[], None]] = deque()
+        self._held: deque[Callable[[], object]] = deque()
         self._shown = (0.0, 0.0)
+        self._after_events: deque[Callable[[], object]] = deque()
+        self._soon: deque[Callable[[], object]] = deque()
+        self._due: deque[tuple[float, VirtualCall]] = deque()  # timers without a delay, and when they were set
+        self._will_iterate = False
 
     def seconds(self) -> float:
         """See :class:`IReactorTime`; it continues while the process is paused."""
@@ -229,8 +237,13 @@ class NodeClock:
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002  # Twisted's name
         """See :class:`IReactorTime`."""
-        if delay <= 0:
-            return self.world.call_for(self, delay, callable, args, kw)
+        if delay < 0:
+            raise ValueError(f"expected a delay of at least 0, got {delay}")
+        if not delay:
+            call = VirtualCall(self.world, self.world.seconds(), self, callable, args, kw)
+            self._due.append((call.time, call))
+            self._wake()
+            return call
         # Like every reactor, run calls a little late. Otherwise a LoopingCall could find that its interval has not
         # quite passed, and run twice.
         due = round(self.seconds() + delay + _GRAIN_SECONDS, 9)
@@ -239,13 +252,44 @@ class NodeClock:
 
     def getDelayedCalls(self) -> list[IDelayedCall]:
         """See :class:`IReactorTime`."""
+        due = [call for time, call in self._due if call.active() and call.time == time]
         return [
             call
-            for call in self.world.getDelayedCalls()
+            for call in (*due, *self.world.getDelayedCalls())
             if isinstance(call, VirtualCall) and call.owner is self and not self.is_dead
         ]
 
-    def run(self, function: Callable[[], None]) -> bool:
+    def call_after_events(self, call: Callable[[], object]) -> None:
+        self._after_events.append(call)
+        self._wake()
+
+    def call_soon(self, call: Callable[[], object]) -> None:
+        self._soon.append(call)
+        self._wake()
+
+    def _wake(self) -> None:
+        if not self._will_iterate:
+            self._will_iterate = True
+            self.world.call_for(None, 0.0, self._finish_iteration, (), {})
+
+    def _finish_iteration(self) -> None:
+        """Run the calls that follow the events. Any of them may pause or end the process."""
+        after_events, soon, due = self._after_events, self._soon, self._due
+        try:
+            while after_events:
+                self.run(after_events.popleft())
+            for _ in range(len(soon)):
+                self.run(soon.popleft())
+            for _ in range(len(due)):
+                time, call = due.popleft()
+                if call.active() and call.time == time:
+                    self.run(call.happen)
+        finally:
+            self._will_iterate = False
+            if after_events or soon or due:
+                self._wake()
+
+    def run(self, function: Callable[[], object]) -> bool:
         """Run a function in this process: now, after its pause, or never if it has ended.
 
         Do not call this from an event of another process.

@@ -29,6 +29,7 @@ from raftkv.tls import REFUSED
 from raftkv.transport import wrongport
 from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.sending import send_at_once, set_up_socket
 from raftkv.transport.tls_connection import TlsBatch, TlsConnection, TlsRefusal
 
@@ -120,8 +121,8 @@ class TlsListener:
         self._endpoint = endpoint
         self._kind = kind
         # The other ports have few connections, which combine their messages themselves.
-        call_soon = getattr(tls.clock, "call_soon", None) if kind == "http" else None
-        self._batch = TlsBatch(call_soon) if call_soon else None
+        calls = reactor_calls(tls.clock)
+        self._batch = TlsBatch(calls.soon) if calls.is_ordered and kind == "http" else None
         self._waiting: deque[Callable[[], None]] = deque()
         self._next_turn: IDelayedCall | None = None
 

@@ -58,17 +58,17 @@ _Request = tuple["PlainKeys", bytes, str, float]  # its connection, the key as b
 class PlainPuts:
     """Combines the small puts that one caller has sent in the same iteration of the reactor, on any connections.
 
-    :param after_events: calls a function after the events of this iteration; ``None``: each put is written at once.
+    :param after_events: calls a function after the events of this iteration.
     """
 
-    def __init__(self, api: Api, after_events: Callable[[Callable[[], None]], object] | None) -> None:
+    def __init__(self, api: Api, after_events: Callable[[Callable[[], None]], object]) -> None:
         self._api = api
         self._after_events = after_events
         self._waiting: dict[Access, list[tuple[_Request, Command]]] = {}
 
     def add(self, access: Access, request: _Request, command: Command, size_bytes: int) -> None:
         """Write a command, and respond to its request."""
-        if self._after_events is None or size_bytes > BATCHED_BYTES:
+        if size_bytes > BATCHED_BYTES:
             self._write(access, [(request, command)])
         elif access in self._waiting:
             self._waiting[access].append((request, command))

@@ -8,8 +8,6 @@ protocol. The node has created the socket for its child, so there is no handshak
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
-from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgpack
@@ -21,6 +19,7 @@ from zope.interface import implementer
 
 from raftkv.interfaces import Consistency
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, pack
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.sending import send_at_once
 
 INPUT_WINDOW_BYTES: Final = 64 * 1024  #: of one client, that a worker relays before the node has to confirm them
@@ -59,7 +58,7 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
         self.clock = clock
         self.connections: dict[int, ConnectionT] = {}
         self.is_full = False
-        self.call_soon: Callable[..., object] = getattr(clock, "call_soon", None) or partial(clock.callLater, 0)
+        self.call_soon = reactor_calls(clock).soon
         self._unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
         self._output: list[bytes] = []
         self._output_bytes = 0

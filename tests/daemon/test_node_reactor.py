@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import random
 import socket
 import sys
 import threading
 from collections.abc import Callable
+from functools import partial
+from itertools import count
 from typing import Any
 
 from twisted.internet.error import ConnectionFdescWentAway
@@ -16,6 +19,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from zope.interface import implementer
 
 from raftkv.daemon.node_process import install_reactor
+from raftkv.testing.clock import NodeClock, VirtualClock
 
 
 @implementer(IReadDescriptor)
@@ -48,6 +52,14 @@ class Reader:
         self._reactor.removeReader(self)
         self.near.close()
         self.far.close()
+
+
+def defer_calls(reactor: Any, name: str, called: list[str]) -> None:
+    """Note a call, and request further ones whose kinds depend only on its name."""
+    called.append(name)
+    kinds = {"a": reactor.call_after_events, "s": reactor.call_soon, "t": partial(reactor.callLater, 0)}
+    for kind in random.Random(name).sample(sorted(kinds), 3 if len(name) < 5 else 0):
+        kinds[kind](partial(defer_calls, reactor, name + kind, called))
 
 
 class NodeReactorTests(SynchronousTestCase):
@@ -130,6 +142,19 @@ class NodeReactorTests(SynchronousTestCase):
         self.chain(3, wants_turn=False)
         self.iterate()
         self.assertEqual(self.events, [0])
+
+    def test_order_of_the_simulator(self) -> None:
+        """A simulated process runs the calls that follow two events in the same order, however they are nested."""
+        self.reactor.seconds = partial(next, count())  # Twisted does not order timers that are due at the same time
+        world, simulated = VirtualClock(), []
+        clock = NodeClock(world, name="n1")
+        for name in "12":
+            self.reader(lambda reader, name=name: reader.near.recv(1) and defer_calls(self.reactor, name, self.events))
+            world.callLater(1, clock.run, partial(defer_calls, clock, name, simulated))
+        world.advance(1)
+        for _ in range(6):
+            self.iterate()
+        self.assertEqual((len(simulated), simulated), (242, self.events))
 
     def test_after_events_without_events(self) -> None:
         """A function that is passed to call_after_events outside of a handler ends the wait for events."""

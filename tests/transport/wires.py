@@ -14,20 +14,25 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
 
 from raftkv.config import NodeConfig
 from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.transport.node_tls import NodeTls
+from raftkv.transport.reactor_calls import INodeReactor
 from raftkv.transport.tls_endpoints import MemberDialer, PortKind, TlsListener
 
 
+@implementer(INodeReactor)
 class NodeClock(Clock):
-    """Has the additional method of a node's reactor."""
+    """Has the additional methods of a node's reactor."""
 
     def call_soon(self, call: Any) -> None:
         """Call a function in the next turn."""
         self.callLater(0, call)
+
+    call_after_events = call_soon
 
 
 class Recorder(Protocol):

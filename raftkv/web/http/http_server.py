@@ -22,6 +22,7 @@ from raftkv.config import LIMIT_KEYS
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import Protocol, SeldomLog
 from raftkv.web.http.connection_batch import ConnectionBatch
 from raftkv.web.http.grpc_connection import GrpcConnection
@@ -65,9 +66,9 @@ class ApiSite(Factory):
         if api.etcd is not None:
             api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
             self.unread.make_room = api.etcd.memory.pages.trim
-        after_events = getattr(reactor, "call_after_events", None)
-        self.batch = ConnectionBatch(after_events, api.authorizer.at_turn_end) if after_events else None
-        self.puts = PlainPuts(api, after_events)
+        calls = reactor_calls(reactor)
+        self.batch = ConnectionBatch(calls.after_events, api.authorizer.at_turn_end) if calls.is_ordered else None
+        self.puts = PlainPuts(api, calls.after_events)
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)
