@@ -118,7 +118,7 @@ MUTANTS = (
     _mutant(
         "keepalives-in-any-group",
         "The RPC port keeps keepalives apart from other writes.",
-        Edit(RPC, "flags |= _RENEWING", "pass"),
+        Edit(RPC, "_RENEWING if only_renews(commands) else 0", "0"),
         RULES,
     ),
     _mutant(

@@ -21,6 +21,7 @@ from raftkv.kvstore.commands import (
     expire_sessions,
     get,
     in_session,
+    keepalive,
     lock,
     put,
     transaction,
@@ -759,11 +760,22 @@ class ForwarderTests(RpcTestCase):
         for key in (b"a", b"b"):
             self.forwarder.write("a:rpc", [put(key, b"")], done.append)
         self.network.flush()
-        self.assertEqual([forwarded for _, _, forwarded in self.key_value.writes], [True])
+        self.assertEqual([forwarded for _, _, forwarded in self.key_value.writes], [True, True])
         self.key_value.commit()
         self.network.flush()
         self.assertEqual(done, [((0, b"a"),), ((0, b"b"),)])
         self.assertEqual(self.network.attempts, ["a:rpc"])
+
+    def test_keepalives_stay_separate(self) -> None:
+        """The leader can answer a forwarded keepalive while that of an ended lease waits for a long command."""
+        done: list[Any] = []
+        for lease in (1, 2):
+            self.forwarder.write("a:rpc", [keepalive(lease)], done.append)
+        self.network.flush()
+        self.assertEqual([list(each[0]) for each in self.key_value.writes], [[keepalive(1)], [keepalive(2)]])
+        self.key_value.writes[1][1]([(0, 2000)])
+        self.network.flush()
+        self.assertEqual(done, [((0, 2000),)])
 
     def test_many_commands(self) -> None:
         """A write with too many commands for one request is sent in parts, and has one result."""

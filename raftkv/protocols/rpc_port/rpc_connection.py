@@ -23,7 +23,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.access.authorizer import Authorizer
-from raftkv.access.caller_access import write_each
 from raftkv.errors import (
     BadRequest,
     Forbidden,
@@ -84,7 +83,7 @@ _PING_TYPES: Final = (int, int)
 _UNADMITTED_OBJECT_BYTES: Final = 256 * KIB  # of a partial request from a client that may not use keys
 _MAX_SMALL_RESULT: Final = 3  # elements; only longer results, such as those of transactions, can hold values
 
-_RENEWING: Final = 2  # beside FORWARDED, for a group of keepalives: only these are answered during a long command
+_RENEWING: Final = 2  # marks a group of keepalives: only these are answered during a long command
 _count_of: Final = itemgetter(1)
 
 _Get = tuple[int, tuple[bytes, ...], bool]  # request id, keys, whether the response has the age of the state
@@ -192,7 +191,7 @@ class RpcServerProtocol(HandshakeProtocol):
                     and len(items) == 1
                 ):
                     try:
-                        if kind == WRITE and option == 0:
+                        if kind == WRITE and option == 0 and not self._from_node:
                             if size_bytes := plain_bytes(items[0]):
                                 self._add_write(request_id, items, size_bytes, 0)
                             else:
@@ -256,17 +255,14 @@ class RpcServerProtocol(HandshakeProtocol):
         if not 0 < len(commands) <= MAX_ITEMS:
             raise BadRequest(f"commands: expected 1 to {MAX_ITEMS}, got {len(commands)}")
         size_bytes = self._check_commands(commands, from_node=self._from_node)
-        if runs:
-            # Not combined with others: the sender has done that, and keeps a change of the accounts by itself.
-            callers, count = checked_callers(runs, len(commands)), len(commands)
-            self._start_writes()
-            self._outstanding += count
-            written = partial(self._written, [(request_id, count)])
-            self._login.write_as_member(commands, written, forwarded=True, callers=callers)
-            return
-        if only_renews(commands):
-            flags |= _RENEWING
-        self._add_write(request_id, commands, size_bytes, flags)
+        if self._from_node:
+            # Not combined with others: the sender has done that, and knows which writes must be alone.
+            callers = checked_callers(runs, len(commands)) if runs else ()
+            self._outstanding += len(commands)
+            written = partial(self._written, [(request_id, len(commands))])
+            self._login.write_as_member(commands, written, forwarded=forwarded, callers=callers)
+        else:
+            self._add_write(request_id, commands, size_bytes, _RENEWING if only_renews(commands) else 0)
 
     def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int, flags: int) -> None:
         """Combine a write with those before it if they have the same flags, up to the limits of a group."""
@@ -287,12 +283,8 @@ class RpcServerProtocol(HandshakeProtocol):
             return
         self._write_ids, self._write_commands, self._write_bytes = [], [], 0
         self._outstanding += len(commands)
-        if self._from_node:
-            write = partial(self._login.write_as_member, forwarded=bool(self._write_flags & FORWARDED))
-            write_each(write, ids, commands, self._written, _count_of)
-        else:
-            self._login.access.count_requests(len(ids))
-            self._login.access.write_each(ids, commands, self._written, _count_of)
+        self._login.access.count_requests(len(ids))
+        self._login.access.write_each(ids, commands, self._written, _count_of)
 
     def _written(self, ids: Sequence[tuple[int, int]], outcome: Sequence[Result] | RaftKVError) -> None:
         total = sum(map(_count_of, ids))
