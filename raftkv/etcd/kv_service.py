@@ -129,11 +129,15 @@ async def grant_lease(call: EtcdCall, ttl_seconds: int, chosen: int = 0) -> tupl
     :param chosen: its id; 0 for a random one.
     """
     ttl_seconds = max(ttl_seconds, math.ceil(call.member.limits.min_lease_ttl_seconds))
+    is_repeat = False
     while True:
         lease = chosen or call.member.random.getrandbits(_LEASE_ID_BITS) | _NOT_A_DNS_TTL
         command = commands.grant(ttl_seconds * 1000, lease)
         call.member.checker.check(command)
         result = await call.propose(command)
+        if result[0] == commands.LEASE_NOT_FOUND and not is_repeat:
+            is_repeat = True  # the lease has ended while the grant waited for a long command
+            continue
         if result[0] != commands.LEASE_EXISTS:
             return successful(command, result)[1], ttl_seconds
         if chosen:

@@ -12,13 +12,24 @@ from dataclasses import dataclass
 import msgpack
 
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore.commands import DELETE, OK, PUT, SESSION
+from raftkv.kvstore.commands import (
+    DELETE,
+    GRANT,
+    KEEPALIVE,
+    LEASE_NOT_FOUND,
+    LOCK,
+    LOCK_HELD,
+    OK,
+    PUT,
+    SESSION,
+    innermost,
+)
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationOutcome
 from raftkv.simulation.key_model import revision_taken
-from raftkv.simulation.log_replay import LogReplay, Name, command_of, name_of_operation
-from raftkv.simulation.store_queries import answer_of
+from raftkv.simulation.log_replay import Applied, LogReplay, Name, command_of, name_of_operation
+from raftkv.simulation.store_queries import Moment, answer_of
 
 
 def check_reads(operations: Iterable[ClientOperation], replay: LogReplay) -> int:
@@ -60,6 +71,36 @@ def _check_age(operation: ClientOperation, index: int, replay: LogReplay) -> Non
         oldest = operation.served_at - operation.staleness_seconds
         if missed < oldest:
             raise Violation("staler than reported", f"entry {index + 1} was applied at {missed:.4f}: {operation}")
+
+
+def reported_ends(operations: Iterable[ClientOperation], replay: LogReplay) -> dict[Name, list[Result]]:
+    """Return the refusals that rightly replace a success of the log: the lock or lease ended before the response."""
+    successes = {each.name: each for each in replay.applied if each.result[0] == OK}
+    ends = {}
+    for operation in operations:
+        result, returned_at = operation.result, operation.returned_at
+        if result is None or returned_at is None or result[0] not in (LOCK_HELD, LEASE_NOT_FOUND):
+            continue
+        write = successes.get(name_of_operation(operation))
+        if write is not None and any(
+            replay.time(index) <= returned_at and _refusal_at(write, replay.moment(index)) == tuple(result)
+            for index in range(write.index, replay.index + 1)
+        ):
+            ends[write.name] = [result]
+    return ends
+
+
+def _refusal_at(write: Applied, moment: Moment) -> Result | None:
+    """Return the response to a successful write if its lock or lease has ended at a moment."""
+    living = {lease for lease, (_, end_ms) in moment.leases.items() if end_ms > moment.cluster_time_ms}
+    command = innermost(write.command)
+    if command[0] == LOCK and write.result[1]:
+        holder = max((token for _, token, lease, _ in moment.queues.get(command[2], ()) if lease in living), default=0)
+        return None if holder == write.result[1] else (LOCK_HELD, holder)
+    if command[0] in (GRANT, KEEPALIVE):
+        lease = write.result[1] if command[0] == GRANT else command[2]
+        return None if lease in living else (LEASE_NOT_FOUND, lease)
+    return None
 
 
 def check_real_time(operations: Iterable[ClientOperation], replay: LogReplay) -> int:

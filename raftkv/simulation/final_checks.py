@@ -7,7 +7,7 @@ from zope.interface import implementer
 
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.consistency_checks import check_reads, check_real_time
+from raftkv.simulation.consistency_checks import check_reads, check_real_time, reported_ends
 from raftkv.simulation.history import OperationHistory
 from raftkv.simulation.lease_checks import LeaseChecker
 from raftkv.simulation.linearizability import check_history
@@ -22,7 +22,8 @@ def check_plain_keys(history: OperationHistory, cluster: CheckedCluster) -> Oper
     :return: the history with the results that clients did not get.
     :raises Violation: a result is wrong.
     """
-    completed = cluster.applied_writes.complete(history, cluster.replay.excused)
+    allowed = {**cluster.replay.excused, **reported_ends(history, cluster.replay)}
+    completed = cluster.applied_writes.complete(history, allowed)
     verdict = check_history(completed)
     if not verdict.linearizable:
         raise Violation("linearizability", verdict.reason)

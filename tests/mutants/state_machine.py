@@ -200,8 +200,8 @@ MUTANTS = (
         edits=(
             Edit(
                 CLUSTER_TIME,
-                "now = max(self._last_ms, self._base_ms + elapsed_ms)",
-                "now = self._base_ms + elapsed_ms",
+                "now = max(self._last_ms, self.peek_ms())",
+                "now = self.peek_ms()",
             ),
         ),
         hints=("tests.server.test_cluster_clock",),

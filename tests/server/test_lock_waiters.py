@@ -106,6 +106,15 @@ class TicketsTests(SynchronousTestCase):
         self.assertEqual(answers, [])
         return answers, give_up
 
+    def test_slow_confirmation(self) -> None:
+        """A confirmation that took longer than the lease lasts is not reported: later entries may have ended it."""
+        answers, _ = self.waiting()
+        self.apply(unlock(b"l"))
+        self.now_seconds, self.now_ms = 6.0, 6_000
+        self.confirm()
+        self.apply(expire(10))
+        self.assertEqual(answers, [(LOCK_HELD, 0)])
+
     def test_at_once(self) -> None:
         """A free lock is answered as it comes, and so is a refusal."""
         for command, answer in (

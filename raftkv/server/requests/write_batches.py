@@ -16,7 +16,9 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
 from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS
 from raftkv.kvstore.commands import (
+    GRANT,
     KEEPALIVE,
+    LOCK,
     PUT,
     SESSION,
     SET_FEATURE_LEVEL,
@@ -50,7 +52,8 @@ class PendingWrite:
     :ivar feature_level: the highest that one of its commands needs.
     :ivar arrived: time of arrival on the monotonic clock.
     :ivar proposed: the commands for the log: on the leader, the allowed ones with stored keys.
-    :ivar authors: of these; empty below feature level 2.
+    :ivar reports_leases: whether a result may report a lock or a lease that has ended by the time of the response.
+    :ivar authors: of the proposed commands; empty below feature level 2.
     :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
     :ivar counted: the rates that its commands have counted against.
@@ -65,6 +68,7 @@ class PendingWrite:
     arrived: float
     callers: CallerRuns
     proposed: Sequence[Command]
+    reports_leases: bool = False
     authors: AuthorRuns = ()
     client_results: Callable[[Sequence[Result]], Sequence[Result]] | None = None
     has_passed_barrier: bool = False
@@ -114,18 +118,19 @@ def _joined(runs: list[tuple[_Sender, int]]) -> list[tuple[_Sender, int]]:
     return joined
 
 
-def measure(commands: Sequence[Command]) -> tuple[int, int, int]:
-    """Return the size of all keys and values, the memory that the commands take in total, and the feature level that
-    they need.
+def measure(commands: Sequence[Command]) -> tuple[int, int, int, bool]:
+    """Return the size of all keys and values, the memory that the commands take in total, the feature level that they
+    need, and :attr:`PendingWrite.reports_leases`.
     """
-    size, parts, feature_level = 0, len(commands), 0
+    size, parts, feature_level, reports_leases = 0, len(commands), 0, False
     for command in commands:
         inner = command[4] if command[0] == SESSION else command
         if inner[0] == PUT and inner[3] is not None:
             size += len(inner[2]) + len(inner[3])
             if not inner[2].isascii():
                 feature_level = max(feature_level, level_of(inner))
-        elif inner[0] != KEEPALIVE:  # which has no bytes, no arrays, and level 0
+        elif command[0] != KEEPALIVE:  # which has no bytes, no arrays, and level 0
+            reports_leases = reports_leases or innermost(inner)[0] in (GRANT, KEEPALIVE, LOCK)
             arrays = [inner]  # grows by the operations and comparisons of a transaction, at any depth
             for array in arrays:
                 for part in array:
@@ -135,7 +140,7 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, int]:
                         arrays.append(part)
             parts += len(arrays) - 1
             feature_level = max(feature_level, level_of(inner))
-    return size, size + COMMAND_BYTES * parts, feature_level
+    return size, size + COMMAND_BYTES * parts, feature_level, reports_leases
 
 
 def without_idle_session(command: Command) -> Command:
