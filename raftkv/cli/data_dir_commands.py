@@ -17,14 +17,24 @@ from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
+from raftkv.cli.printing import counted, progress_stages
 from raftkv.errors import ConfigurationError, StorageError
-from raftkv.offline.cluster_recovery import SurvivorState, create_cluster_of_one, read_survivor
+from raftkv.offline.backup_restore import REVISION_MARGIN
+from raftkv.offline.cluster_recovery import RecoveredCluster, SurvivorState, create_cluster_of_one, read_survivor
 from raftkv.offline.directory_inspection import DirectoryReport, facts, inspect, record_facts, records
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.log_record import LogRecord
 from raftkv.persistence.segmented_log import LogSettings
 
 _directory = click.argument("data_dir", type=click.Path(file_okay=False))
+bump_revision_option = click.option(
+    "--bump-revision",
+    "margin",
+    type=click.IntRange(1, 2**40),  # revisions must stay within the integers of every JSON parser
+    default=REVISION_MARGIN,
+    show_default=True,
+    help="Amount added to revisions and lease ids; must exceed the number that any cluster has used after this data.",
+)
 _SEGMENTS = "{:<28}{:>17}{:>10}{:>9}{:>9}{:>12}{:>12}"
 _DUMP = "{:<28}{:>10}{:>8}  {:<9}{:>9}{:>7}  {:<14}{:>9}  {}"
 
@@ -166,6 +176,7 @@ def _record_line(line: dict[str, Any]) -> str:
     default="",
     help="Raft address for future members.  [default: the previous one]",
 )
+@bump_revision_option
 @key_file_option
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON; needs --yes.")
@@ -174,6 +185,7 @@ def recover(
     force_new_cluster: bool,
     node_id: str,
     raft_addr: str,
+    margin: int,
     keys_path: str | None,
     yes: bool,
     as_json: bool,
@@ -196,18 +208,48 @@ def recover(
             click.echo(_survivor_text(survivor, disk.root))
         if not yes:
             click.confirm("Make a new cluster of one from this directory?", abort=True)
-        new = create_cluster_of_one(
-            disk, survivor, raft_addr=raft_addr, make_id=lambda: secrets.token_hex(16), settings=settings
-        )
+        with progress_stages(in_bytes=False) as progress:
+            new = create_cluster_of_one(
+                disk,
+                survivor,
+                raft_addr=raft_addr,
+                make_id=lambda: secrets.token_hex(16),
+                settings=settings,
+                margin=margin,
+                progress=progress,
+            )
     except (ConfigurationError, StorageError) as error:
         raise click.ClickException(str(error)) from None
     finally:
         disk.release()
     if as_json:
-        identity = {"cluster_id": new.cluster_id, "incarnation": new.incarnation}
-        click.echo(json.dumps({**_survivor_facts(survivor), **identity}, indent=2, sort_keys=True))
+        click.echo(json.dumps({**_survivor_facts(survivor), **_recovered_facts(new)}, indent=2, sort_keys=True))
     else:
-        click.echo(f"{node_id} is the only member of the new cluster {new.cluster_id}. Start it as before.")
+        click.echo(_recovered_text(new))
+
+
+def _recovered_facts(new: RecoveredCluster) -> dict[str, Any]:
+    return {
+        "cluster_id": new.meta.cluster_id,
+        "incarnation": new.meta.incarnation,
+        "recovered_revision": new.old_revision,
+        "revision": new.revision,
+        "keys": new.keys,
+        "blocked_locks": new.blocked_locks,
+        "closed": not new.is_open,
+    }
+
+
+def _recovered_text(new: RecoveredCluster) -> str:
+    return (
+        f"{new.meta.node_id} is the only member of the new cluster {new.meta.cluster_id}.\n"
+        f"  {counted(new.keys, 'key')} as of revision {new.old_revision}\n"
+        f"  it continues at revision {new.revision}; earlier revisions are compacted\n"
+        f"  all fencing tokens are invalid; {counted(new.blocked_locks, 'lock')} blocked for one time to live\n"
+        f"  it is {'open: clients need no' if new.is_open else 'closed: clients need'} credentials\n"
+        "Start it as before, and keep it running. Then start the other nodes with empty data directories.\n"
+        "If its raft.peers does not name them, give them raft.join with its RPC address in place of raft.peers."
+    )
 
 
 def _survivor_facts(survivor: SurvivorState) -> dict[str, Any]:
@@ -222,6 +264,7 @@ def _survivor_facts(survivor: SurvivorState) -> dict[str, Any]:
         "snapshot_index": survivor.snapshot_index,
         "snapshot_revision": survivor.snapshot_revision,
         "kept_entries": survivor.kept_entries,
+        "fenced": survivor.is_fenced,
     }
 
 
@@ -237,4 +280,9 @@ def _survivor_text(survivor: SurvivorState, path: str) -> str:
         "Some of these entries may not be committed: writes without a response may take effect.\n"
         "Acknowledged writes that only the lost nodes had are lost.\n"
         f"The other members ({', '.join(others) or 'none'}) must never run again with their old directories."
+        + (
+            "\nWARNING: this node was fenced, so its data may be wrong. Prefer another one."
+            if survivor.is_fenced
+            else ""
+        )
     )

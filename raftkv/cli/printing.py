@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any
 
 import click
@@ -105,6 +105,22 @@ def print_table(titles: Sequence[str], rows: Iterable[Sequence[object]], *, righ
 def counted(count: int, noun: str) -> str:
     """Return a number with its noun, such as ``1 key`` or ``1,000 keys``."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+@contextmanager
+def progress_stages(*, in_bytes: bool = True) -> Iterator[Callable[[str, int, int | None], None]]:
+    """Show one progress bar after another."""
+    bars: dict[str, Callable[[int, int | None], None]] = {}
+    with ExitStack() as stack:
+
+        def show(stage: str, done: int, total: int | None) -> None:
+            if stage not in bars:
+                stack.close()
+                bars.clear()
+                bars[stage] = stack.enter_context(progress_bar(stage, in_bytes=in_bytes))
+            bars[stage](done, total)
+
+        yield show
 
 
 @contextmanager

@@ -6,20 +6,21 @@ import json
 import os
 import secrets
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from raftkv.cli.argument_parsing import InputFile, check_text
-from raftkv.cli.backup_download import Progress, fetch
+from raftkv.cli.backup_download import fetch
 from raftkv.cli.client_calls import cluster_options, json_option, take_calls
+from raftkv.cli.data_dir_commands import bump_revision_option
 from raftkv.cli.etcd_backups import etcd_facts, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.printing import cell_text, counted, progress_bar
+from raftkv.cli.printing import cell_text, counted, progress_stages
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
@@ -32,8 +33,6 @@ from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
-
-_MAX_MARGIN: Final = 2**40  # revisions must stay within the integers of every JSON parser
 
 
 @click.group()
@@ -68,7 +67,7 @@ def save(file: str, consistency: str, **options: Any) -> None:
     except click.UsageError as error:
         raise Failure(error.message, "usage") from None  # this command's exit status for an invalid address is 1
     query = f"?fresh=true&consistency={consistency}"
-    with _plain_errors(), _output(file) as backup, _stages() as progress:
+    with _plain_errors(), _output(file) as backup, progress_stages() as progress:
         fetched = fetch(
             calls.urls, backup, calls.settings, query=query, patience_seconds=calls.timeout_seconds, progress=progress
         )
@@ -106,22 +105,6 @@ def _output(file: str) -> Iterator[BackupFile | BackupStream]:
             yield backup
 
 
-@contextmanager
-def _stages(*, in_bytes: bool = True) -> Iterator[Progress]:
-    """Show one progress bar after another."""
-    bars: dict[str, Callable[[int, int | None], None]] = {}
-    with ExitStack() as stack:
-
-        def show(stage: str, done: int, total: int | None) -> None:
-            if stage not in bars:
-                stack.close()
-                bars.clear()
-                bars[stage] = stack.enter_context(progress_bar(stage, in_bytes=in_bytes))
-            bars[stage](done, total)
-
-        yield show
-
-
 @snapshot.command(short_help="Verify the backup in FILE and describe it.")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @key_file_option
@@ -131,7 +114,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
 
     The exit status is 0 if it is valid, and 1 if it is damaged, not a backup, or its key is missing.
     """
-    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, _stages(in_bytes=False) as progress:
+    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, progress_stages(in_bytes=False) as progress:
         if is_from_etcd(place):
             facts = etcd_facts(place, progress)
         else:
@@ -163,14 +146,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
 )
 @click.option("--to-revision", type=click.IntRange(1), help="Replay up to this revision.")
 @click.option("--to-time", metavar="ISO8601", help="Replay up to this time, such as 2026-11-23T05:00:00Z.")
-@click.option(
-    "--bump-revision",
-    "margin",
-    type=click.IntRange(1, _MAX_MARGIN),
-    default=REVISION_MARGIN,
-    show_default=True,
-    help="Amount added to the revision; must exceed the number of revisions since the backup.",
-)
+@bump_revision_option
 @click.option(
     "--token",
     callback=check_text,
@@ -208,7 +184,7 @@ def restore_(
         raise click.UsageError("expected a FILE, or an --archive with a snapshot")
     target = ReplayTarget(revision=to_revision, time_ms=None if to_time is None else _milliseconds(to_time))
     with _plain_errors(), ExitStack() as stack:
-        progress = stack.enter_context(_stages(in_bytes=False))
+        progress = stack.enter_context(progress_stages(in_bytes=False))
         config = load_config(config_path)
         for warning in config.warnings:
             click.echo(f"Warning: {warning}", err=True)
@@ -280,7 +256,10 @@ def _restored_text(facts: dict[str, Any]) -> str:
         f"({', '.join(facts['members'])}).\n"
         f"  {counted(facts['keys'], 'key')} as of revision {facts['restored_revision']}{replayed}\n"
         f"  it continues at revision {facts['revision']}; earlier revisions are compacted\n"
-        "Run the command for the other members, check that the cluster id is the same, and start all nodes."
+        "Run the command for the other members, check that the cluster id is the same, and start all nodes.\n"
+        "If this cluster is ever replaced by another restore of the same backup, use a larger --bump-revision then,\n"
+        f"such as {facts['revision'] - facts['restored_revision'] + REVISION_MARGIN}; "
+        "otherwise revisions, tokens and lease ids repeat."
     )
 
 

@@ -28,6 +28,11 @@ _DEFAULT_TTL_SECONDS: Final = 60  # for a request without a lease
 _log: Final = Logger()
 
 
+def is_contender(key: bytes, lease: int) -> bool:
+    """Return whether a key of a lease has the name with which that lease holds a lock or waits for it."""
+    return key.endswith(b"/%x" % lease)
+
+
 async def lock(call: EtcdCall, request: Request) -> Response:
     holder = await _acquire(call, request, b"")
     return {"header": call.header(), "key": holder["key"]}

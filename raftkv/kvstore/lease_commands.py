@@ -9,6 +9,8 @@ key changes. So each holder has a greater token than the previous ones, and than
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import ANONYMOUS_USER, Author
 from raftkv.kvstore.command_table import leases_of
@@ -320,6 +322,44 @@ class LeasesAndLocks:
         if record is not None and record[4] == ticket.lease:
             slot = self._records.remove(ticket.key)
             self._records.commit([] if slot is None else [slot])
+
+    # -- a recovered cluster -------------------------------------------------------------------------------------
+
+    def depose_holders(self, is_contender: Callable[[bytes, int], bool], now_ms: int) -> None:
+        """Replace each queue by a holder that is no client, and the leases of all contenders by unknown ones."""
+        leases, locks = self.leases, self.locks
+        old_leases, contending = [*leases.capture()], set[int]()
+        ttl_of = {number: ttl_ms for number, ttl_ms, _, _ in old_leases}
+        for name in sorted(locks.names()):
+            queue: list[tuple[int, Ticket]] = []
+            while (head := locks.first(name)) is not None:
+                queue.append(head)
+                locks.remove(head[0])
+            ttl_ms = max(ttl_of.get(ticket.lease, ticket.ttl_ms) for _, ticket in queue)
+            blocker = self._begin_in_place_of(queue[0][0], ttl_ms, now_ms, OF_LOCK)
+            locks.add(blocker, Ticket(name, self._records.revision, blocker, ttl_ms, 0, b"", b""))
+            for number, ticket in queue:
+                contending.add(ticket.lease)
+                if number not in ttl_of:
+                    leases.owners.set(number, None)
+        for number, ttl_ms, deadline_ms, kind in old_leases:
+            keys = sorted(leases.unordered_keys(number))
+            if number in contending or (kind == GRANTED and any(is_contender(key, number) for key in keys)):
+                if keys:
+                    successor = self._begin_in_place_of(number, ttl_ms, now_ms, OF_KEY)
+                    for key in keys:
+                        self._records.move_to_lease(key, successor)
+                leases.drop(number)
+            elif kind == GRANTED and deadline_ms > now_ms:
+                leases.renew(number, now_ms)
+        leases.remove_without_key()
+
+    def _begin_in_place_of(self, old: int, ttl_ms: int, now_ms: int, kind: int) -> int:
+        """Create a lease with the user and the namespace of a lease or ticket, and return its number."""
+        number = self.begin(ttl_ms, now_ms, kind)
+        if (owner := self.leases.owners.rows.get(old)) is not None:
+            self.leases.owners.set(number, (number, *owner[1:]))
+        return number
 
 
 def may_use(owner: tuple[int, int], author: Author) -> bool:

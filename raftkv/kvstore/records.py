@@ -545,6 +545,17 @@ class Records:
         self.history = History.beginning_at(revision)
         self.tombstones = Tombstones()
 
+    def move_to_lease(self, key: bytes, lease: int) -> None:
+        """Move a key from its lease to another one without a revision; only directly after :meth:`begin_anew`."""
+        old = self._by_key.get(key)
+        assert old is not None  # for mypy: it has a lease
+        record = self._by_key[key] = (*old[:4], lease)
+        self.weight += digest.token(key) * (digest.weight(record) - digest.weight(old))
+        self._leases.detach(old[4], key)
+        self._leases.attach(lease, key)
+        if key in self._leases.foreign_keys:
+            self._leases.foreign_keys[key] = lease
+
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` records of a state that is no longer used; return whether more are left."""
         by_key = self._by_key

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from heapq import nsmallest
 from itertools import chain, islice
 from operator import attrgetter
@@ -674,6 +674,17 @@ class Store:
         self._state.compact_revision = records.revision
         self._state.revision_times = RevisionTimes()
         self.authors.clear()
+
+    def depose_holders(self, is_contender: Callable[[bytes, int], bool]) -> None:
+        """Take all locks from their clients, directly after :meth:`begin_anew`: lost entries may have passed them on.
+
+        Each lock stays blocked for the longest time to live of its holder and its waiters, since any of them may
+        believe that it holds the lock. Their leases cannot be renewed, but the keys remain for one time to live. Other
+        leases that clients were granted get their full time, since their last keepalives may be lost.
+
+        :param is_contender: returns whether a key of a lease stands for a lock, too.
+        """
+        self._leases_and_locks.depose_holders(is_contender, self._state.cluster_time_ms)
 
     def apply_up_to(self, index: int, payload: bytes, last_revision: int) -> bool:
         """Apply the commands of an entry up to a revision, for a restore to a point in time; never on a running node.

@@ -20,12 +20,17 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import msgpack
+
 from raftkv.config import NodeConfig
 from raftkv.engine.engine_directory import load_engine
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk
-from raftkv.offline.archive_replay import RebuiltState
+from raftkv.kvstore import Store
+from raftkv.kvstore.commit_chunks import chunk_kind
+from raftkv.kvstore.snapshot_chunks import RECORDS
+from raftkv.offline.archive_replay import Progress, RebuiltState
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
@@ -46,7 +51,7 @@ from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
-from raftkv.snapshot.snapshot_file import SnapshotInfo
+from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotWriter
 
 _FOLDERS = (SNAPSHOT_FOLDER, LOG_FOLDER, COMMIT_FOLDER)
 _FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, NEW_FILE, REMOVED_FILE, FENCED_FILE)
@@ -175,16 +180,27 @@ def _write(disk: IDisk, meta: Meta, replaces: SnapshotMeta, rebuilt: RebuiltStat
         """Not called: only the new snapshot is read, by the writer that verifies it."""
 
     directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=unreadable, keyring=keyring)
-    view = rebuilt.store.capture()
+    return write_state(disk, rebuilt.store, directory.create(replaces, rebuilt.store.revision))
+
+
+def write_state(
+    disk: IDisk, store: Store, writer: SnapshotWriter, progress: Progress = lambda stage, done, total: None
+) -> SnapshotInfo:
+    """Write the first snapshot of a new cluster; remove the file after an error."""
     try:
-        writer = directory.create(replaces, rebuilt.store.revision)
         with storage_errors("fsync", f"{disk.root}/{SNAPSHOT_FOLDER}"):
             disk.sync_folder(SNAPSHOT_FOLDER)  # from now on the directory does not count as new
-        for chunk in view:
-            writer.write(chunk)
+        with contextlib.closing(store.capture()) as view:
+            written_keys = 0
+            for chunk in view:
+                writer.write(chunk)
+                if chunk_kind(chunk) == RECORDS:
+                    written_keys += len(msgpack.unpackb(chunk)[2])
+                    progress("writing the snapshot", written_keys, store.key_count)
         return writer.commit()
-    finally:
-        view.close()
+    except Exception:
+        writer.abort()
+        raise
 
 
 def _cluster_id(rebuilt: RebuiltState, config: NodeConfig, token: str) -> str:

@@ -1,11 +1,12 @@
 """Creates a new cluster with one member from the data directory of a surviving node, after the majority was lost.
 
-Log and hard state are kept. One entry is appended, a configuration of a later term that contains only this node. The
-directory gets a new cluster id and incarnation, so that members of the old cluster never communicate with it.
+As in a restore, the new cluster begins with a snapshot at a much later revision, and an empty log. The state is
+that after the survivor's last entry, except that no client holds a lock. The directory gets a new cluster id and
+incarnation, so that members of the old cluster never communicate with it.
 
-**Order.** First, the new identity and the remaining work are written to ``meta`` in one step. A crash before that
-leaves the directory of the old cluster. After a crash later on, the next start does the remaining work, which can be
-repeated. In the reverse order, a crash could leave a node that belongs to the old cluster and is its only member.
+**Order.** The snapshot is written to a temporary file, which the old node would remove. Then the new identity and the
+remaining work are written to ``meta`` in one step. A crash before that leaves the directory of the old cluster. After a
+crash later on, the next start does the remaining work, which can be repeated.
 """
 
 from __future__ import annotations
@@ -13,35 +14,42 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Final
 
-from twisted.internet.defer import Deferred, succeed
-from zope.interface import implementer
-
-from raftkv.engine.engine_directory import SavedStates
-from raftkv.errors import ConfigurationError, CorruptData, InvariantViolation
-from raftkv.interfaces import IBatchWorker, IDisk, Recovered
+from raftkv.engine.engine_directory import SavedStates, load_engine
+from raftkv.engine.engine_interface import StorageEngine
+from raftkv.errors import ConfigurationError, CorruptData
+from raftkv.etcd.lock_service import is_contender
+from raftkv.interfaces import IDisk, Recovered
+from raftkv.kvstore import SnapshotError, Store
+from raftkv.offline.archive_replay import Progress
+from raftkv.offline.backup_restore import REVISION_MARGIN, write_state
+from raftkv.offline.survivor_replay import apply_log, opened_log, remove_unused_tables, state_loaders
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     SNAPSHOT_FOLDER,
     Meta,
     PendingConfiguration,
     load_existing_meta,
+    load_fence,
     load_joined,
     mark_encrypted,
     refuse_removed,
+    remove_fence,
     store_meta,
 )
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.persistence.segmented_log import LogSettings
-from raftkv.persistence.storage import Storage
 from raftkv.raft.configuration import Configuration, Member
-from raftkv.raft.messages import Entry, EntryKind, HardState
+from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
-from raftkv.snapshot.snapshot_directory import PARTIAL_SUFFIX, SnapshotDirectory
-from raftkv.snapshot.snapshot_file import SnapshotInfo
+from raftkv.snapshot.snapshot_directory import PARTIAL_SUFFIX, SUFFIX, SnapshotDirectory, snapshot_name
+from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotWriter, verify_file
+from raftkv.snapshot.snapshot_format import SnapshotHead
+
+_FIRST_SNAPSHOT: Final = f"{SNAPSHOT_FOLDER}/recovered{TEMPORARY_SUFFIX}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +64,7 @@ class SurvivorState:
     :ivar kept_entries: number of entries after the snapshot. All are kept, because the directory does not show which of
         them were committed.
     :ivar configuration: the latest one in the log.
+    :ivar is_fenced: whether its state was found to be damaged, or to differ from the majority's.
     """
 
     meta: Meta
@@ -66,6 +75,24 @@ class SurvivorState:
     snapshot_revision: int
     kept_entries: int
     configuration: Configuration
+    is_fenced: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveredCluster:
+    """The result of a recovery.
+
+    :ivar old_revision: after the survivor's last entry; the new cluster continues at ``revision``.
+    :ivar blocked_locks: number of locks that were held, and are granted again after their time to live.
+    :ivar is_open: whether clients need no credentials.
+    """
+
+    meta: Meta
+    old_revision: int
+    revision: int
+    keys: int
+    blocked_locks: int
+    is_open: bool
 
 
 def read_survivor(disk: IDisk, *, node_id: str, settings: LogSettings) -> SurvivorState:
@@ -84,8 +111,9 @@ def read_survivor(disk: IDisk, *, node_id: str, settings: LogSettings) -> Surviv
     meta = _allow_encrypted_files(disk, meta, settings)
     if meta.founding is not None:
         meta = finish_recovery(disk, meta, settings)
-    recovered, newest = _recover(disk, meta, settings)
-    terms = recovered.terms
+    newest = _newest_snapshot(disk, meta, settings.keyring)
+    with opened_log(disk, meta, newest, settings) as (_, recovered):
+        terms = recovered.terms
     snapshot_index = newest.meta.index if newest is not None else 0
     return SurvivorState(
         meta=meta,
@@ -96,18 +124,30 @@ def read_survivor(disk: IDisk, *, node_id: str, settings: LogSettings) -> Surviv
         snapshot_revision=newest.revision if newest is not None else 0,
         kept_entries=terms.last_index - snapshot_index,
         configuration=_latest_configuration(disk, recovered),
+        is_fenced=load_fence(disk) > 0,
     )
 
 
 def create_cluster_of_one(
-    disk: IDisk, survivor: SurvivorState, *, raft_addr: str, make_id: Callable[[], str], settings: LogSettings
-) -> Meta:
-    """Make the survivor the only member of a new cluster; return its new identity.
+    disk: IDisk,
+    survivor: SurvivorState,
+    *,
+    raft_addr: str,
+    make_id: Callable[[], str],
+    settings: LogSettings,
+    margin: int = REVISION_MARGIN,
+    engine: StorageEngine | None = None,
+    progress: Progress = lambda stage, done, total: None,
+) -> RecoveredCluster:
+    """Make the survivor the only member of a new cluster.
 
     :param survivor: the result of :func:`read_survivor`.
     :param raft_addr: address for other members; empty for the address in the log.
     :param make_id: returns a new random id, in hex.
+    :param margin: how much to add to the revision.
+    :param engine: in place of the one that the directory names.
     :raises raftkv.errors.ConfigurationError: the log contains no address.
+    :raises raftkv.errors.StorageError: the state is damaged, or the disk is full.
     """
     old = survivor.meta
     known = survivor.configuration.members.get(old.node_id, Member(id=old.node_id))
@@ -116,6 +156,7 @@ def create_cluster_of_one(
     if not member.raft_addr:
         raise ConfigurationError(f"the log contains no address of {old.node_id}; set --raft-addr")
     alone = Configuration(members={old.node_id: member}, voters=frozenset((old.node_id,)))
+    index, term = survivor.last_index + 1, survivor.term + 1
     new = Meta(
         cluster_id=make_id(),
         node_id=old.node_id,
@@ -124,12 +165,54 @@ def create_cluster_of_one(
         log_incarnation=old.log_incarnation or old.incarnation,
         former_cluster_id=old.cluster_id,
         format_version=old.format_version,
-        founding=PendingConfiguration(
-            configuration=alone.encode().decode(), index=survivor.last_index + 1, term=survivor.term + 1
-        ),
+        founding=PendingConfiguration(configuration=alone.encode().decode(), index=index, term=term),
     )
+    first = SnapshotMeta(index=index, term=term, configuration=alone, configuration_index=index)
+    saved = SavedStates(disk, _snapshots(disk, old.cluster_id, settings.keyring))
+    if engine is None and old.engine != "memory":
+        engine = load_engine(old.engine, disk.root)
+    damage: list[str] = []
+    with opened_log(disk, old, saved.newest(), settings) as (storage, recovered):
+        # Damage in an engine's table may show only when the last record is written.
+        for load in state_loaders(disk, saved, recovered, engine, progress):
+            try:
+                store = load()
+                apply_log(store, storage, survivor.last_index, progress)
+                store.skip(index)
+                store.begin_anew(margin)
+                store.depose_holders(is_contender)
+                _write_first_snapshot(disk, new, first, store, settings.keyring, progress)
+                break
+            except (CorruptData, SnapshotError) as error:
+                damage.append(str(error))
+        else:
+            raise CorruptData(disk.root, 0, f"no state is intact; use another node or a backup: {'; '.join(damage)}")
     store_meta(disk, new)
-    return finish_recovery(disk, new, settings)
+    result = RecoveredCluster(
+        meta=finish_recovery(disk, new, settings),
+        old_revision=store.revision - margin,
+        revision=store.revision,
+        keys=store.key_count,
+        blocked_locks=store.ticket_count,
+        is_open=store.accounts.is_open,
+    )
+    if engine is not None:
+        remove_unused_tables(saved, engine)  # the start needs their space for the new one
+    return result
+
+
+def _write_first_snapshot(
+    disk: IDisk, meta: Meta, first: SnapshotMeta, store: Store, keyring: Keyring, progress: Progress
+) -> None:
+    writer = SnapshotWriter(
+        disk,
+        temporary=_FIRST_SNAPSHOT,
+        name=snapshot_name(first.index, first.term),
+        head=SnapshotHead(cluster_id=meta.cluster_id, meta=first, revision=store.revision),
+        install=lambda temporary, info: info,  # finish_recovery renames it
+        keyring=keyring,
+    )
+    write_state(disk, store, writer, progress)
 
 
 def finish_recovery(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
@@ -141,10 +224,23 @@ def finish_recovery(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
     if founding is None:
         return meta
     meta = _allow_encrypted_files(disk, meta, settings)
-    _append(disk, meta, founding, settings)
-    if disk.names(COMMIT_FOLDER):
-        _adopt_snapshots(disk, meta, settings.keyring, COMMIT_FOLDER)
-    _adopt_snapshots(disk, meta, settings.keyring)
+    first = f"{SNAPSHOT_FOLDER}/{snapshot_name(founding.index, founding.term)}"
+    with storage_errors("rename", f"{disk.root}/{_FIRST_SNAPSHOT}"):
+        if disk.exists(_FIRST_SNAPSHOT):
+            disk.rename(_FIRST_SNAPSHOT, first)
+        disk.sync_folder(SNAPSHOT_FOLDER)
+    folders = [folder for folder in (COMMIT_FOLDER, SNAPSHOT_FOLDER) if disk.names(folder)]
+    if disk.exists(first):
+        newest = verify_file(disk, first, first.rpartition("/")[2], settings.keyring)
+        with opened_log(disk, meta, newest, settings) as (storage, _):  # empties the log, and stores the term
+            storage.compact(founding.index)
+        remove_fence(disk)  # no member is left that could replace the state
+    else:  # release 0.2.0 or an older one has begun this recovery, which keeps the log and the snapshots
+        _append(disk, meta, founding, settings)
+        for folder in folders:
+            _adopt_snapshot(disk, meta, settings.keyring, folder)
+    for folder in folders:
+        _remove_old_files(disk, meta, settings.keyring, folder)
     done = dataclasses.replace(meta, founding=None)
     store_meta(disk, done)
     return done
@@ -156,28 +252,19 @@ def _allow_encrypted_files(disk: IDisk, meta: Meta, settings: LogSettings) -> Me
 
 def _append(disk: IDisk, meta: Meta, founding: PendingConfiguration, settings: LogSettings) -> None:
     """Append the new configuration to the log, and store its term."""
-    storage = _storage(disk, meta, settings)
-    recovered = storage.recover()
     entry = Entry(
         index=founding.index,
         term=founding.term,
         kind=EntryKind.CONFIGURATION,
         payload=founding.configuration.encode(),
     )
-    failures: list[BaseException] = []
-    storage.start(lambda write_id: None, failures.append)
-    if not recovered.entries or recovered.entries[-1] != entry:
-        storage.write(Write(write_id=1, hard_state=HardState(term=founding.term), entries=(entry,)))
-    storage.stop()
-    if failures:
-        raise failures[0]
+    with opened_log(disk, meta, _newest_snapshot(disk, meta, settings.keyring), settings) as (storage, recovered):
+        if not recovered.entries or recovered.entries[-1] != entry:
+            storage.write(Write(write_id=1, hard_state=HardState(term=founding.term), entries=(entry,)))
 
 
-def _adopt_snapshots(disk: IDisk, meta: Meta, keyring: Keyring, folder: str = SNAPSHOT_FOLDER) -> None:
-    """Write the newest snapshot or commit again with the new cluster id, and remove those of the old cluster.
-
-    Members that join the new cluster would refuse the old file.
-    """
+def _adopt_snapshot(disk: IDisk, meta: Meta, keyring: Keyring, folder: str) -> None:
+    """Write the newest snapshot or commit again with the new cluster id; members that join would refuse the old one."""
     former, own = (_snapshots(disk, each, keyring).beside(folder) for each in (meta.former_cluster_id, meta.cluster_id))
     old, new = former.newest(), own.newest()
     if old is not None and (new is None or new.meta.index < old.meta.index):
@@ -189,35 +276,16 @@ def _adopt_snapshots(disk: IDisk, meta: Meta, keyring: Keyring, folder: str = SN
             writer.commit()
         finally:
             reader.close()
-    obsolete = [info.name for info in former.list()]
-    obsolete += [n for n in disk.names(folder) if n.endswith((TEMPORARY_SUFFIX, PARTIAL_SUFFIX))]
+
+
+def _remove_old_files(disk: IDisk, meta: Meta, keyring: Keyring, folder: str) -> None:
+    """Remove all snapshots or commits but those of the new cluster."""
+    kept = {info.name for info in _snapshots(disk, meta.cluster_id, keyring).beside(folder).list()}
     with storage_errors("remove", f"{disk.root}/{folder}"):
-        for name in obsolete:
-            disk.remove(f"{folder}/{name}")
+        for name in disk.names(folder):
+            if name not in kept and name.endswith((SUFFIX, TEMPORARY_SUFFIX, PARTIAL_SUFFIX)):
+                disk.remove(f"{folder}/{name}")
         disk.sync_folder(folder)
-
-
-def _recover(disk: IDisk, meta: Meta, settings: LogSettings) -> tuple[Recovered, SnapshotInfo | None]:
-    storage = _storage(disk, meta, settings)
-    recovered = storage.recover()
-    storage.stop()
-    return recovered, _newest_snapshot(disk, meta, settings.keyring)
-
-
-def _storage(disk: IDisk, meta: Meta, settings: LogSettings) -> Storage:
-    def newest_snapshot() -> Any:
-        newest = _newest_snapshot(disk, meta, settings.keyring)
-        return newest.meta if newest is not None else None
-
-    return Storage(
-        disk,
-        _InlineWorker(),
-        _InlineWorker(),
-        meta=meta,
-        newest_snapshot=newest_snapshot,
-        settings=settings,
-        progress=lambda done, all_of_it: None,
-    )
 
 
 def _newest_snapshot(disk: IDisk, meta: Meta, keyring: Keyring) -> SnapshotInfo | None:
@@ -241,34 +309,3 @@ def _latest_configuration(disk: IDisk, recovered: Recovered) -> Configuration:
         return recovered.snapshot.configuration
     joined = load_joined(disk)
     return joined.configuration if joined is not None and joined.configuration is not None else Configuration()
-
-
-@implementer(IBatchWorker)
-class _InlineWorker:
-    """Processes each item at once, in the caller's thread."""
-
-    def __init__(self) -> None:
-        self._process: Callable[[list[Any]], None] | None = None
-        self._done: Callable[[list[Any], BaseException | None], None] | None = None
-        self._failed = False
-
-    def start(
-        self, process: Callable[[list[Any]], None], done: Callable[[list[Any], BaseException | None], None]
-    ) -> None:
-        self._process, self._done = process, done
-
-    def submit(self, item: Any, *, here: bool = False) -> None:
-        if self._process is None or self._done is None:
-            raise InvariantViolation("the worker got an item before it was started")
-        if self._failed:
-            return
-        error: Exception | None = None
-        try:
-            self._process([item])
-        except Exception as raised:  # reported, as by a worker thread
-            error = raised
-            self._failed = True
-        self._done([item], error)
-
-    def stop(self) -> Deferred[None]:
-        return succeed(None)

@@ -52,7 +52,7 @@ ENGINE_FOLDER = "engine"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingConfiguration:
-    """The remaining work of ``raftkv recover``: the configuration entry that the next start appends to the log.
+    """The remaining work of ``raftkv recover``: the entry with which the new cluster begins.
 
     :ivar configuration: of the new cluster, encoded.
     :ivar index: of the new entry.

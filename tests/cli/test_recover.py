@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
-from raftkv.persistence.data_directory import Meta, load_meta, open_directory
+from raftkv.persistence.data_directory import Meta, load_fence, load_meta, open_directory, store_fence
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.segmented_log import LogSettings
 
@@ -63,6 +63,18 @@ class RecoverTests(SynchronousTestCase):
         assert found is not None
         self.assertEqual((value["old_cluster_id"], value["cluster_id"]), ("c1", found.cluster_id))
         self.assertEqual((value["last_index"], value["kept_entries"]), (0, 0))
+
+    def test_bump_revision(self) -> None:
+        """``--bump-revision`` replaces the default amount."""
+        for options, revision in ((("--bump-revision", "7"), 7), ((), 1_000_000_007)):
+            done = self.run_command("--json", "--yes", "--raft-addr", "h:1", *options)
+            self.assertEqual(json.loads(done.output)["revision"], revision)
+
+    def test_fenced(self) -> None:
+        """The question warns of a fenced node. The new cluster is not fenced, since it could never repair itself."""
+        store_fence(LocalDisk(self.path), 5)
+        self.assertRegex(self.run_command("--raft-addr", "h:1", answer="y\n").output, "was fenced.*\nMake a new")
+        self.assertEqual(load_fence(LocalDisk(self.path)), 0)
 
     def test_refused(self) -> None:
         """A missing address, a wrong or missing directory, and a running node are errors of one line, and nothing

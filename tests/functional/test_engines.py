@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import shutil
 
 from tests.functional.engine_nodes import EngineNodesTestCase, damage_tables
 
@@ -21,9 +22,14 @@ class EngineTests(EngineNodesTestCase):
         self.assertEqual(node.set("b", "logged").status, 200)
         node.kill()
         self.assertIn("commits/", self.raftkv("wal", "check", "data/n1"))
-        self.raftkv("recover", "data/n1", "--force-new-cluster", "--node-id", "n1", "--yes")
+        (node.data_dir / "control.sock").unlink()
+        shutil.copytree(node.data_dir, self.folder / "intact")
         damage_tables(node)
         self.assertIn("checksum mismatch", self.raftkv("wal", "check", "data/n1", status=1))
+        shutil.copytree(node.data_dir, self.folder / "damaged")
+        for copy in ("intact", "damaged"):
+            self.assertIn("3 keys", self.raftkv("recover", copy, "--force-new-cluster", "--node-id", "n1", "--yes"))
+            self.assertIn("no damage found", self.raftkv("wal", "check", copy))
         restored = self.make_node("m1", engine=self.engine)
         (restored.data_dir / "engine/restore/engine/snapshot").mkdir(parents=True)  # of a restore that was killed
         self.raftkv("snapshot", "restore", "backup", "--config", restored.path.name)

@@ -19,6 +19,34 @@ class RecoverTests(ClusterTestCase):
         arguments = [f"data/{name}", "--force-new-cluster", "--node-id", name, "--yes", "--json"]
         return run_here(self.folder, "recover", *arguments)
 
+    def test_lagging_survivor(self) -> None:
+        """No token, lease or revision of the lost writes is used again, and a deposed holder stays deposed."""
+        survivor, other, third = nodes = self.make_cluster()
+        deposed = other.request("POST", "/v1/locks/passed", {"ttl": 600}).json
+        kept = other.request("PUT", "/v1/kv/kept", b"1").json["revision"]
+        self.assert_same_state(nodes)
+        survivor.kill()
+        self.wait_until(lambda: other.request("DELETE", "/v1/locks/passed").status == 200, "a leader")
+        lost = other.request("POST", "/v1/locks/job", {"ttl": 600}).json
+        revision = other.request("PUT", "/v1/kv/a", b"lost").json["revision"]
+        other.kill()
+        third.kill()
+        self.assertEqual(self.recover(survivor.name).returncode, 0)
+        survivor.start()
+        self.wait_ready(survivor)
+        ask = survivor.request
+        new = ask("POST", "/v1/locks/job", {"ttl": 600}).json
+        self.assertGreater(new["token"], lost["token"])
+        self.assertGreater(new["lease"], lost["lease"])
+        self.assertGreater(ask("PUT", "/v1/kv/a", b"new").json["revision"], revision)
+        for old in (deposed, lost):
+            self.assertEqual(ask("POST", f"/v1/leases/{old['lease']}/keepalive").status, 404)
+            self.assertEqual(ask("PUT", "/v1/kv/b", headers={"X-Lock": f"{old['name']}={old['token']}"}).status, 412)
+        self.assertEqual(ask("POST", "/v1/locks/passed", {}).status, 409)
+        self.assertEqual(ask("PUT", "/v1/kv/a", headers={"If-Match": f'"{revision}"'}).status, 412)
+        self.assertEqual(ask("PUT", "/v1/kv/kept", headers={"If-Match": f'"{kept}"'}).status, 200)
+        self.assertIn(b"compacted", ask("GET", f"/v1/watch?key=a&from_revision={revision + 1}").body)
+
     async def test_two_of_three_are_gone(self) -> None:
         """The third serves all acknowledged writes and takes new ones; an old node is refused by it."""
         nodes = self.make_cluster()

@@ -5,8 +5,11 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Compacted, InvariantViolation
+from raftkv.etcd.lock_service import is_contender
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import (
+    LEASE_NOT_FOUND,
+    LOCK_HELD,
     LOCK_NOT_HELD,
     OK,
     Command,
@@ -33,6 +36,41 @@ def a_life(store: Store) -> None:
     apply(store, put(b"a", b"4"), delete(b"gone"), grant(60_000), at_ms=6500)
     apply(store, put(b"c", b"5", lease=1), in_session(b"client", 7, put(b"d", b"6")), at_ms=7000)
     apply(store, lock(b"l", ttl_ms=60_000), at_ms=9000)
+
+
+class DeposedHoldersTests(SynchronousTestCase):
+    """A recovery at 9 s. Lease 1 holds a lock, 2 waits for it, 3 holds one of etcd's, and 4 has only a key."""
+
+    def setUp(self) -> None:
+        store = Store()
+        apply(store, grant(10_000), grant(20_000), grant(10_000), grant(10_000))
+        apply(store, put(b"held", b"", lease=1), put(b"etcd/3", b"", lease=3), put(b"plain", b"", lease=4))
+        self.token = apply(store, lock(b"l", lease=1), lock(b"l", lease=2, wait_ms=99_000), at_ms=9000)[0][1]
+        self.before = {key: record[:4] for key, record in store.scan(b"", None, 9)}
+        store.begin_anew(MARGIN)
+        store.depose_holders(is_contender)
+        self.store = restore(snapshot(store))
+
+    def test_clients_learn_of_the_loss(self) -> None:
+        """The token neither writes nor releases, and only the lease without a lock can be renewed."""
+        refused = apply(self.store, fenced(b"l", self.token, put(b"k", b"")), unlock(b"l", token=self.token))
+        self.assertEqual([result[0] for result in refused], [LOCK_NOT_HELD] * 2)
+        renewed = apply(self.store, *map(keepalive, (1, 2, 3, 4)))
+        self.assertEqual([result[0] for result in renewed], [*[LEASE_NOT_FOUND] * 3, OK])
+
+    def test_blocked(self) -> None:
+        """The lock is free after the whole time to live of the waiter, which may have acquired it."""
+        self.assertEqual(apply(self.store, lock(b"l", ttl_ms=1), at_ms=28_999)[0][0], LOCK_HELD)
+        status, token, lease, _ = apply(self.store, lock(b"l", ttl_ms=1), at_ms=29_000)[0]
+        self.assertEqual(status, OK)
+        self.assertGreater(min(token, lease), MARGIN)
+
+    def test_keys(self) -> None:
+        """The keys of all leases keep their revisions, and end after a whole time to live."""
+        apply(self.store, expire(9), at_ms=18_999)
+        self.assertEqual({key: record[:4] for key, record in self.store.scan(b"", None, 9)}, self.before)
+        apply(self.store, expire(9), at_ms=19_000)
+        self.assertEqual(self.store.key_count, 0)
 
 
 class BeginAnewTests(SynchronousTestCase):

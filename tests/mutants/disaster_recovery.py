@@ -123,8 +123,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RECOVERY,
-                "term=survivor.term + 1",
-                "term=survivor.term",
+                ", survivor.term + 1",
+                ", survivor.term",
             ),
         ),
         hints=RECOVERY_TESTS,
@@ -136,8 +136,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RECOVERY,
-                "    store_meta(disk, new)\n    return finish_recovery(disk, new, settings)",
-                "    finished = finish_recovery(disk, new, settings)\n    return finished",
+                "    store_meta(disk, new)\n",
+                "",
             ),
         ),
         hints=RECOVERY_TESTS,
@@ -157,13 +157,13 @@ MUTANTS = (
     ),
     Mutant(
         name="snapshot-of-the-old-cluster-kept",
-        rule="A snapshot of the old cluster is rewritten for the new one.",
+        rule="A snapshot of the old cluster is removed.",
         reference="our design",
         edits=(
             Edit(
                 RECOVERY,
-                "    _adopt_snapshots(disk, meta, settings.keyring)\n    done",
-                "    done",
+                "        _remove_old_files(disk, meta, settings.keyring, folder)\n",
+                "        pass\n",
             ),
         ),
         hints=RECOVERY_TESTS,

@@ -6,9 +6,10 @@ import itertools
 from collections.abc import Callable
 
 from raftkv.kvstore.commands import put
-from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
+from raftkv.offline.cluster_recovery import RecoveredCluster, create_cluster_of_one, read_survivor
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.testing.cluster import ClusterSettings
+from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
 from tests.server.trio import TrioTestCase
 
@@ -22,10 +23,11 @@ def ids() -> Callable[[], str]:
     return lambda: f"{next(numbers):032x}"
 
 
-def recover(disk: MemoryDisk) -> None:
+def recover(disk: MemoryDisk, settings: LogSettings = SETTINGS) -> RecoveredCluster:
     """Do the same as the command."""
-    survivor = read_survivor(disk, node_id="n1", settings=SETTINGS)
-    create_cluster_of_one(disk, survivor, raft_addr="", make_id=ids(), settings=SETTINGS)
+    survivor = read_survivor(disk, node_id="n1", settings=settings)
+    engine = None if survivor.meta.engine == "memory" else SimulatedEngine(disk)
+    return create_cluster_of_one(disk, survivor, raft_addr="", make_id=ids(), settings=settings, engine=engine)
 
 
 class SurvivorTestCase(TrioTestCase):

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import itertools
 import random
+from dataclasses import replace
 
 from raftkv.config import NodeConfig
-from raftkv.errors import ConfigurationError
+from raftkv.errors import ConfigurationError, StorageError
 from raftkv.kvstore.commands import put
 from raftkv.offline.cluster_recovery import read_survivor
-from raftkv.persistence.data_directory import load_meta
+from raftkv.offline.directory_inspection import inspect
+from raftkv.persistence.data_directory import PendingConfiguration, load_meta, store_meta
+from raftkv.persistence.file_cipher import Keyring
+from raftkv.persistence.key_file import KEY_BYTES, MasterKeys
+from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import HardState
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.testing.disk import MemoryDisk, PowerLoss
@@ -58,6 +63,34 @@ class RecoveryTests(SurvivorTestCase):
         self.assertRaises(ConfigurationError, read_survivor, self.disk, node_id="n2", settings=SETTINGS)
         self.assertRaises(ConfigurationError, read_survivor, MemoryDisk(), node_id="n1", settings=SETTINGS)
 
+    def test_full_disk(self) -> None:
+        """Without space for the snapshot, the directory is unchanged."""
+        before = read_survivor(self.disk, node_id="n1", settings=SETTINGS), self.disk.names("snapshots")
+        self.disk.capacity_bytes = self.disk.used_bytes() + 500
+        self.assertRaises(StorageError, recover, self.disk)
+        after = read_survivor(self.disk, node_id="n1", settings=SETTINGS), self.disk.names("snapshots")
+        self.assertEqual(after, before)
+
+    def test_encrypted(self) -> None:
+        """With a key, the new snapshot is encrypted, and the next recovery needs that key."""
+        keyring = Keyring(
+            MasterKeys(active="k", by_id={"k": bytes(KEY_BYTES)}, path="keys"), random.Random(1).randbytes
+        )
+        recover(self.disk, replace(SETTINGS, keyring=keyring))
+        self.assertEqual([info.key_id for info in inspect(self.disk, keyring).snapshots], ["k"])
+        self.assertRaises(ConfigurationError, recover, self.disk)
+        self.assertEqual(recover(self.disk, replace(SETTINGS, keyring=keyring)).keys, 45)
+
+    def test_begun_by_a_release(self) -> None:
+        """A recovery of release 0.2.0 that was interrupted after its first step is completed with all data."""
+        old = read_survivor(self.disk, node_id="n1", settings=SETTINGS)
+        alone = Configuration(members={"n1": Member(id="n1", raft_addr="n1:1")}, voters=frozenset(["n1"]))
+        work = PendingConfiguration(configuration=alone.encode().decode(), index=old.last_index + 1, term=old.term + 1)
+        former = dict.fromkeys(("log_cluster_id", "former_cluster_id"), old.meta.cluster_id)
+        store_meta(self.disk, replace(old.meta, cluster_id="ab" * 16, founding=work, **former))
+        self.assertEqual(read_survivor(self.disk, node_id="n1", settings=SETTINGS).configuration, alone)
+        self.assertEqual(recover(self.disk).keys, 45)
+
     def test_power_fails_at_any_step(self) -> None:
         """After a power failure at any step, the directory belongs to the old cluster and is unchanged, or a start
         completes the new cluster. It is never a node of the old cluster that counts as its only member.
@@ -84,7 +117,7 @@ class RecoveryTests(SurvivorTestCase):
             else:
                 self.assertEqual(after.configuration.voters, frozenset(("n1",)), f"after {steps} steps")
                 self.assertEqual((after.last_index, after.term), (before.last_index + 1, before.term + 1))
-                self.assertEqual(after.snapshot_index, before.snapshot_index)
+                self.assertEqual(after.snapshot_index, after.last_index)
                 self.assertIsNone(after.meta.founding)
         self.assertEqual(outcomes, {True, False})
         self.assertGreater(steps, 15)

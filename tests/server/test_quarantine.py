@@ -15,10 +15,10 @@ from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
 from raftkv.persistence.data_directory import FENCED_FILE, load_fence, store_fence
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.server.state.resync import SEND_STATE
-from raftkv.simulation.checkers import SafetyChecker
-from raftkv.simulation.checkers.raft_rules import LogRules
+from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.corruption import put_stray_key, put_stray_value
 from raftkv.testing.cluster import ClusterSettings
+from raftkv.testing.network import NetworkSettings
 from tests.server.trio import TrioTestCase
 
 #: Nothing is taken or compacted but what the tests ask for.
@@ -478,9 +478,10 @@ class TieTests(FencedTestCase):
         create_cluster_of_one(
             disk, survivor, raft_addr="", make_id=iter(("ab" * 16, "cd" * 16)).__next__, settings=settings
         )
-        # It is another cluster's node from now on, with an entry that the checker has not seen.
-        self.cluster.safety_checker = SafetyChecker()
-        self.patch(LogRules, "nothing_forged", lambda *arguments: None)
+        self.cluster = CheckedCluster(
+            settings=self.settings, starts_empty=False, network_settings=NetworkSettings(), seed=self.seed
+        )
+        self.cluster.nodes[right].disk = disk
         self.cluster.start(right)
         self.until(lambda: self.cluster.leader() == right, "it leads")
         self.run_for(1)
