@@ -30,6 +30,7 @@ from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.iteration import ItemIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
+from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.results import (
     Cluster,
@@ -57,6 +58,9 @@ class Calls(KeyCalls):
         self._label = label
         self._engine = self._sender = engine
         self._fence = checked_fence(lock)
+
+    def _update_queues(self) -> UpdateQueues:
+        return self._engine.update_queues
 
     def _runtime(self) -> Runtime:
         return self._engine.runtime

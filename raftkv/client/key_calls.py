@@ -33,6 +33,7 @@ from raftkv.client.programs.bulk_program import (
     parts_of_lines,
 )
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
+from raftkv.client.programs.update_queues import IS_NESTED, UpdateQueues, call_marked
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
 from raftkv.client.results import (
     Consistency,
@@ -43,7 +44,7 @@ from raftkv.client.results import (
     text_bytes,
     value_bytes,
 )
-from raftkv.client.retry import RetryPolicy
+from raftkv.client.retry import RetryPolicy, check_timeout
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import (
     CheckedFence,
@@ -70,6 +71,7 @@ from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+_Change = Callable[[str | None], str | bytes | Awaitable[str | bytes]]
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
 _UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
@@ -130,6 +132,9 @@ class KeyCalls:
     _encoder: Encoder
     _sender: Any
     _fence: CheckedFence = None  # of writes that name no lock
+
+    def _update_queues(self) -> UpdateQueues:
+        raise NotImplementedError
 
     def _runtime(self) -> Runtime:
         raise NotImplementedError
@@ -286,31 +291,53 @@ class KeyCalls:
         )
         return request.send(self._sender, timeout)
 
-    async def update(
+    def update(
         self,
         key: str | bytes,
         function: Callable[[str | None], str | bytes | Awaitable[str | bytes]],
         *,
         lock: FenceLike | None = None,
         timeout: float | None = None,
-    ) -> Record:
+    ) -> Awaitable[Record]:
         """Replace a text value by a function of it, atomically; return the new record. The key keeps its lease.
 
         If another client writes the key meanwhile, the function is called again after a short random pause.
+        Concurrent updates of one key by this client run one after the other.
 
         :param function: gets the value, or ``None`` if the key does not exist. If it raises, nothing is written.
         :param lock: a lock that must still be held.
         :param timeout: seconds for the whole call, except that a slow function may finish and be written.
         :raises raftkv.errors.RequestTimeout: with the outcome ``not_applied`` if other clients were always faster.
         """
-        runtime, (policy, random) = self._runtime(), self._retrying()
-        deadline, conflicts = runtime.now() + (timeout or policy.timeout_seconds), 0
+        if timeout is not None:
+            check_timeout(timeout)
+        # No coroutine, since that of the blocking client would not run in the context of its caller.
+        return self._update_in_turn(key_bytes(key), function, lock, timeout, is_nested=IS_NESTED.get())
+
+    async def _update_in_turn(
+        self, key: bytes, function: _Change, lock: FenceLike | None, timeout: float | None, *, is_nested: bool
+    ) -> Record:
+        runtime, (policy, _) = self._runtime(), self._retrying()
+        seconds = timeout or policy.timeout_seconds
+        deadline = runtime.now() + seconds
+        with self._update_queues().joined(key) as (queue, turn):
+            if not turn.is_set and not is_nested:
+                if not await queue.wait(turn, runtime, deadline):
+                    reason = f"this client's earlier updates of the key did not end within {seconds:g} s"
+                    raise RequestTimeout(f"update of {decode_key(key)!r}: {reason}", "not_applied")
+                timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
+            return await self._update(key, function, lock, timeout, deadline)
+
+    async def _update(
+        self, key: bytes, function: _Change, lock: FenceLike | None, timeout: float | None, deadline: float
+    ) -> Record:
+        runtime, (_, random), conflicts = self._runtime(), self._retrying(), 0
         while True:
             old = await self.get_record(key, timeout=timeout)
             timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
-            old = old or Record(key=decode_key(key_bytes(key)), value=b"", create_revision=0, mod_revision=0, version=0)
+            old = old or Record(key=decode_key(key), value=b"", create_revision=0, mod_revision=0, version=0)
             text = old.text if old.version else None
-            value = value_bytes(await runtime.interruptible(partial(function, text), Flag()))
+            value = value_bytes(await runtime.interruptible(partial(call_marked, function, text), Flag()))
             try:
                 written = await self.set(
                     key, value, if_mod_revision=old.mod_revision, lease=old.lease or None, lock=lock, timeout=timeout

@@ -5,12 +5,24 @@ All flavours of the client return these classes, and those of :mod:`raftkv.clien
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import dataclass, field
 from typing import Literal, Protocol, TypeAlias
 
 from raftkv.client.results import Deleted, Record, Written
 
 EventType = Literal["put", "delete"]
+
+
+def _true_with_warning(result: object, attribute: str) -> bool:
+    """Return ``True`` for ``if result``, and warn if the attribute with the result's meaning is false.
+
+    The result cannot be false, since programs also write ``if result`` to distinguish it from ``None``.
+    """
+    if not (found := getattr(result, attribute)):
+        problem = f"{type(result).__name__} is always true, although this one has {attribute}={found!r}"
+        warnings.warn(f"{problem}; test its .{attribute}, or compare it with None", RuntimeWarning, stacklevel=3)
+    return True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +47,9 @@ class Page:
         """The keys of the page."""
         return tuple(record.key for record in self.records)
 
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "count")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeletedRange:
@@ -47,6 +62,9 @@ class DeletedRange:
     deleted: int
     revision: int
 
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "deleted")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counter:
@@ -58,6 +76,9 @@ class Counter:
 
     value: int
     revision: int
+
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "value")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +93,9 @@ class TransactionResult:
     succeeded: bool
     revision: int
     results: tuple[OperationResult, ...]
+
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "succeeded")
 
 
 #: The result of a Put, Get (None if the key does not exist), Delete, Increment, DeleteRange, Range or Transaction.
@@ -212,6 +236,9 @@ class LockInfo:
         """Whether it has a holder."""
         return self.token is not None
 
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "is_held")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockPage:
@@ -233,6 +260,9 @@ class Unlocked:
 
     released: bool
     revision: int
+
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "released")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -269,6 +299,9 @@ class ElectionInfo:
     name: str
     leader: Leader | None
     candidates: int
+
+    def __bool__(self) -> bool:
+        return _true_with_warning(self, "leader")
 
 
 class HasLease(Protocol):

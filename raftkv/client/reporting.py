@@ -107,11 +107,13 @@ class Reporter:
         A refusal is a warning: the client has read its credentials again already, and no caller receives the error.
         """
         if isinstance(error, _REFUSALS) or isinstance(error.__cause__, _REFUSALS):
-            self._log(
-                now, "{what} is refused, and is tried again: {reason}", 1, is_warning=True, what=what, reason=str(error)
-            )
+            self.warn(now, "{what} is refused, and is tried again: {reason}", what=what, reason=str(error))
         else:
             self._log(now, "{what} failed, and is tried again: {reason}", what=what, reason=str(error))
+
+    def warn(self, now: float, message: str, **fields: object) -> None:
+        """Report a problem that no caller receives as an error, at most once a minute."""
+        self._log(now, message, 1, is_warning=True, **fields)
 
     def callback_failed(self, what: str, error: Exception) -> None:
         """Report an exception of a function that the user's program has registered."""

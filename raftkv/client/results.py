@@ -156,7 +156,7 @@ class Written:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deleted:
-    """The result of a delete.
+    """The result of a delete. It is false if nothing was deleted.
 
     :ivar deleted: whether the key existed.
     :ivar revision: the revision of the delete; if the key did not exist, the store's current revision.
@@ -164,6 +164,9 @@ class Deleted:
 
     deleted: bool
     revision: int
+
+    def __bool__(self) -> bool:
+        return self.deleted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any
 
 from raftkv import errors
 from raftkv.client import Fence, Leader, LockInfo
+from raftkv.client.programs import lock_program
+from raftkv.kvstore import commands
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 SHORT = 1.0  # a time to live of which a test may wait for the end, and that a busy machine does not miss
@@ -30,6 +33,18 @@ class LeaseTests(FlavouredTestCase):
         self.assertEqual(self.run_call(lambda: client.revoke_lease(lease.id)).deleted, 1)
         for call in (client.keep_alive, client.revoke_lease, client.lease_info):
             self.fails(errors.LeaseNotFound, lambda call=call: call(lease.id))
+
+    def test_ended_before_the_response(self) -> None:
+        """A lease or lock that has ended before its grant was answered is requested again."""
+
+        def refuse(request: Any) -> None:
+            del self.cluster.before[request.line]
+            raise errors.LeaseNotFound(1) if "leases" in request.line else errors.LockHeld(b"x", 0)
+
+        self.cluster.before.update({"POST /v1/leases": refuse, "POST /v1/locks/x": refuse})
+        for block in (self.client.lease(10), self.client.lock("x", wait=0)):
+            self.leave(self.enter(block))
+        self.assertEqual(self.cluster.before, {})
 
     def test_list(self) -> None:
         """All leases are listed, over as many pages as it takes."""
@@ -473,6 +488,78 @@ class ElectionTests(FlavouredTestCase):
         self.assertIsNone(leading.result(10))
         self.assertEqual(len(tokens), 2)
         self.assertGreater(tokens[1], tokens[0])
+
+    def assert_leads_again(self, first_run: Callable[[Any], Any], **options: Any) -> None:
+        """Check that a second run follows this one, with a larger token. No keepalive is due meanwhile."""
+        tokens: list[int] = []
+
+        def work(leadership: Any) -> Any:
+            tokens.append(leadership.token)
+            return first_run(leadership) if len(tokens) == 1 else "second"
+
+        self.assertEqual(self.run_call(lambda: self.client.election("e").lead(work, "me", ttl=90, **options)), "second")
+        self.assertGreater(tokens[1], tokens[0])
+
+    def test_lead_after_a_refusal(self) -> None:
+        """Work starts again if its own write reveals a release by an operator, or a revoked lease."""
+
+        def released(leadership: Any) -> Any:
+            self.cluster.apply(commands.unlock(b"elections/e"))
+            return self.client.update("k", lambda _: "v", lock=leadership)
+
+        def revoked(leadership: Any) -> Any:
+            self.cluster.apply(commands.revoke(leadership.lease))
+            return self.client.set("k", "v", lease=leadership.lease)
+
+        self.assert_leads_again(released)
+        self.assert_leads_again(revoked)
+        self.assertIsNone(self.run_call(lambda: self.client.get("k")))
+
+    def test_lead_after_a_handled_refusal(self) -> None:
+        """Work starts again if it returns after the loss, or if the refusal comes from a group of tasks."""
+
+        def in_tasks(_: Any) -> None:
+            self.cluster.apply(commands.unlock(b"elections/e"))
+            raise ExceptionGroup("tasks", [errors.LockNotHeld(b"elections/e", 0)])
+
+        self.assert_leads_again(lambda _: self.cluster.apply(commands.unlock(b"elections/e")))
+        self.assert_leads_again(in_tasks)
+
+    def test_lead_after_an_outage(self) -> None:
+        """Work starts again after an outage that outlasts its call, the resignation and a request to be elected."""
+        self.patch(lock_program, "MAX_WAIT_SECONDS", 0.05)
+        campaigns: set[str] = set()
+
+        def unavailable(request: Any) -> None:
+            if request.method == "POST":
+                campaigns.add(request.headers["x-request-seq"])
+            if len(campaigns) < 2:
+                raise errors.NoLeader
+            self.cluster.before.clear()
+            self.cluster.advance(100)
+
+        def work(leadership: Any) -> Any:
+            lines = ("PUT /v1/kv/k", "POST /v1/elections/e", "DELETE /v1/elections/e")
+            self.cluster.before.update(dict.fromkeys(lines, unavailable))
+            return self.client.set("k", "v", lock=leadership, timeout=0.1)
+
+        self.assert_leads_again(work, timeout=0.3)
+        self.assertEqual(len(campaigns), 2)
+
+    def test_errors_that_are_no_loss(self) -> None:
+        """A call's error ends work that still leads, and another error ends it even after a loss."""
+        lead, other = self.client.election("e").lead, Fence(name="other", token=1)
+        self.fails(errors.LockNotHeld, lambda: lead(lambda _: self.client.set("k", "v", lock=other), "me"))
+
+        def work(_: Any) -> None:
+            self.cluster.apply(commands.unlock(b"elections/e"))
+            raise ExceptionGroup("tasks", [errors.LockNotHeld(b"elections/e", 0), ZeroDivisionError()])
+
+        self.fails(ExceptionGroup, lambda: lead(work, "me"))
+
+    def test_work_that_resigns(self) -> None:
+        """Work that resigns has not lost the leadership."""
+        self.assertIs(self.run_call(lambda: self.client.election("e").lead(lambda own: own.resign(), "me")), True)
 
     def test_error_of_the_work(self) -> None:
         """An error of the work ends it, and the leadership with it."""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 from functools import partial
 from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
 
 from raftkv import errors
 from raftkv.kvstore import commands
@@ -25,6 +28,27 @@ class UpdateTests(FlavouredTestCase):
         records = sorted((call.result(60) for call in calls), key=lambda record: record.version)
         self.assertEqual([record.text for record in records], list("12345678"))
         self.assertEqual(records[-1], self.run_call(lambda: self.client.get_record("n")))
+
+    def test_no_competition(self) -> None:
+        """Concurrent updates of one key by one client need one attempt each."""
+        calls = [self.driver.start(lambda: self.client.update("n", plus_one, timeout=120)) for _ in range(200)]
+        self.assertEqual(sorted(int(call.result(120).text) for call in calls), list(range(1, 201)))
+        self.assertEqual(sum(seen.line == "PUT /v1/kv/n" for seen in self.cluster.seen), 200)
+
+    def test_nested(self) -> None:
+        """An update within the function of another one does not wait for that one."""
+
+        async def after(inner: Any) -> str:
+            await inner
+            return "overtaken"
+
+        def outer(text: str | None) -> Any:
+            if text is not None:
+                return text + "0"
+            inner = self.client.update("n", plus_one, timeout=600)
+            return after(inner) if inspect.isawaitable(inner) else "overtaken"
+
+        self.assertEqual(self.run_call(lambda: self.client.update("n", outer)).text, "10")
 
     def test_expiry(self) -> None:
         """A key keeps its expiry. If it expires during the update, the function gets ``None``."""
@@ -80,6 +104,52 @@ class BothPortsTests(native_cases.AgreementTestCase):
         barriers.pop()()
         self.clock.pump([0.01] * 50)
         self.assertEqual(self.failureResultOf(call, errors.RaftKVError).value.outcome, "unknown")
+
+    def queue_up(self, *timeouts: float) -> list[Deferred[Any]]:
+        """Start updates whose functions never return."""
+        calls = [self.client.update("n", lambda _: Deferred(), timeout=timeout) for timeout in timeouts]
+        self.clock.pump([0] * 50)
+        return calls
+
+    def cancel(self, call: Deferred[Any]) -> None:
+        call.cancel()
+        self.clock.pump([0] * 50)
+        self.failureResultOf(call, CancelledError)
+
+    def test_cancelled(self) -> None:
+        """A cancelled update leaves the queue, whether it waits or runs."""
+        running, waiting = self.queue_up(10, 10)
+        last = self.client.update("n", plus_one)
+        self.cancel(waiting)
+        self.assertNoResult(last)
+        self.cancel(running)
+        self.assertEqual(self.successResultOf(last).text, "1")
+
+    def test_time_limit_in_the_queue(self) -> None:
+        """The wait for earlier updates counts towards the time limit."""
+        first, second, third = self.queue_up(10, 10, 1)
+        self.cancel(first)
+        self.clock.pump([0.25] * 4)
+        self.assertEqual(self.failureResultOf(third, errors.RequestTimeout).value.outcome, "not_applied")
+        self.cancel(second)
+
+    def test_stuck_function(self) -> None:
+        """A function that does not return makes no later update fail."""
+        (stuck,) = self.queue_up(10)
+        later = self.client.update("n", plus_one, timeout=1)
+        self.clock.pump([0.01] * 90)
+        self.assertEqual(self.successResultOf(later).text, "1")
+        self.cancel(stuck)
+
+    def test_closed(self) -> None:
+        """Closing the client ends a queue of any length."""
+        self.node.hold = True
+        calls = [self.client.update("n", plus_one) for _ in range(1000)]
+        self.clock.pump([0] * 50)
+        self.client.close()
+        self.clock.pump([0] * 50)
+        codes = [self.failureResultOf(call, errors.RaftKVError).value.code for call in calls]
+        self.assertEqual(set(codes[1:]), {"closed"})
 
     def test_same_checks(self) -> None:
         """Both refuse the same arguments."""

@@ -37,6 +37,7 @@ from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.native.pipeline import Pipeline
 from raftkv.client.native.tls_endpoint import TLSEndpoint
 from raftkv.client.programs.bulk_program import OnProgress
+from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reactors import expect_running, own_reactor, without_global
 from raftkv.client.reporting import ClientCounters, Reporter
 from raftkv.client.requests import Transaction
@@ -167,7 +168,9 @@ class NativeClient:
         Calls that were not sent fail with :exc:`~raftkv.client.ClientClosed`, writes that were sent with
         :exc:`raftkv.errors.OutcomeUnknown`.
         """
-        return self._dispatcher.close()
+        closing = self._dispatcher.close()
+        self._program.updates.close()
+        return closing
 
     _engine = None  # the iterators of Twisted's flavour do not need one
 
@@ -242,6 +245,10 @@ class _NativeCalls(KeyCalls):
         self._reactor = reactor
         self._policy = policy
         self._random = random
+        self.updates = UpdateQueues()
+
+    def _update_queues(self) -> UpdateQueues:
+        return self.updates
 
     def _runtime(self) -> Runtime:
         return TwistedRuntime(self._reactor)

@@ -20,6 +20,7 @@ from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
+from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, check_timeout
@@ -94,6 +95,11 @@ class Engine:
         """Sends requests, waits, and has the clock."""
         return self._here().runtime
 
+    @property
+    def update_queues(self) -> UpdateQueues:
+        """The pending calls of ``update``."""
+        return self._here().update_queues
+
     async def call(
         self, operation: Operation[T], *, timeout_seconds: float | None = None, stop: Flag | None = None
     ) -> T:
@@ -163,6 +169,7 @@ class Engine:
         for stop in list(parts.running):
             stop.set()
         parts.admission.close()
+        parts.update_queues.close()
         deadline = parts.runtime.now() + SETTLING_SECONDS
         while parts.unsettled and (left := deadline - parts.runtime.now()) > 0:
             await parts.runtime.wait(next(iter(parts.unsettled)), left)
@@ -419,6 +426,7 @@ class _Parts:
         self.core = core
         self.runtime = runtime
         self.admission = _Admission(max_running)
+        self.update_queues = UpdateQueues()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
         self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()

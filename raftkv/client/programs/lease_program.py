@@ -272,6 +272,17 @@ class LeaseProgram:
         if self._is_in_use and not (self.keeper is not None and self.keeper.is_of_parent):
             raise Conflict("the lease was granted already; revoke it first, or make another one")
         self._is_in_use = True
+        try:
+            try:
+                await self._grant(persists)
+            except LeaseNotFound:  # the response was so late that the lease had ended
+                await self._grant(persists)
+        except BaseException:
+            self._is_in_use = False
+            raise
+        self._engine.runtime.if_lost(self.revoke)
+
+    async def _grant(self, persists: bool) -> None:
         sent = self._engine.runtime.now()
 
         async def keep(granted: GrantedLease) -> None:
@@ -279,18 +290,13 @@ class LeaseProgram:
             keeper.begin()
             self.keeper = keeper
 
-        try:
-            await take(
-                self._engine,
-                lambda: operations.grant_lease(self._ttl),
-                keep=keep,
-                give_back=lambda granted: operations.revoke_lease(granted.id),
-                timeout_seconds=self._timeout,
-            )
-        except BaseException:
-            self._is_in_use = False
-            raise
-        self._engine.runtime.if_lost(self.revoke)
+        await take(
+            self._engine,
+            lambda: operations.grant_lease(self._ttl),
+            keep=keep,
+            give_back=lambda granted: operations.revoke_lease(granted.id),
+            timeout_seconds=self._timeout,
+        )
 
 
 def _is_outage(error: BaseException | None) -> bool:

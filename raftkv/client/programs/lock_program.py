@@ -32,8 +32,8 @@ from raftkv.client.programs.grants import give_back, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
-from raftkv.client.results import Record, name_bytes
-from raftkv.client.retry import check_timeout
+from raftkv.client.results import CertificateRefused, Record, name_bytes
+from raftkv.client.retry import check_timeout, worth_retrying
 from raftkv.client.runtime import Stopped, seconds_or_forever
 from raftkv.client.validation import lease_number, seconds_number
 from raftkv.errors import (
@@ -54,6 +54,7 @@ T = TypeVar("T")
 # Of one request; a longer wait needs several. Far below the lifetime of a session, and below the limit of the servers.
 MAX_WAIT_SECONDS: Final = 300.0
 _PAUSE_SECONDS: Final = 0.05
+_OUTAGE_PAUSE_SECONDS: Final = 1.0
 
 
 class LockProgram:
@@ -67,6 +68,7 @@ class LockProgram:
     :param timeout: for the calls that acquire and release it, in seconds, in addition to ``wait_seconds``; ``None``:
         the client's.
     :ivar held: the lock with its token; ``None`` before it was acquired.
+    :ivar is_in_use: whether it is requested, or was acquired and not released.
     """
 
     def __init__(
@@ -100,7 +102,7 @@ class LockProgram:
         self._keeper: LeaseKeeper | None = None
         self._owners_keeper: LeaseKeeper | None = None  # of `lease`, which may be started again as another one
         self._process = this_process()
-        self._is_in_use = False
+        self.is_in_use = False
         self._tenure = Tenure()
         self.held: HeldLock | None = None
 
@@ -147,7 +149,7 @@ class LockProgram:
     async def release(self) -> bool:
         """Release the lock, or resign; return whether it was held until now. It can be acquired again."""
         held = self.taken
-        self._is_in_use = False
+        self.is_in_use = False
         if self._process is not this_process():
             return False  # the parent holds it
         was_lost = self._keeper is not None and self._keeper.is_lost
@@ -159,6 +161,23 @@ class LockProgram:
         except (LockNotHeld, LeaseNotFound):
             return False
         return not was_lost
+
+    async def release_after_work(self, *, has_failed: bool) -> bool:
+        """Release the lock, and return whether it was lost during the work that it has protected.
+
+        The response to the release reveals a loss that no keepalive has seen yet.
+
+        :param has_failed: whether the work ended with the error of a call. Then a doubt counts as a loss.
+        """
+        was_lost = self.keeper.is_lost
+        if not self.is_in_use:  # the work has released it
+            return was_lost
+        try:
+            was_held = await self.release()
+        except RaftKVError:  # it ends with its lease
+            return was_lost or has_failed
+        # After a slow release, a refusal may only mean that the lease has expired since the work was complete.
+        return was_lost or (not was_held and (has_failed or self.keeper.remaining_seconds > 0))
 
     async def proclaim(self, value: str | bytes, *, timeout: float | None = None) -> int:
         """Publish another value as the leader of an election; return the revision.
@@ -200,15 +219,15 @@ class LockProgram:
             self._keeper.forget()
 
     async def _take(self, *, persists: bool) -> None:
-        if self._is_in_use and self._process is this_process():
+        if self.is_in_use and self._process is this_process():
             raise Conflict("the lock is held or requested already; release it first, or make another one")
-        self._is_in_use = True
+        self.is_in_use = True
         self._process = this_process()
         self._keeper = self._owners_keeper = self.held = None
         try:
             await self._acquire(persists)
         except BaseException:
-            self._is_in_use = False
+            self.is_in_use = False
             raise
         self._engine.runtime.if_lost(partial(self._revert, self.taken))
 
@@ -218,7 +237,7 @@ class LockProgram:
             return  # the program has acquired it again
         self._tenure.holders -= 1
         if self._tenure.holders:
-            self._is_in_use = False
+            self.is_in_use = False
         else:
             await self.release()
 
@@ -236,6 +255,7 @@ class LockProgram:
         now = self._engine.runtime.now
         deadline = now() + self._wait_seconds
         timeout = self._timeout or self._engine.core.policy.timeout_seconds
+        is_first = True
         while True:
             wait = max(0.0, min(deadline - now(), MAX_WAIT_SECONDS))
             try:
@@ -247,16 +267,29 @@ class LockProgram:
                     timeout_seconds=self._timeout,
                 ):
                     return
-            except LockHeld:
-                if now() >= deadline:
+            except LockHeld as refusal:
+                # Without a holder, the response may have been so late that the lock had ended.
+                if now() >= deadline and (refusal.token or not is_first or now() >= deadline + timeout):
                     raise
+            except RaftKVError as error:
+                await self._outlast(error, is_last=wait < MAX_WAIT_SECONDS or now() >= deadline)
             except _NotConfirmed:
                 pass
+            is_first = False
             if now() >= deadline + timeout:
                 message = f"the lock {self._lock_name!r} was granted, but its lease could not be confirmed in time"
                 raise RequestTimeout(message, "unknown")  # it was given back, or ends with its lease
             # The place in the queue, or the lock, was lost. Pause, to avoid a busy loop if the node responds at once.
             await self._engine.runtime.wait(self._engine.closing, _PAUSE_SECONDS)
+
+    async def _outlast(self, error: RaftKVError, *, is_last: bool) -> None:
+        """Pause if one of the requests of a long wait has failed in an outage; otherwise raise its error."""
+        engine = self._engine
+        if is_last or engine.closing.is_set or not worth_retrying(error) or isinstance(error, CertificateRefused):
+            raise error
+        message = "the wait for {what} continues after {reason}"
+        engine.reporter.warn(engine.runtime.now(), message, what=self._lock_name, reason=str(error))
+        await engine.runtime.wait(engine.closing, _OUTAGE_PAUSE_SECONDS)
 
     async def _keep(self, held: HeldLock, *, sent: float, persists: bool) -> bool:
         """Start to keep the lock alive; return whether it is still held.
@@ -349,7 +382,7 @@ class ElectionProgram:
 
         :param leadership: makes the object that ``work`` is called with.
         :param work: is cancelled when the leadership is lost, and started again after the next election. The blocking
-            flavour cannot cancel it, and starts it again once it has returned.
+            flavour cannot cancel it, and starts it again once it has returned, or has raised the error of a call.
         :return: the result of work that completed before its leadership was lost.
         """
         while True:
@@ -357,14 +390,18 @@ class ElectionProgram:
             handle = leadership(self._engine, lock)  # kept here, since the lock is released when it is collected
             try:
                 await lock.enter()
-                result: T = await self._engine.runtime.interruptible(partial(work, handle), lock.keeper.lost)
-                if not lock.keeper.is_lost:
-                    return result
-            except Stopped:
-                pass
+                try:
+                    result: T = await self._engine.runtime.interruptible(partial(work, handle), lock.keeper.lost)
+                except Exception as error:
+                    if not _is_of_client(error) or not await lock.release_after_work(has_failed=True):
+                        raise
+                else:
+                    if not await lock.release_after_work(has_failed=False):
+                        return result
             finally:
-                with suppress(RaftKVError):  # it ends with its lease in any case, or was never acquired
-                    await lock.release()
+                if lock.is_in_use:
+                    with suppress(RaftKVError):  # it ends with its lease in any case
+                        await lock.release()
 
     async def info(self, *, timeout: float | None = None) -> ElectionInfo:
         """Read the leader, and the number of other candidates.
@@ -460,6 +497,13 @@ class ObserveProgram(Iteration[Leader | None]):
                 timeout_seconds=self._timeout_seconds,
             )
         return _leader_of(page.records[0] if page.records else None)
+
+
+def _is_of_client(error: Exception) -> bool:
+    """Return whether an error, or each error of a group, was raised by the client and not by the user's code."""
+    if isinstance(error, ExceptionGroup):
+        return all(map(_is_of_client, error.exceptions))
+    return isinstance(error, RaftKVError | Stopped)
 
 
 def _leader_of(record: Record | None) -> Leader | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextvars import copy_context
 from functools import partial
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
@@ -41,7 +42,8 @@ def blocking(
     """Make a method that runs a coroutine of the object's program to its end."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run(self._engine, lambda: method(self._program, *args, **kwargs))
+        context = copy_context()  # shows update() whether it is nested
+        return run(self._engine, lambda: context.run(method, self._program, *args, **kwargs))
 
     return documented(call, method, "{}")
 
