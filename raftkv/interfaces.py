@@ -566,6 +566,7 @@ class IBackup(Interface):
     """A snapshot that is being read as a backup. It is kept until it is closed."""
 
     facts = Attribute("The JSON object that describes it, with index, term, revision, bytes and checksum.")
+    awaits_report = Attribute("Set if the client will report the outcome; otherwise a complete read counts as saved.")
 
     def read(offset: int, length: int) -> Deferred[bytes]:
         """Fire with bytes of the file; fewer only at its end. Fails with a :exc:`raftkv.errors.RaftKVError` if the
@@ -591,6 +592,9 @@ class IBackups(Interface):
 
     def defragment() -> Deferred[None]:
         """Return this node's unused disk space to the file system; needs no leader. A failure names missing space."""
+
+    def report(is_saved: bool) -> None:
+        """Note for the metrics that a client has saved a backup, or has failed to."""
 
     def progress() -> Deferred[dict[str, Any]]:
         """Fire with figures that change while a snapshot is being written."""

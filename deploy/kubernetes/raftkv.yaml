@@ -175,14 +175,8 @@ spec:
           containers:
             - name: backup
               image: raftkv:local
-              command:
-                - sh
-                - -ec
-                - |
-                  cd /var/lib/raftkv-backups
-                  raftkv snapshot save "$(date -u +%Y%m%dT%H%M%SZ).snapshot"
-                  # Only after a success, so that failures never use up the backups.
-                  find . -maxdepth 1 -name '*.snapshot' -mtime +6 -delete
+              # The volume has nothing else, so the backups may use all of it.
+              command: [raftkv, snapshot, rotate, /var/lib/raftkv-backups, --keep=28, --leave-free=0]
               env:
                 - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
                 - name: RAFTKV_ADDRESSES # not the Service: an interrupted download continues at the same node

@@ -95,6 +95,15 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
           description: The responses name the cause. Status 429 means that a limit is reached.
 
+      - alert: RaftkvBackupFailed
+        # The next saved backup ends it. That may come from another node, so a failure counts for seven hours at most.
+        expr: time() - (raftkv_failed_backup_timestamp_seconds > 0) < 7 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup from {{ $labels.instance }} has failed"
+          description: The log of the job that runs "raftkv snapshot rotate" has the reason.
+
       - alert: RaftkvNoBackup
         # A node forgets the time when it restarts, so this looks at the whole day.
         expr: time() - max by (job) (max_over_time(raftkv_last_backup_timestamp_seconds[1d])) > 24 * 3600
@@ -102,4 +111,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup of {{ $labels.job }} is more than a day old, or there is none"
-          description: Check the job that runs "raftkv snapshot save".
+          description: Check the job that saves backups.

@@ -23,6 +23,7 @@ from raftkv.offline.backup_stream import BackupStream
 PATH: Final = "/v1/snapshots/latest"
 _PIECE_BYTES: Final = 256 * 1024
 _ATTEMPTS: Final = 5  # to resume a download from one node
+_REPORT_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 1.0  # between two questions about the progress of a snapshot
 
 Progress = Callable[[str, int, int | None], None]  #: called with the stage, its bytes so far, and their total if known
@@ -46,7 +47,7 @@ class DownloadedBackup:
 
 def fetch(
     addresses: Sequence[str],
-    file: BackupFile | BackupStream,
+    file: BackupStream,
     settings: ConnectionSettings,
     *,
     query: str,
@@ -86,10 +87,23 @@ def fetch(
                 fetched = transfer.fetched()
                 file.finish(fetched.checksum)
                 return fetched
-        if file.received_bytes and isinstance(file, BackupStream):
+        if isinstance(file, BackupFile):
+            file.discard()
+        elif file.received_bytes:
             break  # another node sends another file
-        file.restart()
     raise Failure(with_advice("; ".join(complaints), code), code)
+
+
+def report(addresses: Sequence[str], settings: ConnectionSettings, *, is_saved: bool) -> bool:
+    """Report the outcome of a backup to the first node that accepts a connection; return whether that was possible."""
+    try:
+        node = connect(addresses, settings, patience_seconds=0)
+    except NoNodeAnswers:
+        return False
+    answer = node.request(
+        "POST", f"/v1/snapshots/report?saved={json.dumps(is_saved)}", {}, timeout_seconds=_REPORT_SECONDS
+    )
+    return answer is not None and answer[0] in (200, 404)  # an older node has counted the download itself
 
 
 class _PatientSocket(io.RawIOBase):
@@ -126,7 +140,7 @@ class _Transfer:
     def __init__(
         self,
         address: str,
-        file: BackupFile | BackupStream,
+        file: BackupStream,
         settings: ConnectionSettings,
         *,
         query: str,
@@ -155,7 +169,8 @@ class _Transfer:
             raise ConnectionError(with_advice(reason, "tls_required") if error.is_tls_failure else reason) from None
         connection = node.http_connection(self._patience_seconds)
         try:
-            connection.request("GET", PATH + self._target(), headers=self._settings.headers | self._conditions())
+            headers = self._settings.headers | self._conditions() | {"X-Backup-Report": "follows"}
+            connection.request("GET", PATH + self._target(), headers=headers)
             answer = http.client.HTTPResponse(_PatientSocket(connection.sock, self._wait).as_socket(), method="GET")
             self._heard = time.monotonic()
             connection.sock.settimeout(min(_POLL_SECONDS, self._patience_seconds))
@@ -164,10 +179,10 @@ class _Transfer:
             self._heard = None
             if answer.status not in (200, 206):
                 raise _refusal(answer.status, answer.read(1 << 20))
-            if answer.status == 200:
-                self._file.restart()
             self._headers = {name.lower(): value for name, value in answer.getheaders()}
             size_bytes = self.fetched().size_bytes
+            if answer.status == 200:
+                self._file.begin(size_bytes)
             while self._file.received_bytes < size_bytes:
                 data = answer.read(min(_PIECE_BYTES, size_bytes - self._file.received_bytes))
                 if not data:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import secrets
-import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -99,26 +98,18 @@ def _report(found: MasterKeys, key_id: str, text: str, as_json: bool) -> None:
 
 def _write(file: str, lines: list[str], *, is_new: bool = False) -> MasterKeys:
     """Write a key file atomically and durably. An existing one keeps the owner and mode that the node needs."""
-    from raftkv.persistence.disk import LocalDisk
     from raftkv.persistence.file_access import storage_errors
+    from raftkv.private_files import private_file
 
     found = parse_keys(lines, file)
     if file == "-":
         click.echo("\n".join(lines))
         return found
     path = Path(file).resolve()
-    with storage_errors("write", file):
-        descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".")
-        try:
-            with open(descriptor, "w", encoding="utf-8") as opened:
-                if not is_new:
-                    old = path.stat()
-                    os.fchown(descriptor, old.st_uid, old.st_gid)
-                    os.fchmod(descriptor, old.st_mode & 0o777)
-                print(*lines, sep="\n", file=opened, flush=True)
-                os.fsync(descriptor)
-            (os.link if is_new else os.replace)(temporary, path)  # a link never replaces a file
-        finally:
-            Path(temporary).unlink(missing_ok=True)
-        LocalDisk(str(path.parent)).sync_folder("")
+    with storage_errors("write", file), private_file(path, replaces=not is_new) as opened:
+        if not is_new:
+            old = path.stat()
+            os.fchown(opened.fileno(), old.st_uid, old.st_gid)
+            os.fchmod(opened.fileno(), old.st_mode & 0o777)
+        opened.write("".join(f"{line}\n" for line in lines).encode())
     return found

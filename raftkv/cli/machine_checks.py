@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.cli.cluster_checks import Finding, disk_space, ok, problem, warning
 from raftkv.cli.file_checks import all_warnings
 from raftkv.config import Address, NodeConfig
-from raftkv.persistence.disk import sync_file
+from raftkv.private_files import sync_file
 from raftkv.transport.descriptors import descriptors_for
 
 _SYNCS: Final = 20

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from typing import IO, TYPE_CHECKING, Any
 
 import click
@@ -142,25 +142,33 @@ def progress_bar(what: str, *, in_bytes: bool = False) -> Iterator[Callable[[int
 
 
 @contextmanager
-def replacing_file(path: str) -> Iterator[IO[bytes]]:
-    """Yield a file that only its owner can read. It gets its name when it is complete and on disk."""
-    import tempfile
+def cleanup_at_sigterm() -> Iterator[None]:
+    """Let SIGTERM end the program by an exception, so that its incomplete files are removed."""
+    import signal
+    import threading
 
-    if os.path.exists(path) and not os.path.isfile(path):  # a pipe or a device
-        with open(path, "wb") as file:
-            yield file
+    if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        yield
         return
-    folder, name = os.path.split(os.path.realpath(path))
+    signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     try:
-        descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=f"{name}.")
-    except OSError as error:
-        raise click.ClickException(f"cannot write {path}: {error.strerror}") from None
-    try:
-        with open(descriptor, "wb") as file:
-            yield file
-            file.flush()
-            os.fsync(descriptor)
-        os.replace(temporary, os.path.join(folder, name))
+        yield
     finally:
-        with suppress(FileNotFoundError):
-            os.unlink(temporary)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+@contextmanager
+def replacing_file(path: str) -> Iterator[IO[bytes]]:
+    """Yield the output of a command: a :func:`~raftkv.private_files.private_file`, or an existing pipe or device."""
+    from raftkv.private_files import private_file
+
+    if os.path.exists(path) and not os.path.isfile(path):
+        with open(path, "wb") as stream:
+            yield stream
+        return
+    with cleanup_at_sigterm(), ExitStack() as stack:
+        try:
+            file = stack.enter_context(private_file(os.path.realpath(path)))
+        except OSError as error:
+            raise click.ClickException(f"cannot write {path}: {error.strerror}") from None
+        yield file

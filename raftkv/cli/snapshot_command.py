@@ -14,17 +14,18 @@ from typing import Any
 import click
 
 from raftkv.cli.argument_parsing import InputFile, check_text
-from raftkv.cli.backup_download import fetch
-from raftkv.cli.client_calls import cluster_options, json_option, take_calls
+from raftkv.cli.backup_download import DownloadedBackup, fetch, report
+from raftkv.cli.client_calls import ClusterCalls, cluster_options, json_option, take_calls
 from raftkv.cli.data_dir_commands import bump_revision_option
 from raftkv.cli.etcd_backups import etcd_facts, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.printing import cell_text, counted, progress_stages
+from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
-from raftkv.offline.backup_file import BackupFile, backup_facts
+from raftkv.offline.backup_file import BackupFile, backup_facts, backup_file
+from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder
 from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore, temporary_engine
 from raftkv.offline.backup_stream import BackupStream, spooled
 from raftkv.offline.etcd_import import ImportedState
@@ -34,10 +35,19 @@ from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
 
+_timeout_option = click.option(
+    "--timeout",
+    type=click.FloatRange(1, 86_400),
+    default=120.0,
+    show_default=True,
+    help="Seconds without progress before the next node is tried.",
+)
+
 
 @click.group()
 def snapshot() -> None:
     """Save, check and restore backups of a cluster."""
+    click.get_current_context().with_resource(cleanup_at_sigterm())
 
 
 @snapshot.command()
@@ -49,13 +59,7 @@ def snapshot() -> None:
     show_default=True,
     help="linearizable: with all writes acknowledged before. stale: the node's current state; needs no leader.",
 )
-@click.option(
-    "--timeout",
-    type=click.FloatRange(1, 86_400),
-    default=120.0,
-    show_default=True,
-    help="Seconds without progress before the next node is tried.",
-)
+@_timeout_option
 @cluster_options
 def save(file: str, consistency: str, **options: Any) -> None:
     """Save a backup of the cluster's current state to FILE.
@@ -66,10 +70,66 @@ def save(file: str, consistency: str, **options: Any) -> None:
         calls = take_calls(options)
     except click.UsageError as error:
         raise Failure(error.message, "usage") from None  # this command's exit status for an invalid address is 1
+    with _plain_errors(), _output(file) as backup:
+        fetched = _fetch(calls, backup, consistency)
+    _saved(calls, file, fetched, is_streamed=not isinstance(backup, BackupFile))
+
+
+@snapshot.command(short_help="Save a backup to FOLDER, and delete old ones there.")
+@click.argument("folder", type=click.Path(file_okay=False))
+@click.option("--keep", type=click.IntRange(MIN_KEPT), default=28, show_default=True, help="Maximum number of backups.")
+@click.option(
+    "--leave-free",
+    "free_percent",
+    type=click.IntRange(0, 99),
+    metavar="PERCENT",
+    default=20,
+    show_default=True,
+    help="Share of the file system that backups leave free.",
+)
+@_timeout_option
+@cluster_options
+def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
+    """Save a backup to FOLDER, with the time as its name, and delete old ones there. For a timer or a cron job.
+
+    If space is short, the oldest backups are deleted first, but never the last two valid ones. A failure is also
+    reported to a node, for its metrics.
+    """
+    calls, backups = take_calls(options), BackupFolder(folder, free_percent=free_percent)
+    try:
+        with _plain_errors(), backups.locked():
+            backups.prepare()
+            file = backups.next_path(datetime.now(UTC))
+            with backup_file(file, backups.make_room) as backup:
+                fetched = _fetch(calls, backup, "linearizable")
+            backups.keep(keep)
+    except (Exception, SystemExit):
+        report(calls.urls, calls.settings, is_saved=False)  # if no node is reached, other alerts fire
+        raise
+    finally:
+        for name in backups.deleted:
+            calls.note(f"deleted {name}")
+    _saved(calls, file, fetched, deleted=backups.deleted)
+
+
+def _fetch(calls: ClusterCalls, backup: BackupStream, consistency: str) -> DownloadedBackup:
     query = f"?fresh=true&consistency={consistency}"
-    with _plain_errors(), _output(file) as backup, progress_stages() as progress:
-        fetched = fetch(
+    with progress_stages() as progress:
+        return fetch(
             calls.urls, backup, calls.settings, query=query, patience_seconds=calls.timeout_seconds, progress=progress
+        )
+
+
+def _saved(
+    calls: ClusterCalls, file: str, fetched: DownloadedBackup, *, is_streamed: bool = False, **more: Any
+) -> None:
+    """Report a backup to its node and to the user.
+
+    :param is_streamed: whether standard output may have the backup.
+    """
+    if not report([fetched.address], calls.settings, is_saved=True):
+        calls.note(
+            f"Warning: the backup is saved, but that could not be reported to {fetched.address} for its metrics."
         )
     facts = {
         "file": file if file == "-" else os.path.abspath(file),
@@ -79,8 +139,8 @@ def save(file: str, consistency: str, **options: Any) -> None:
         "revision": fetched.revision,
         "bytes": fetched.size_bytes,
         "checksum": fetched.checksum,
+        **more,
     }
-    is_streamed = isinstance(backup, BackupStream)  # standard output may be that stream
     if calls.as_json:
         _print_json(facts, err=is_streamed)
     else:
@@ -92,7 +152,7 @@ def save(file: str, consistency: str, **options: Any) -> None:
 
 
 @contextmanager
-def _output(file: str) -> Iterator[BackupFile | BackupStream]:
+def _output(file: str) -> Iterator[BackupStream]:
     if file == "-":
         if sys.stdout.isatty():
             raise click.UsageError("a backup is not written to a terminal; redirect standard output, or name a file")
@@ -101,7 +161,7 @@ def _output(file: str) -> Iterator[BackupFile | BackupStream]:
         with storage_errors("write", file), open(file, "wb") as stream:
             yield BackupStream(stream, file)
     else:
-        with BackupFile(file) as backup:
+        with backup_file(file) as backup:
             yield backup
 
 

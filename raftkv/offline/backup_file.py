@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import compress, pairwise, starmap
 from operator import lt
-from types import TracebackType
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from raftkv.errors import CorruptData
 from raftkv.kvstore import Restorer, SnapshotError
@@ -20,87 +19,72 @@ from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.offline.backup_stream import BackupStream
-from raftkv.persistence.disk import LocalDisk, forget_cached, sync_file
+from raftkv.persistence.disk import forget_cached
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.key_file import NO_KEY
-from raftkv.snapshot.snapshot_format import TAIL, new_digest
+from raftkv.private_files import private_file, sync_file
+from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest
 
-PARTIAL_SUFFIX = ".partial"
 _KEPT_VALUE_BYTES: Final = 64  # of the history; a check needs only the length of a value
 _PIECE_BYTES: Final = 1024 * 1024
 
 
-class BackupFile:
-    """An incomplete backup file. The ``with`` block removes it unless it was finished.
+class BackupFile(BackupStream):
+    """A backup that is written to a file, so that it can begin again and be read back."""
 
-    :param path: the final path.
-    """
+    def __init__(self, file: IO[bytes], name: str, make_room: Callable[[int], None]) -> None:
+        super().__init__(file, name)
+        self._make_room = make_room
 
-    def __init__(self, path: str) -> None:
-        self._path = os.path.abspath(path)
-        self._temporary = self._path + PARTIAL_SUFFIX
-        self._is_whole = False
-        with storage_errors("create", self._temporary):
-            self._file = open(self._temporary, "w+b")  # noqa: SIM115 - closed by the block
-        self._stream = BackupStream(self._file, self._temporary)
+    def begin(self, size_bytes: int) -> None:
+        """Begin a backup of this size, in place of the received data."""
+        self.discard()
+        self._make_room(size_bytes)
 
-    @property
-    def received_bytes(self) -> int:
-        """Size of the received data."""
-        return self._stream.received_bytes
-
-    def __enter__(self) -> BackupFile:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._file.close()
-        if not self._is_whole:
-            os.unlink(self._temporary)
-
-    def write(self, data: bytes) -> None:
-        """Append data.
-
-        :raises raftkv.errors.StorageError: it cannot be written.
-        """
-        self._stream.write(data)
-
-    def restart(self) -> None:
-        """Discard the received data, because another file follows."""
-        with storage_errors("truncate", self._temporary):
-            self._file.seek(0)
-            self._file.truncate()
-        self._stream = BackupStream(self._file, self._temporary)
+    def discard(self) -> None:
+        """Discard the received data."""
+        with storage_errors("truncate", self._name):
+            self._stream.seek(0)
+            self._stream.truncate()
+        super().__init__(self._stream, self._name)
 
     def finish(self, digest: str) -> None:
-        """Check, sync and read back the file, and rename it.
+        """Check, sync and read back the file.
 
         :param digest: of the file according to the sender, in hex.
         :raises raftkv.errors.CorruptData: the received file is another one or damaged.
         :raises raftkv.errors.StorageError: the disk fails.
         """
-        self._stream.finish(digest)
-        with storage_errors("fsync", self._temporary):
-            sync_file(self._file.fileno(), only_data=False)
-            forget_cached(self._file.fileno())
-        self._read_back(digest)
-        self._file.close()
-        with storage_errors("rename", self._temporary):
-            os.replace(self._temporary, self._path)
-        self._is_whole = True
-        with storage_errors("fsync", os.path.dirname(self._path)):
-            LocalDisk(os.path.dirname(self._path)).sync_folder("")
+        super().finish(digest)
+        with storage_errors("fsync", self._name):
+            sync_file(self._stream.fileno(), only_data=False)
+            forget_cached(self._stream.fileno())
+        with storage_errors("read", self._name):
+            if stored_checksum(self._stream) != digest:
+                raise CorruptData(self._name, 0, "the disk returned other data than was written")
 
-    def _read_back(self, expected: str) -> None:
-        digest = new_digest()
-        with storage_errors("read", self._temporary):
-            self._file.seek(0)
-            for offset in range(0, self.received_bytes - TAIL.size, _PIECE_BYTES):
-                digest.update(self._file.read(min(_PIECE_BYTES, self.received_bytes - TAIL.size - offset)))
-            tail = self._file.read()
-        if digest.hexdigest() != expected or tail != self._stream.tail:
-            raise CorruptData(self._temporary, 0, "the disk returned other data than was written")
+
+@contextlib.contextmanager
+def backup_file(path: str, make_room: Callable[[int], None] = lambda size_bytes: None) -> Iterator[BackupFile]:
+    """Yield a private file for a backup; the block has to finish it, or raise an error.
+
+    :param make_room: called with the size of the backup before it is written.
+    """
+    with storage_errors("write", path), private_file(path) as file:
+        yield BackupFile(file, path, make_room)
+
+
+def stored_checksum(file: IO[bytes]) -> str | None:
+    """Read a whole backup, and return its checksum in hex; ``None`` if it is damaged. This needs no key."""
+    digest, body_bytes = new_digest(), file.seek(0, os.SEEK_END) - TAIL.size
+    file.seek(0)
+    for offset in range(0, body_bytes, _PIECE_BYTES):
+        digest.update(file.read(min(_PIECE_BYTES, body_bytes - offset)))
+    try:
+        tail = decode_tail(file.read(), "", max(0, body_bytes))
+    except CorruptData:
+        return None
+    return tail.digest.hex() if tail.digest == digest.digest() else None
 
 
 def _recent_records(place: StoredFile) -> type[Records]:

@@ -39,8 +39,8 @@ class BackupStream:
         self._digest.update(body)
         self._send(body)
 
-    def restart(self) -> None:
-        """Begin a file.
+    def begin(self, size_bytes: int) -> None:
+        """Begin a backup of this size.
 
         :raises raftkv.errors.StorageError: a part of another one was written.
         """

@@ -25,11 +25,11 @@ from zope.interface import implementer
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.hard_state import HARD_STATE_FILE
+from raftkv.private_files import sync_directory, sync_file
 
 LOCK_FILE = "lock"
 _ZEROS = bytes(1024 * 1024)
 _NO_FALLOCATE = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
-_NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
 _COPYING: Final = frozenset({"btrfs", "zfs", "bcachefs"})
 _NO_COPIES: Final = 0x00800000  # FS_NOCOW_FL of Linux
 _FLAGS: Final = struct.Struct("I")
@@ -161,7 +161,7 @@ class LocalDisk:
         os.unlink(self._path(name))
 
     def sync_folder(self, name: str) -> None:
-        _sync_directory(self._path(name))
+        sync_directory(self._path(name))
 
     def free_bytes(self) -> int:
         status = os.statvfs(self.root)
@@ -179,10 +179,10 @@ class LocalDisk:
         # Without these syncs, a crash could lose a new directory with its content. The innermost existing folder may be
         # new, too, if an earlier start was killed. If its parent cannot be read, another user created it.
         with contextlib.suppress(PermissionError):
-            _sync_directory(str(path.parent))
+            sync_directory(str(path.parent))
         for folder in reversed(missing):
             folder.mkdir(mode=0o700, exist_ok=True)
-            _sync_directory(str(folder.parent))
+            sync_directory(str(folder.parent))
 
 
 @implementer(IFile)
@@ -259,42 +259,10 @@ class LocalFile:
         return self._descriptor
 
 
-def sync_file(descriptor: int, *, only_data: bool = True) -> None:
-    """Return when a file or folder would survive a power loss.
-
-    :param only_data: whether its times may be lost.
-    """
-    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync leaves the data in the cache of the drive
-        try:
-            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-            return
-        except OSError as error:
-            # Some remote file systems lack it. After any other error, fsync could succeed although the data is lost.
-            if error.errno not in _NO_FULL_SYNC:
-                raise
-    if only_data and hasattr(os, "fdatasync"):
-        os.fdatasync(descriptor)
-    else:
-        os.fsync(descriptor)
-
-
 def forget_cached(descriptor: int, offset: int = 0, length: int = 0) -> None:
     """Remove a synced file, or a range of it, from the page cache, if the system supports it (macOS does not)."""
     if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
-
-
-def _sync_directory(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        sync_file(descriptor, only_data=False)
-    except OSError as error:
-        # Some file systems cannot sync folders, such as squashfs (below which another one may be mounted) and some
-        # remote ones. No write has failed, so continue.
-        if error.errno != errno.EINVAL:
-            raise
-    finally:
-        os.close(descriptor)
 
 
 def _read_holder(descriptor: int) -> int | None:

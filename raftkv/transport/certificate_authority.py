@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import tempfile
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from ipaddress import ip_address
@@ -20,6 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftkv.config.node_config import DEFAULT_NODE_NAME, NODE_ID_PATTERN
 from raftkv.errors import ConfigurationError
+from raftkv.private_files import private_file
 from raftkv.transport.certificate_files import (
     AUTHORITY_FILE,
     NODE_FILE,
@@ -266,13 +266,6 @@ def _create_key(certificate_path: Path) -> ec.EllipticCurvePrivateKey:
 def _write(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Write a file so that a running node reads all of it or nothing."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".")
-    try:
-        with open(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
-            os.fchmod(descriptor, mode)
-            os.fsync(descriptor)
-        os.replace(temporary, path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)
+    with private_file(path) as file:
+        file.write(data)
+        os.chmod(file.name, mode)

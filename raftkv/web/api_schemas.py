@@ -110,6 +110,7 @@ def parameter_schemas(limits: Limits) -> dict[str, tuple[str, Schema]]:
         "user": ("only those of this user", _TEXT),
         "namespace": ("only those of this namespace", _TEXT),
         "compact": ("remove older snapshots, and the log before this one", _FLAG),
+        "saved": ("whether the backup is complete on the client's disk", _FLAG),
         "fresh": ("take a new snapshot first", _FLAG),
         "from_revision": ("first revision whose events are sent", _integer(1)),
         "filter": ("only events of this type", {"enum": ["put", "delete"]}),
@@ -285,6 +286,7 @@ def _node_responses() -> dict[str, Schema]:
         "Snapshot": _response(snapshot),
         "Snapshots": _response({"snapshots": _list(reference("Snapshot"))}),
         "SnapshotProgress": _response({"index": count, "written_bytes": count, "previous_bytes": _either(count)}),
+        "BackupReport": _response({"saved": {"type": "boolean"}}),
         "Archive": _response({"archived_index": count}),
     }
 

@@ -227,8 +227,14 @@ _TABLE: Final = (
     Metric(
         "raftkv_last_backup_timestamp_seconds",
         "gauge",
-        "Unix time at which a client last downloaded a backup from this node to its end; 0 after a start.",
+        "Unix time at which a client last saved a backup from this node; 0 after a start.",
         "if it is old on all nodes: check the job that saves backups",
+    ),
+    Metric(
+        "raftkv_failed_backup_timestamp_seconds",
+        "gauge",
+        "Unix time at which a job reported a failed backup to this node; 0 after a saved one, and after a start.",
+        "if it is not 0: read the log of the job",
     ),
     Metric("raftkv_states_noted_total", "counter", "Digests of the state recorded for comparison.", "nothing"),
     Metric(

@@ -88,6 +88,19 @@ class SnapshotRoutes:
                 },
             ),
             HttpRoute(
+                template="/v1/snapshots/report",
+                methods={
+                    b"POST": RouteMethod(
+                        serve=self.report,
+                        right="backup",
+                        summary="Report whether a backup was saved",
+                        query=frozenset({"saved"}),
+                        required=frozenset({"saved"}),
+                        response="BackupReport",
+                    )
+                },
+            ),
+            HttpRoute(
                 template="/v1/archive",
                 methods={
                     b"POST": RouteMethod(
@@ -133,6 +146,13 @@ class SnapshotRoutes:
         else:
             found(None)
 
+    def report(self, exchange: Exchange, parameters: Parameters) -> None:
+        if "saved" not in parameters:
+            raise BadRequest("saved: expected true or false")
+        is_saved = flag_of(parameters, "saved")
+        self._available().report(is_saved)
+        _send(exchange, {"saved": is_saved})
+
     def archive(self, exchange: Exchange, parameters: Parameters) -> None:
         _when_done(exchange, self._available().archive(), lambda facts: _send(exchange, facts))
 
@@ -172,6 +192,7 @@ def _send_backup(exchange: Exchange, backup: IBackup) -> None:
     size = backup.facts["bytes"]
     tag = b'"%b"' % backup.facts["checksum"].encode("ascii")
     request = exchange.headers
+    backup.awaits_report = b"x-backup-report" in request
     if b"if-match" in request and not tag_is_listed(request[b"if-match"], (tag,), weakly=False):
         backup.close()
         raise SnapshotTagMismatch(f"the condition does not hold: the snapshot's ETag is {tag.decode('ascii')}")

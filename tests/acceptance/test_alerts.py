@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import shutil
+import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +14,7 @@ from unittest import SkipTest
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.functional.processes import Node, free_port
+from tests.functional.processes import RAFTKV, Node, free_port
 from tests.functional.prometheus import FILES, PrometheusTestCase
 from tests.functional.smalldisk import SmallDisk
 
@@ -114,6 +115,14 @@ class AlertTests(PrometheusTestCase):
         """A cluster is reported until a backup has been downloaded from any node."""
         self.expect("NoBackup")
         self.third.request("GET", "/v1/snapshots/latest")
+        self.expect()
+
+    def test_failed_backup(self) -> None:
+        """A job that cannot save its backup is reported until it has saved one."""
+        command = [*RAFTKV, "snapshot", "rotate", "--leave-free=0", "-a", f"127.0.0.1:{self.third.http_port}"]
+        subprocess.run([*command, self.folder / "missing" / "backups"], capture_output=True, check=False)
+        self.expect("BackupFailed")
+        subprocess.run([*command, self.folder / "backups"], capture_output=True, check=True)
         self.expect()
 
     def test_lost_nodes(self) -> None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import http.server
 import json
 import os
+import shutil
 import socket
+import subprocess
 import threading
+import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -26,6 +31,7 @@ from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
+from tests.functional.processes import RAFTKV, environment
 
 OLD = "ab" * 16
 PEERS = {"n1": "h1:8082", "n2": "h2:8082"}
@@ -229,8 +235,8 @@ class RestoreTests(SnapshotCommandTestCase):
             self.assertEqual(self.run_command("restore", "--config", config, *options).exit_code, 2, options)
 
 
-class SaveTests(SnapshotCommandTestCase):
-    """``raftkv snapshot save`` from a node with various responses."""
+class DownloadTestCase(SnapshotCommandTestCase):
+    """A node with various responses."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -242,6 +248,7 @@ class SaveTests(SnapshotCommandTestCase):
         threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
         self.url = f"http://127.0.0.1:{server.server_port}"
         _Handler.asked = []
+        _Handler.reports = []
         _Handler.script = []
         _Handler.progress = []
         _Handler.is_written.set()
@@ -264,6 +271,77 @@ class SaveTests(SnapshotCommandTestCase):
         said.update({name.replace("_", "-"): value for name, value in headers.items()})
         _Handler.script.append((status, said, body))
 
+
+class RotateTests(DownloadTestCase):
+    """``raftkv snapshot rotate`` on a volume with four backups, and room for half of another."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.volume = self.folder / "volume"
+        self.volume.mkdir()
+        self.old = [self.volume / f"2001010{day}T000000Z.snapshot" for day in range(1, 5)]
+        for path in self.old:
+            path.write_bytes(self.image)
+        self.capacity = 4.5
+        self.patch(shutil, "disk_usage", self.usage)
+
+    def usage(self, path: object) -> tuple[int, int, int]:
+        total, used = int(self.capacity * len(self.image)), sum(each.stat().st_size for each in self.volume.iterdir())
+        return total, used, total - used
+
+    def rotate(self, *more: str) -> Result:
+        self.answer()
+        return self.run_command("rotate", str(self.volume), "--address", self.url, "--leave-free=0", *more)
+
+    def assert_left(self, *places: int) -> None:
+        self.assertEqual([path for path in self.old if path.exists()], [self.old[place] for place in places])
+
+    def test_full_volume(self) -> None:
+        """Incomplete files and the oldest backup make room; files with other names stay."""
+        (self.volume / "20010105T000000Z.snapshot.partial").write_bytes(self.image[:100])
+        (self.volume / "before-upgrade.snapshot").touch()
+        facts = json.loads(self.rotate("--json").stdout)
+        self.assertEqual(facts["deleted"], ["20010105T000000Z.snapshot.partial", self.old[0].name])
+        self.assertEqual((Path(facts["file"]).read_bytes(), _Handler.reports), (self.image, ["saved=true"]))
+
+    def test_share_stays_free(self) -> None:
+        """Backups leave a share of the file system to the data."""
+        self.assertEqual(self.rotate("--leave-free=20").exit_code, 0)
+        self.assert_left(2, 3)
+
+    def test_last_valid_backups_stay(self) -> None:
+        """The run fails and reports that, rather than delete one of the last two backups that are undamaged."""
+        self.old[3].write_bytes(self.image[:100] + b"?" + self.image[101:])
+        done = self.rotate("--leave-free=50")
+        self.assertEqual((done.exit_code, _Handler.reports), (1, ["saved=false"]))
+        self.assertIn("the last 2 backups are kept, and 50 % of the file system stay free", done.stderr)
+        self.assertEqual(sorted(self.volume.glob("2*")), self.old[1:3])
+
+    def test_number(self) -> None:
+        """With enough space, backups are deleted only beyond their number and after a success, whatever their age."""
+        self.capacity = 100
+        self.answer(503)
+        self.assertEqual(self.rotate("--keep=2").exit_code, 1)
+        self.assert_left(0, 1, 2, 3)
+        self.assertEqual(self.rotate("--keep=4").exit_code, 0)
+        self.assert_left(1, 2, 3)
+
+    def test_clock_was_ahead(self) -> None:
+        """A backup with a name from the future does not pass for the newest one."""
+        self.old[3].rename(self.volume / "29990101T000000Z.snapshot")
+        self.assertIn("29990101T000001Z.snapshot: revision 3", self.rotate().stdout)
+
+    def test_two_runs(self) -> None:
+        """A second run deletes nothing while the first one writes."""
+        with open(self.volume / ".lock", "wb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            self.assert_refused(self.rotate(), "another backup is being saved there")
+        self.assert_left(0, 1, 2, 3)
+
+
+class SaveTests(DownloadTestCase):
+    """``raftkv snapshot save``."""
+
     def save(self, *more: str) -> Result:
         """Save from this node."""
         return self.run_command("save", str(self.file), "--address", self.url, *more)
@@ -271,6 +349,25 @@ class SaveTests(SnapshotCommandTestCase):
     def assert_nothing_left(self) -> None:
         """Check that there is no complete or partial file."""
         self.assertEqual(sorted(path.name for path in self.folder.iterdir()), ["node"])
+
+    def test_private(self) -> None:
+        """Only its owner can read a backup, whatever the umask."""
+        self.addCleanup(os.umask, os.umask(0o022))
+        self.answer()
+        self.save()
+        self.assertEqual(self.file.stat().st_mode & 0o777, 0o600)
+
+    def test_terminated(self) -> None:
+        """SIGTERM leaves no incomplete file."""
+        _Handler.is_written.clear()
+        _Handler.progress = list(range(1000))
+        self.answer()
+        with subprocess.Popen([*RAFTKV, "snapshot", "save", self.file, "-a", self.url], env=environment({})) as saving:
+            while not _Handler.asked and saving.poll() is None:
+                time.sleep(0.01)
+            saving.terminate()
+        self.assert_nothing_left()
+        self.assertEqual(saving.returncode, 143)
 
     def test_read_back(self) -> None:
         """The file is verified by reading it from the disk; if that fails, it does not get its name."""
@@ -442,9 +539,14 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     """Sends the responses of a test."""
 
     asked: ClassVar[list[tuple[str, dict[str, str]]]] = []
+    reports: ClassVar[list[str]] = []
     script: ClassVar[list[tuple[int, Mapping[str, str], bytes]]] = []
     progress: ClassVar[list[int]] = []  # the written bytes to report; the script continues after the last one
     is_written: ClassVar[threading.Event] = threading.Event()
+
+    def do_POST(self) -> None:
+        self.reports.append(self.path.partition("?")[2])
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nX-Raft-Node: n1\r\n\r\n")
 
     def do_GET(self) -> None:
         self.asked.append((self.path, {name.lower(): value for name, value in self.headers.items()}))
@@ -464,8 +566,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(body)
+        with contextlib.suppress(ConnectionError):  # the command was terminated
+            self.end_headers()
+            self.wfile.write(body)
         self.close_connection = True
 
     def log_message(self, *arguments: Any) -> None:

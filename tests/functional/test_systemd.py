@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import shutil
 import signal
 import subprocess
+from random import Random
 
 from tests.daemon.notify_socket import Receiver
 from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
@@ -50,19 +50,42 @@ class SystemdTests(FunctionalTestCase):
                 return done.returncode
         return 0
 
-    def test_backup_and_reload(self) -> None:
-        """Old backups are deleted only after a new one is saved, and the reload of a refused file fails."""
+    def test_backup(self) -> None:
+        """The job recovers from a full volume, and reports one that is too small."""
         node = self.make_node("raftkv")
-        old, recent = (self.folder / "data" / "raftkv-backups" / f"{name}.snapshot" for name in ("old", "recent"))
-        old.parent.mkdir(parents=True)
-        old.touch()
-        recent.touch()
-        os.utime(old, (0, 0))
-        self.assertEqual((self.run_lines("raftkv-backup.service", "ExecStart"), old.exists()), (1, True))
+        volume = self.folder / "data" / "raftkv-backups"
+        volume.mkdir(parents=True)
+        if subprocess.run(
+            ["mount", "-t", "tmpfs", "-o", "size=900k", "none", volume], capture_output=True, check=False
+        ).returncode:
+            self.skipTest("this user cannot mount a small volume")  # type: ignore[no-untyped-call]
+        self.addCleanup(subprocess.run, ["umount", volume], check=True)
         node.start()
         self.wait_ready(node)
+        node.request("PUT", "/v1/kv/a", Random(1).randbytes(200_000))
+        for day in range(1, 5):
+            (volume / f"2001010{day}T000000Z.snapshot").write_bytes(node.request("GET", "/v1/snapshots/latest").body)
+
+        def metric(name: bytes) -> float:
+            return float(
+                re.findall(
+                    rb"(?m)^raftkv_%b_backup_timestamp_seconds (.*)" % name, node.request("GET", "/metrics").body
+                )[0]
+            )
+
         self.assertEqual(self.run_lines("raftkv-backup.service", "ExecStart"), 0)
-        self.assertRegex(" ".join(sorted(os.listdir(old.parent))), r"^\d{8}T\d{6}Z.snapshot recent.snapshot$")
+        kept, saved = sorted(volume.glob("2*")), metric(b"last")
+        self.assertEqual((len(kept), metric(b"failed")), (3, 0))
+        node.request("PUT", "/v1/kv/b", Random(2).randbytes(200_000))
+        self.assertEqual(self.run_lines("raftkv-backup.service", "ExecStart"), 1)
+        self.assertEqual((sorted(volume.glob("2*")), metric(b"last")), (kept[1:], saved))
+        self.assertGreater(metric(b"failed"), 0)
+
+    def test_reload(self) -> None:
+        """The reload of a refused file fails."""
+        node = self.make_node("raftkv")
+        node.start()
+        self.wait_ready(node)
         self.assertEqual(self.run_lines(UNIT.name, "ExecReload"), 0)
         node.path.write_text("unknown: 1")
         self.assertEqual(self.run_lines(UNIT.name, "ExecReload"), 1)

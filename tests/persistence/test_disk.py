@@ -14,6 +14,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from raftkv import private_files
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence import disk
@@ -232,7 +233,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         top = os.path.abspath(self.mktemp())
         os.makedirs(os.path.join(top, "made"))
         synced: list[str] = []
-        self.patch(disk_module, "_sync_directory", synced.append)
+        self.patch(disk_module, "sync_directory", synced.append)
         disk = LocalDisk(os.path.join(top, "made", "new", "data"))
         self.addCleanup(disk.release)
         disk.prepare()
@@ -248,7 +249,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         def refuse(path: str) -> None:
             raise PermissionError(errno.EACCES, "Permission denied", path)
 
-        self.patch(disk_module, "_sync_directory", refuse)
+        self.patch(disk_module, "sync_directory", refuse)
         root = self.mktemp()
         os.makedirs(root)
         disk = LocalDisk(root)
@@ -271,11 +272,11 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
     def test_full_sync(self) -> None:
         """A sync on macOS continues with fsync only if the file system lacks ``F_FULLFSYNC``, never after a failure."""
         plain: list[int] = []
-        self.patch(disk_module, "os", SimpleNamespace(fsync=plain.append))
+        self.patch(private_files, "os", SimpleNamespace(fsync=plain.append))
 
         def sync(control: Callable[..., None]) -> None:
-            self.patch(disk_module, "fcntl", SimpleNamespace(F_FULLFSYNC=51, fcntl=lambda file, _: control(file)))
-            disk_module.sync_file(7)
+            self.patch(private_files, "fcntl", SimpleNamespace(F_FULLFSYNC=51, fcntl=lambda file, _: control(file)))
+            private_files.sync_file(7)
 
         sync(lambda file: None)
         self.assertRaises(OSError, sync, self.failing(errno.EIO))

@@ -299,6 +299,7 @@ class FakeBackup:
 
     def __init__(self, data: bytes, *, index: int = 7) -> None:
         self.data = data
+        self.awaits_report = False
         self.facts = {
             "cluster_id": "c1" * 16,
             "index": index,
@@ -347,6 +348,9 @@ class FakeBackups:
 
     def defragment(self) -> Deferred[None]:
         return self._answer(("defragment",), None)
+
+    def report(self, is_saved: bool) -> None:
+        self.asked.append(("report", is_saved))
 
     def progress(self) -> Deferred[dict[str, Any]]:
         return self._answer(("progress",), {"index": 0, "written_bytes": 5, "previous_bytes": None})

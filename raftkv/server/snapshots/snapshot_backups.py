@@ -60,7 +60,7 @@ class OpenBackup:
     """A snapshot that is being read by a client.
 
     :param may_give: returns whether it can still be trusted.
-    :param finished: called when its last byte has been read.
+    :param finished: called when its last byte has been read, unless the client reports the outcome itself.
     :param closed: called once when it is closed.
     """
 
@@ -74,6 +74,7 @@ class OpenBackup:
         finished: Callable[[], None],
         closed: Callable[[], None],
     ) -> None:
+        self.awaits_report = False
         self._finished = finished
         self._closed = closed
         self.facts = describe(reader.info)
@@ -88,7 +89,7 @@ class OpenBackup:
             return fail(Fenced())
 
         def noted(data: bytes) -> bytes:
-            if offset < reader.info.size_bytes <= offset + len(data):
+            if offset < reader.info.size_bytes <= offset + len(data) and not self.awaits_report:
                 self._finished()
             return data
 
@@ -131,7 +132,7 @@ class Backups:
         wall_seconds: Callable[[], float],
     ) -> None:
         self._wall_seconds = wall_seconds
-        self._last_backup_seconds = 0.0
+        self._last_backup_seconds = self._failed_seconds = 0.0
         self._reclaimer = reclaimer
         self._archiver = archiver
         self._node = node
@@ -146,7 +147,13 @@ class Backups:
 
     def counters(self) -> dict[str, float]:
         """Return values for the metrics."""
-        return {"last_backup_timestamp": self._last_backup_seconds}
+        return {"last_backup_timestamp": self._last_backup_seconds, "failed_backup_timestamp": self._failed_seconds}
+
+    def report(self, is_saved: bool) -> None:
+        if is_saved:
+            self._last_backup_seconds, self._failed_seconds = self._wall_seconds(), 0.0
+        else:
+            self._failed_seconds = self._wall_seconds()
 
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
         return ensureDeferred(self._take_and_rotate(consistency)).addCallback(describe).addErrback(_refusal)
@@ -193,9 +200,6 @@ class Backups:
             if backup is None:
                 self._backup_closed()
         return backup
-
-    def _backup_finished(self) -> None:
-        self._last_backup_seconds = self._wall_seconds()
 
     def _backup_closed(self) -> None:
         self._open_count -= 1
@@ -259,7 +263,7 @@ class Backups:
             self._directory,
             self._calls,
             may_give=lambda: self._may_give() and self._times_quarantined() == doubted,
-            finished=self._backup_finished,
+            finished=partial(self.report, True),
             closed=self._backup_closed,
         )
 
@@ -288,6 +292,9 @@ class NoBackups:
 
     def __init__(self, refusal: Callable[[], RaftKVError]) -> None:
         self._refusal = refusal
+
+    def report(self, is_saved: bool) -> None:
+        raise self._refusal()
 
     def take(self, consistency: Consistency) -> Deferred[dict[str, Any]]:
         return fail(self._refusal())
