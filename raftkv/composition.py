@@ -43,6 +43,7 @@ from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
     FENCED_FILE,
+    HISTORY_FILE,
     JOINED_FILE,
     META_FILE,
     NEW_FILE,
@@ -92,7 +93,7 @@ _ENGINE_FILES: Final = 2048
 #: Files and folders of the node in its data directory.
 _DATA_FILES: Final = (
     *(LOCK_FILE, META_FILE, JOINED_FILE, NEW_FILE, REMOVED_FILE, FENCED_FILE, HARD_STATE_FILE, RESERVE_FILE),
-    *(LOG_FOLDER, SNAPSHOT_FOLDER, COMMIT_FOLDER, ENGINE_FOLDER),
+    *(HISTORY_FILE, LOG_FOLDER, SNAPSHOT_FOLDER, COMMIT_FOLDER, ENGINE_FOLDER),
 )
 
 

@@ -6,7 +6,7 @@ may be called before the method returns.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -39,7 +39,9 @@ class Identity:
     :ivar incarnation: hex; a random id of the data directory.
     :ivar raft_addr: where other nodes reach its Raft port; likewise ``rpc_addr`` and ``http_addr``.
     :ivar feature_level: the highest feature level that its program supports.
-    :ivar founders: the incarnations with which it has founded the cluster, also its own; empty if it joined later.
+    :ivar history_id: in a hello: the id of its history; empty while unknown, ``None`` from a program without such ids.
+    :ivar incarnations: in a hello: the data directories that it knows to belong to its history, also its own.
+    :ivar history: of a member's own identity: supplies these two, which change while it runs.
     """
 
     cluster_id: str
@@ -49,7 +51,25 @@ class Identity:
     rpc_addr: str
     http_addr: str
     feature_level: int = 0
-    founders: tuple[str, ...] = ()
+    history_id: str | None = None
+    incarnations: tuple[str, ...] = ()
+    history: IHistoryIdentity | None = field(default=None, compare=False, repr=False)
+
+
+class IHistoryIdentity(Interface):
+    """Distinguishes the history of a member from other histories with the same cluster id."""
+
+    def describe(identity: Identity) -> Identity:
+        """Return the member's identity with the present ``history_id`` and ``incarnations``, for a hello."""
+
+    def is_other(peer: Identity) -> bool:
+        """Return whether the hello of a node shows that it has another history."""
+
+    def update(members: Mapping[str, Member], peers: Iterable[Identity]) -> None:
+        """Note the members, and the latest hellos of the connected nodes. This may provide the id."""
+
+    def on_new_id(listener: Callable[[], None]) -> None:
+        """Call ``listener`` when the member has got an id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -388,9 +408,6 @@ class IPeerTransport(Interface):
         Messages for a member may also be sent to the incarnation in this configuration.
         """
 
-    def protect_log(has_log: Callable[[], bool]) -> None:
-        """Set a function that returns whether we have had any entry. Then members of another history are refused."""
-
     def require_level(level: Callable[[], int]) -> None:
         """Set a function that returns the feature level in use. Nodes that do not support it are refused."""
 
@@ -500,6 +517,7 @@ class Leadership:
     :ivar leader_http_addr: address of the leader's HTTP server; empty if unknown.
     :ivar leader_rpc_addr: address of the leader's RPC server; empty if unknown.
     :ivar is_leader: whether this node is the leader.
+    :ivar history_id: the id of the cluster's history; empty if unknown.
     """
 
     node_id: str
@@ -508,6 +526,7 @@ class Leadership:
     leader_http_addr: str
     leader_rpc_addr: str
     is_leader: bool
+    history_id: str = ""
 
 
 class INode(Interface):

@@ -3,6 +3,7 @@
 * ``meta``: node id, cluster id and incarnation. It is written last, so its existence means that the directory is
   complete.
 * ``joined``: written by a node that joins a running cluster, before ``meta``.
+* ``history``: the id of the cluster's history, once the node knows it.
 * ``new``: no older program has been a member of the cluster. It is written before ``meta``, or never.
 * ``removed``: this node was removed from its cluster.
 * ``fenced``: the state of this node differed from that of the majority.
@@ -42,6 +43,7 @@ FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no l
 ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
 ENGINE_FORMAT_VERSIONS = {"rocksdb": 3, "lmdb": 4}  #: while the directory may have commits of that storage engine
 JOINED_FILE = "joined"
+HISTORY_FILE = "history"
 NEW_FILE = "new"
 REMOVED_FILE = "removed"
 FENCED_FILE = "fenced"
@@ -321,6 +323,23 @@ def load_joined(disk: IDisk) -> Joined | None:
         configuration_index=value["configuration_index"],
         is_new=value.get("is_new", False),
     )
+
+
+def store_history_id(disk: IDisk, meta: Meta, history_id: str) -> None:
+    """Write the file ``history`` atomically.
+
+    :raises raftkv.errors.StorageError: it cannot be written.
+    """
+    write_note(disk, HISTORY_FILE, {"history_id": history_id, "incarnation": meta.incarnation})
+
+
+def load_history_id(disk: IDisk, meta: Meta) -> str:
+    """Return the id of the history; empty if there is none, or if a recovery has begun a new history since.
+
+    :raises raftkv.errors.CorruptData: the file is damaged.
+    """
+    value = read_note(disk, HISTORY_FILE)
+    return str(value["history_id"]) if value is not None and value["incarnation"] == meta.incarnation else ""
 
 
 def store_removed(disk: IDisk, removed: RemovedNode) -> None:

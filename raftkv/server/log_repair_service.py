@@ -54,7 +54,13 @@ from raftkv.raft.messages import Entry, Message, SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.quorum import VoteResult, vote_result
 from raftkv.server.environment import Environment
-from raftkv.server.node_identity import identity_of, initial_configuration, joined_cluster, load_or_create_identity
+from raftkv.server.node_identity import (
+    identity_of,
+    initial_configuration,
+    joined_cluster,
+    load_history,
+    load_or_create_identity,
+)
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 
@@ -332,7 +338,8 @@ def assemble_repair(
     is_alone = known[-1].voters == {config.node_id}
     if (is_alone and repair.end_is_lost) or (not others and repair.missing()):
         raise damage
-    identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level)
+    history = load_history(environment.disk, meta, joined)
+    identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level, history)
     nothing = NoSnapshots()
     transport = environment.transport(identity, nothing, nothing, lambda: repair.term)
     transport.suggest(config.peers)

@@ -10,15 +10,17 @@ from collections.abc import Callable
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig, cluster_id_of_peers
-from raftkv.errors import ConfigurationError
+from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import Identity, IDisk, Joined, Recovered
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.membership.discovered_founding import FoundingAgreement
+from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.persistence.data_directory import (
     JOINED_FILE,
     NEW_FILE,
     Meta,
     check_meta,
+    load_history_id,
     load_joined,
     load_meta,
     open_directory,
@@ -70,10 +72,9 @@ def identity_of(
     cluster_id: str,
     incarnation: str,
     feature_level: int = ANNOUNCED_LEVEL,
-    joined: Joined | None = None,
+    history: HistoryIdentity | None = None,
 ) -> Identity:
     """Return the identity that a node sends to others."""
-    founders = joined.configuration.members.values() if joined and joined.is_founder and joined.configuration else ()
     return Identity(
         cluster_id=cluster_id,
         node_id=config.node_id,
@@ -82,8 +83,20 @@ def identity_of(
         rpc_addr=config.rpc_advertised_addr,
         http_addr=config.http_advertised_addr,
         feature_level=feature_level,
-        founders=tuple(member.incarnation for member in founders if member.incarnation),
+        history=history,
     )
+
+
+def load_history(disk: IDisk, meta: Meta, joined: Joined | None) -> HistoryIdentity:
+    """Return what a data directory says about its history."""
+    try:
+        history_id = load_history_id(disk, meta)
+    except CorruptData as error:
+        _log.warn("the id of the history is lost, and is learned again: {reason}", reason=error)
+        history_id = ""
+    # After a recovery, the file "joined" is that of the former history.
+    first = joined.configuration if joined is not None and joined.incarnation == meta.incarnation else None
+    return HistoryIdentity(meta.incarnation, history_id, first.members.values() if first is not None else ())
 
 
 def joined_cluster(disk: IDisk) -> Joined | None:

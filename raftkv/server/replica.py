@@ -42,6 +42,7 @@ from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
+from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.key_file import needs_keys
 from raftkv.persistence.node_keyring import NodeKeyring
@@ -90,6 +91,7 @@ class NodeParts:
     """
 
     identity: Identity
+    history: HistoryIdentity
     raft: RaftNode
     driver: Driver
     transport: IPeerTransport
@@ -358,10 +360,10 @@ class Replica(Service):
         return self._parts.watches.open(request, receiver)
 
     def leadership(self) -> Leadership:
-        node, own = self._node, self._own_leadership
+        node, own, history_id = self._node, self._own_leadership, self._parts.history.history_id
         is_leader = node.role is Role.LEADER
-        if is_leader and own is not None and own.term == node.current_term:
-            return own  # nothing in it changes while this node leads
+        if is_leader and own is not None and own.term == node.current_term and own.history_id == history_id:
+            return own  # nothing else in it changes while this node leads
         addresses = self._parts.directory.addresses(node.leader)
         leadership = Leadership(
             node_id=node.node_id,
@@ -370,6 +372,7 @@ class Replica(Service):
             leader_http_addr=addresses.http_addr,
             leader_rpc_addr=addresses.rpc_addr,
             is_leader=is_leader,
+            history_id=history_id,
         )
         if is_leader:
             self._own_leadership = leadership
@@ -381,6 +384,7 @@ class Replica(Service):
         return {
             "node_id": raft.node_id,
             "cluster_id": self.identity.cluster_id,
+            **({"history_id": history_id} if (history_id := self._parts.history.history_id) else {}),
             "role": self._role(raft),
             "term": raft.term,
             "leader": raft.leader,

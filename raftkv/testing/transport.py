@@ -144,9 +144,6 @@ class SimulatedTransport:
     def suggest(self, addresses: Mapping[str, str]) -> None:
         """See :class:`IPeerTransport`; addresses are not used here."""
 
-    def protect_log(self, has_log: Callable[[], bool]) -> None:
-        """Nothing to do: only simulations with the real protocols have two histories."""
-
     def require_level(self, level: Callable[[], int]) -> None:
         self._process.required_level = level
 

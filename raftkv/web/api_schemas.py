@@ -276,7 +276,7 @@ def _node_responses() -> dict[str, Schema]:
         "Health": _response({"status": {"enum": ["live", "ready"]}}),
         "Status": _response(
             {"node_id": _TEXT, "role": _TEXT, "term": count, "leader": name, "revision": count, "keys": count},
-            {"cluster_id": name, "alarms": _list(_TEXT), "version": _TEXT, "uptime": _SECONDS},
+            {"cluster_id": name, "history_id": _TEXT, "alarms": _list(_TEXT), "version": _TEXT, "uptime": _SECONDS},
         ),
         "MemberStatuses": {"type": "object", "additionalProperties": _either(reference("Status"))},
         "Cluster": _response({"cluster_id": name, "leader": name, "term": count, "members": _list({"type": "object"})}),

@@ -21,15 +21,17 @@ MUTANTS = (
         name="mixes-histories",
         rule="A node with a log refuses members that have founded the cluster again.",
         reference="B24",
-        edits=(Edit("raftkv/protocols/raft_port/known_peers.py", " and self.has_log()", " and False"),),
+        edits=(
+            Edit("raftkv/membership/history_identity.py", "return self.history_id != peer.history_id", "return False"),
+        ),
         hints=("tests.seeds.test_lost_majority",),
     ),
     Mutant(
         name="follows-stranger-of-another-history",
-        rule="A founder refuses another history, also from a node that it has never met.",
+        rule="A node without an id refuses another history, also from a node that it has never met.",
         reference="B24",
-        edits=(Edit("raftkv/protocols/raft_port/known_peers.py", "(self._founders or not ", "(not "),),
-        hints=("tests.seeds.test_lost_majority",),
+        edits=(Edit("raftkv/membership/history_identity.py", "has_taken_name or (", "has_taken_name and ("),),
+        hints=("tests.membership.test_history_identity",),
     ),
     Mutant(
         name="wiped-voter-replaced-in-one-step",

@@ -172,9 +172,6 @@ class NotedTransport:
     def suggest(self, addresses: Mapping[str, str]) -> None:
         pass
 
-    def protect_log(self, has_log: Any) -> None:
-        """Nothing to do."""
-
     def require_level(self, level: Callable[[], int]) -> None:
         pass
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from twisted.logger import Logger
 
-from raftkv.errors import OTHER_HISTORY
 from raftkv.interfaces import Identity
 from raftkv.protocols.framing import MessageLineReceiver
 from raftkv.protocols.handshake import Refused
@@ -21,29 +20,23 @@ class KnownPeers:
     """The members of the configuration, and the identity that each peer has sent in its latest hello.
 
     :param node_id: this node, which needs no address.
-    :param founders: the incarnations with which this node has founded the cluster.
     :param learned: called when a member sends a new identity: the first one, another incarnation or other addresses.
     :ivar members: of the configuration.
     :ivar addresses: where to dial each member except this node.
     :ivar known: the latest identity of each peer.
     :ivar later: see :meth:`raftkv.interfaces.IPeerTransport.trust`.
-    :ivar has_log: returns whether this node has had any entry.
     :ivar required_level: returns the feature level in use.
     """
 
     _log = Logger()
 
-    def __init__(
-        self, *, node_id: str, founders: Collection[str] = (), learned: Callable[[Identity], None] | None
-    ) -> None:
+    def __init__(self, *, node_id: str, learned: Callable[[Identity], None] | None) -> None:
         self.members: Mapping[str, Member] = {}
         self.addresses: dict[str, str] = {}
         self.known: dict[str, Identity] = {}
         self.later: Callable[[], Mapping[str, Member]] = dict
-        self.has_log: Callable[[], bool] = bool
         self.required_level: Callable[[], int] = lambda: 0
         self._node_id = node_id
-        self._founders = founders
         self._identity_learned = learned
         self._moved: dict[str, str] = {}  # addresses that are newer than the configuration
         self._suggested: dict[str, tuple[str, ...]] = {}  # latest suggestion first
@@ -69,24 +62,6 @@ class KnownPeers:
         """
         member = self.later().get(identity.node_id)
         return self.is_member(identity) or (member is not None and member.incarnation == identity.incarnation)
-
-    def check_history(self, identity: Identity) -> None:
-        """Check that a node has not founded the cluster again, after disks were lost.
-
-        Its entries would have the same indexes and terms as ours, so Raft would mix the two logs. A founder that was
-        merely replaced shares a data directory with this node's founders or members. A node that joined later has no
-        record of the founding group, so it refuses only one that has the name of a member, but another data directory.
-
-        :raises Refused: it has.
-        """
-        known = {*self._founders, *(member.incarnation for member in self.members.values())}
-        if (
-            identity.founders
-            and known.isdisjoint(identity.founders)
-            and (self._founders or not self.is_member(identity))
-            and self.has_log()
-        ):
-            raise Refused(f"{identity.node_id} and {self._node_id} {OTHER_HISTORY}")
 
     def check_level(self, identity: Identity) -> None:
         """Check that a node supports the feature level in use: it could not apply the entries of the log.

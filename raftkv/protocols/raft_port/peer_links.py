@@ -141,7 +141,6 @@ class OutgoingPeerProtocol(HandshakeProtocol):
         if hello.identity.node_id != self._link.peer:
             self._met_another = True
             raise Refused(f"it is {hello.identity.node_id!r}, not {self._link.peer!r}")
-        self._link.check_history(hello.identity)
         if not self._link.may_receive(hello.identity):
             raise Refused(f"{self._link.peer} has another data directory than the member of this name")
         self._link.check_level(hello.identity)
@@ -176,7 +175,6 @@ class PeerLink:
         self.address = address
         self.endpoint = endpoint
         self.may_receive = links.known_peers.may_receive
-        self.check_history = links.known_peers.check_history
         self.check_level = links.known_peers.check_level
         self._links = links
         self._connection: OutgoingPeerProtocol | None = None
@@ -215,6 +213,17 @@ class PeerLink:
         ):
             connection.close()
 
+    def repeat_hello(self) -> None:
+        """Send the hello again if the history in it has changed. Older programs would close the connection."""
+        connection = self._connection
+        if connection is not None and connection.peer_hello and connection.peer_hello.identity.history_id is not None:
+            connection.send_hello(Purpose.RAFT)
+
+    def reconnect(self) -> None:
+        """Close the connection, so that a new handshake decides about the member."""
+        if self._connection is not None:
+            self._connection.abort()
+
     def send(self, lines: bytes) -> None:
         """Send packed messages in one write, or drop them."""
         connection = self._connection
@@ -238,6 +247,7 @@ class PeerLink:
         self._links.liveness.opened(self.peer, connection)
         self.drained()
         self._links.known_peers.learn(hello.identity)
+        self.repeat_hello()
 
     def drained(self) -> None:
         """Note that the connection has sent everything."""

@@ -210,6 +210,7 @@ class CommonHeaders:
             (b"X-Raft-Node", _one_line(leadership.node_id)),
             (b"X-Raft-Term", b"%d" % leadership.term),
             (b"X-Raft-Leader", _one_line(leadership.leader_http_addr)),
+            *([(b"X-Raft-History", _one_line(leadership.history_id))] if leadership.history_id else []),
         )
         self._lines = header_lines(self._pairs)
 
