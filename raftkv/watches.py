@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.errors import RaftKVError
 
@@ -141,3 +141,12 @@ class WatchReceiver(Protocol):
         :param error: :exc:`~raftkv.errors.Compacted` if the next events were compacted, :exc:`~raftkv.errors.Overflow`
             if the receiver was too slow, or an error as for a read.
         """
+
+
+class _NoReceiver(WatchReceiver):
+    def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        return True
+
+
+#: Replaces the receiver of a watch that has ended, since the two refer to each other.
+NO_RECEIVER: Final[WatchReceiver] = _NoReceiver()

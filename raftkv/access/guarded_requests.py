@@ -11,7 +11,7 @@ from raftkv.errors import NotFound, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import range_fields
 from raftkv.kvstore.rights import LOCK, READ
-from raftkv.watches import IWatch, WatchEvent, WatchReceiver, WatchRequest
+from raftkv.watches import NO_RECEIVER, IWatch, WatchEvent, WatchReceiver, WatchRequest
 
 
 def recorded_refusal(rights: CallerRights, command: Command) -> RaftKVError | None:
@@ -93,11 +93,10 @@ class GuardedWatch:
         elif self._for_write is not None:
             error = recorded_refusal(self._rights, self._for_write)
         if error is not None:
-            self.cancel()
-            self._receiver.ended(error)
+            self.ended(error)
 
     def cancel(self) -> None:
-        self._is_over = True
+        self._is_over, self._receiver = True, NO_RECEIVER
         self._local.guards.pop(self._check, None)
         if self._watch is not None:
             self._watch.cancel()
@@ -130,8 +129,9 @@ class GuardedWatch:
         self._receiver.progress(revision)
 
     def ended(self, error: RaftKVError) -> None:
+        receiver = self._receiver
         self.cancel()
-        self._receiver.ended(error)
+        receiver.ended(error)
 
 
 class GuardedWait:

@@ -186,7 +186,7 @@ class EtcdCall:
     def __init__(self, member: EtcdMember, context: CallContext, done: Callable[[Any], None]) -> None:
         self.member = member
         self.context = context
-        self._done = done
+        self._done: Callable[[Any], None] | None = done  # dropped at the end, since it usually refers to this call
         self._is_cancelled = False
         self._is_interruptible = False
 
@@ -197,7 +197,7 @@ class EtcdCall:
 
     def cancel(self) -> None:
         """Drop the result, and end a wait in :meth:`interruptible`. Reads and writes in progress complete."""
-        self._is_cancelled = True
+        self._is_cancelled, self._done = True, None
         if self._is_interruptible:
             self._resume(_cancelled())
 
@@ -209,7 +209,7 @@ class EtcdCall:
         except EtcdError as error:
             outcome = error.with_traceback(None)
         except RaftKVError as error:
-            outcome = self.translated(error)
+            outcome = self.translated(error.with_traceback(None))
         except (InvariantViolation, StorageError):
             raise  # they stop the node
         except Exception as error:
@@ -218,8 +218,9 @@ class EtcdCall:
         else:
             start(self._resume)
             return
-        if not self._is_cancelled:
-            self._done(outcome)
+        done, self._done = self._done, None
+        if done is not None:
+            done(outcome)
 
     # -- for handlers ---------------------------------------------------------------------------------------------
 

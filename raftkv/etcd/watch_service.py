@@ -49,6 +49,7 @@ async def watch(stream: EtcdStream) -> None:
     finally:
         for each in watches.by_id.values():
             each.cancel()
+        watches.by_id.clear()
 
 
 class _StreamWatches:
@@ -96,7 +97,8 @@ class _StreamWatches:
             self.remove(watch_id)
 
     def remove(self, watch_id: int) -> None:
-        self.by_id.pop(watch_id).cancel()
+        if watcher := self.by_id.pop(watch_id, None):  # the last message may have ended the whole stream
+            watcher.cancel()
         self.paused.pop(watch_id, None)
         self.note_progress(watch_id)
         self.stream.wake()

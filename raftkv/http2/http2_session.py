@@ -494,6 +494,7 @@ class Http2Session:
     def close(self) -> None:
         """Cancel all streams, and discard the input."""
         self._input, self._block = b"", bytearray()
+        self._new_stream = Http2Stream  # the given function refers to the owner of this session
         for stream in [*self.streams.values()]:
             if stream.stream_id in self.streams:  # the end of one call can answer another
                 self._cancel(stream)

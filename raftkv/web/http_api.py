@@ -37,7 +37,7 @@ from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import BODILESS, REASONS, CommonHeaders, Exchange, Headers, HttpResponse
 from raftkv.web.http.request_parser import body_too_large, shown
 from raftkv.web.http.response_body import OpenBodies, StreamedResponse
-from raftkv.web.http.twisted_request import RequestBody
+from raftkv.web.http.twisted_request import DeferredResource, RequestBody
 from raftkv.web.key_routes import KEY_PREFIX, KEY_ROUTE, KeyRoutes
 from raftkv.web.klein_app import ApiKlein
 from raftkv.web.lease_routes import LeaseRoutes
@@ -248,7 +248,7 @@ def _make_app(api: Api) -> ApiKlein:
     app = ApiKlein(api.routes, partial(_handler, api))
 
     @app.handle_errors(HTTPException)
-    def unrouted(request: IRequest, failure: Failure) -> Deferred[bytes]:
+    def unrouted(request: IRequest, failure: Failure) -> DeferredResource:
         if (request.getHeader(b"content-type") or b"").startswith(b"application/grpc"):
             return _answered(request, api, lambda exchange: exchange.answer(_NO_GRPC))
         error = NotFound(f"unknown path {shown(request.uri.partition(b'?')[0])}")
@@ -257,8 +257,8 @@ def _make_app(api: Api) -> ApiKlein:
     return app
 
 
-def _handler(api: Api, route: HttpRoute) -> Callable[..., Deferred[bytes] | None]:
-    def handle(request: Exchange | IRequest, **path_parameters: str) -> Deferred[bytes] | None:
+def _handler(api: Api, route: HttpRoute) -> Callable[..., DeferredResource | None]:
+    def handle(request: Exchange | IRequest, **path_parameters: str) -> DeferredResource | None:
         if isinstance(request, Exchange):
             api.serve(route, request)
             return None
@@ -267,12 +267,9 @@ def _handler(api: Api, route: HttpRoute) -> Callable[..., Deferred[bytes] | None
     return handle
 
 
-def _answered(request: IRequest, api: Api, serve: Callable[[Exchange], None]) -> Deferred[bytes]:
-    """Serve a request of ``twisted.web``.
-
-    :return: fires with the body, after status and headers have been set.
-    """
-    finished: Deferred[bytes] = Deferred(lambda _: abandon())  # Klein cancels it if the client disconnects
+def _answered(request: IRequest, api: Api, serve: Callable[[Exchange], None]) -> DeferredResource:
+    """Serve a request of ``twisted.web``."""
+    finished: Deferred[bytes] = Deferred(lambda _: abandon())  # fires after status and headers have been set
     body = RequestBody(request, finished)
 
     def abandon() -> None:
@@ -289,7 +286,7 @@ def _answered(request: IRequest, api: Api, serve: Callable[[Exchange], None]) ->
 
     exchange = _exchange_of(request, api, send)
     serve(exchange)
-    return finished
+    return DeferredResource(finished)
 
 
 def _exchange_of(request: IRequest, api: Api, send: Callable[[HttpResponse | StreamedResponse], None]) -> Exchange:

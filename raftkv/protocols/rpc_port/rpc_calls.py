@@ -218,17 +218,9 @@ class StoreCalls:
 
         def begin() -> object:
             steps = ranges.begin(query, position)
-            return step(
-                self._counted(steps) if query.count_only else self._read_page(steps, query.limit, expects_text_keys)
-            )
-
-        def step(reading: Generator[bytes, None, object]) -> object:
-            try:
-                next(reading)
-            except StopIteration as ended:
-                return ended.value
-            ranges.go_on(lambda error: _fire(result, error, lambda: step(reading)), is_wanted=lambda: not result.called)
-            return None
+            if query.count_only:
+                return _step(self._counted(steps), ranges, result)
+            return _step(self._read_page(steps, query.limit, expects_text_keys), ranges, result)
 
         ranges.when_readable(position, consistency, max_stale, ready)
         return result
@@ -330,6 +322,18 @@ def age_ms(access: Access) -> int | None:
     """Return the maximum age of the current state in milliseconds, or ``None`` if it is unknown."""
     staleness = access.staleness()
     return None if staleness is None else math.ceil(staleness * 1000)
+
+
+def _step(reading: Generator[bytes, None, object], ranges: RangeReads, result: Deferred[object]) -> object:
+    """Read a part of a range. Return the answer after the last part; otherwise schedule the next one."""
+    try:
+        next(reading)
+    except StopIteration as ended:
+        return ended.value
+    ranges.go_on(
+        lambda error: _fire(result, error, lambda: _step(reading, ranges, result)), is_wanted=lambda: not result.called
+    )
+    return None
 
 
 def _fire(result: Deferred[Any], error: RaftKVError | None, work: Callable[[], Any]) -> None:

@@ -419,16 +419,15 @@ class Snapshotter(Service):
 
     def _when_stable(self, index: int) -> Deferred[None]:
         stable: Deferred[None] = Deferred()
-
-        def look() -> None:
-            if self._node.stable_index >= index:
-                self._waiting = None
-                stable.callback(None)
-            else:
-                self._waiting = (stable, self._clock.callLater(_STABLE_LOOK_SECONDS, look))
-
-        look()
+        self._fire_when_stable(index, stable)
         return stable
+
+    def _fire_when_stable(self, index: int, stable: Deferred[None]) -> None:
+        if self._node.stable_index >= index:
+            self._waiting = None
+            stable.callback(None)
+        else:
+            self._waiting = (stable, self._clock.callLater(_STABLE_LOOK_SECONDS, self._fire_when_stable, index, stable))
 
     def _stop_waiting(self) -> None:
         if self._postponed is not None:

@@ -10,7 +10,7 @@ from raftkv.key_text import key_fields
 from raftkv.kvstore import prefix_end
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.namespaces import DEFAULT, number_of
-from raftkv.watches import WatchEvent, WatchReceiver, WatchRequest
+from raftkv.watches import NO_RECEIVER, WatchEvent, WatchReceiver, WatchRequest
 
 PUTS: Final = 1
 DELETES: Final = 2
@@ -136,6 +136,7 @@ class ServerWatch:
     def cancel(self) -> None:
         if self.state is not State.ENDED:
             self._owner.forget(self)
+        self.receiver = NO_RECEIVER
 
     def go_on(self) -> None:
         if self.state is State.FULL:

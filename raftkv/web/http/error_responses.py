@@ -114,6 +114,7 @@ def fail(exchange: Exchange, error: Exception, headers: Headers = ()) -> None:
         caller must pass them on, since they stop the node.
     """
     if isinstance(error, errors.RaftKVError):
+        error.__traceback__ = None  # its frames refer to the objects that hold the error: a reference cycle
         response = error_response(error, is_write=exchange.is_write)
         exchange.answer(response._replace(headers=response.headers + headers) if headers else response)
         return

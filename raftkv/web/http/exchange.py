@@ -120,7 +120,7 @@ class Exchange:
             self._log.error("{route} was answered twice; the second answer is dropped", route=self.route)
             return
         observe(self, response.status)
-        send, self._send = self._send, None
+        send, self._send, self._abandoned = self._send, None, None
         if send is not None:
             send(response)
 
@@ -130,7 +130,7 @@ class Exchange:
         The source is notified at once if the client has disconnected or the request was already answered.
         """
         observe, self._observe = self._observe, None
-        send, self._send = self._send, None
+        send, self._send, self._abandoned = self._send, None, None
         if observe is None:
             self._log.error("{route} was answered twice; the second answer is dropped", route=self.route)
         else:

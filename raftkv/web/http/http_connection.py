@@ -82,6 +82,10 @@ _NOT_FOR_NODES: Final = wrongport.refusal(
 )
 
 
+def _do_nothing() -> bool:
+    return False
+
+
 class SiteConnection(typing.Protocol):
     """What a site uses of its connections, with HTTP/1.1 or HTTP/2. :class:`HttpConnection` describes the members."""
 
@@ -203,7 +207,7 @@ class HttpConnection(Protocol):
         self._http2: Protocol | None = None  # receives everything after the preface of HTTP/2
         # time
         self.deadline: float | None = None
-        self._expired: Callable[[], None] = self.abort
+        self._expired: Callable[[], object] = self.abort
         self.spared_until = inf
         # the request that is read or served
         self._method = b"-"
@@ -260,10 +264,10 @@ class HttpConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel the request that is being served."""
+        self._read = self._expired = _do_nothing  # a bound method would be a reference cycle
         if self._http2 is not None:
             self._http2.connectionLost(reason)
             return
-        self._read = self._discard
         self.deadline = None
         self._drop_input()
         if self._next_turn is not None:
@@ -274,6 +278,7 @@ class HttpConnection(Protocol):
         channel, self._channel = self._channel, None
         if self._plain_keys is not None:
             self._plain_keys.abandon()
+            self._plain_keys = None
         if exchange is not None:
             exchange.abandon()
         if outgoing is not None:
@@ -354,7 +359,7 @@ class HttpConnection(Protocol):
                     # Lets the transport pause us: a few bytes of requests can ask for a gigabyte.
                     self._flush()
         except RaftKVError as error:
-            self._refuse(error)
+            self._refuse(error.with_traceback(None))  # the frames of self._refusal would refer to this connection
         finally:
             self._is_advancing = False
             if self._out or self._is_closing:

@@ -158,8 +158,9 @@ class ResponseBody:
     def lost(self) -> None:
         """Stop the source, since the client has disconnected."""
         if not self.is_over:
+            gone = self._source.gone
             self._end()
-            self._guard(self._source.gone)
+            self._guard(gone)
 
     def stop(self) -> None:
         """Ask the source to finish, since the server is stopping."""
@@ -168,6 +169,7 @@ class ResponseBody:
 
     def _end(self) -> None:
         self.is_over = True
+        del self._source  # it may refer to this body
         self._open.discard(self)
 
     def _guard(self, call: Callable[[], None]) -> None:
@@ -177,8 +179,9 @@ class ResponseBody:
             if self.is_over:
                 self._log.failure("the source of a response failed", Failure(error))
             else:
+                gone = self._source.gone
                 self.break_off(error)
-                self._guard(self._source.gone)
+                self._guard(gone)
             if isinstance(error, (InvariantViolation, StorageError)):
                 raise  # to the caller: they stop the node
 

@@ -10,14 +10,15 @@ from collections.abc import Iterable, Mapping
 from io import BytesIO
 from typing import Any, Protocol, cast
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IAddress, IPushProducer, ISSLTransport, ITCPTransport
+from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.http_headers import Headers as TwistedHeaders
 from twisted.web.iweb import IRequest
-from twisted.web.resource import IResource
-from twisted.web.server import Request
+from twisted.web.resource import IResource, Resource
+from twisted.web.server import NOT_DONE_YET, Request
 from zope.interface import implementer
 
 from raftkv.web.http.error_responses import internal_error
@@ -38,7 +39,6 @@ class ApiRequest(Request):
 
     def __init__(self, channel: RequestChannel) -> None:
         super().__init__(channel, parsePOSTFormSubmission=False)
-        self._channel = channel  # the base class drops its own reference before we need it
 
     def receive(self, method: bytes, target: bytes, minor: bytes, headers: Mapping[bytes, bytes], body: bytes) -> None:
         """Set everything that the client has sent."""
@@ -65,7 +65,8 @@ class ApiRequest(Request):
     def processingFailed(self, reason: Failure) -> Failure:
         """Respond to an internal error in JSON, without the traceback that Twisted would show."""
         self._failures.failure("{path} failed", reason, path=self.path)
-        self._channel.fail()
+        if channel := getattr(self, "channel", None):  # the base class removes it when the request is over
+            channel.fail()
         return reason
 
 
@@ -175,6 +176,7 @@ class RequestChannel:
             self._connection.abort()
         else:
             self._connection.fail(internal_error(is_write=self.request.method not in READING_METHODS))
+            self.request.connectionLost(connectionDone)  # the connection has forgotten this request
 
     def registerProducer(self, producer: IPushProducer, streaming: bool) -> None:
         """Pause and resume a producer with the transport.
@@ -193,6 +195,33 @@ class RequestChannel:
 
     def loseConnection(self) -> None:
         self._connection.close()
+
+
+class DeferredResource(Resource):
+    """Finishes a request with the result of a ``Deferred``, which is cancelled if the client disconnects.
+
+    Klein would do the same with the ``Deferred`` itself, but holds the request in a reference cycle while it waits.
+    """
+
+    isLeaf = True
+    _log = Logger()
+
+    def __init__(self, body: Deferred[bytes]) -> None:
+        super().__init__()
+        self._body = body
+
+    def render(self, request: Request) -> int:
+        def finish(data: bytes) -> None:
+            request.write(data)
+            request.finish()
+
+        request.notifyFinish().addErrback(lambda _: self._body.cancel())
+        self._body.addCallback(finish).addErrback(self._failed, request.path)
+        return NOT_DONE_YET
+
+    def _failed(self, failure: Failure, path: bytes) -> None:
+        if not failure.check(CancelledError):
+            self._log.failure("{path} failed", failure, path=path)
 
 
 @implementer(IPushProducer)
@@ -223,6 +252,7 @@ class RequestBody:
         """Stop, since the client has disconnected."""
         body, self._body = self._body, None
         if body is not None:
+            self._request.producer = None  # unregisterProducer() needs the connection
             body.lost()
 
     # -- BodyTransport ------------------------------------------------------------------------------------------------
