@@ -1,7 +1,8 @@
-"""What ``raftkv snapshot status`` and ``restore`` report about a snapshot of etcd, and when they refuse it."""
+"""What ``raftkv snapshot`` reports about a snapshot of etcd that it reads or writes, and when it refuses one."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -9,13 +10,19 @@ from typing import Any, Final
 import click
 
 from raftkv.cli.failures import Failure
+from raftkv.cli.printing import replacing_file
 from raftkv.config import Limits, NodeConfig
 from raftkv.offline.accounts_file import initial_commands
 from raftkv.offline.archive_replay import Progress, StoredFile
+from raftkv.offline.etcd_accounts import EtcdAccounts, read_passwords, translate_accounts
+from raftkv.offline.etcd_export import open_export
 from raftkv.offline.etcd_import import ImportedState, import_state
 from raftkv.offline.etcd_snapshot import EtcdSnapshot, open_etcd_snapshot
+from raftkv.persistence.file_access import storage_errors
 
 _NAMED: Final = 10  # of the unsupported objects, or of the users without a login
+_ETCD_REQUEST_BYTES: Final = 1536 * 1024  # etcd's default limits
+_ETCD_QUOTA_BYTES: Final = 2 * 1024**3
 
 
 class _Unsupported:
@@ -91,6 +98,59 @@ def import_warnings(state: ImportedState, config: NodeConfig) -> Iterator[str]:
             f"When the nodes run, use 'raftkv user set NAME -a unix:{socket}' with --password, or "
             "--certificate cn:NAME"
         )
+
+
+def export_to_etcd(
+    place: StoredFile,
+    output: str,
+    progress: Progress,
+    *,
+    passwords_path: str | None,
+    without_accounts: bool,
+    skip_unsupported: bool,
+) -> dict[str, Any]:
+    """Write a backup as a snapshot of etcd, and return its properties.
+
+    :raises Failure: something would be left out, and that was not allowed; or etcd would lock out its operator.
+    """
+    passwords = read_passwords(passwords_path) if passwords_path else {}
+    # The file is created first, so that a wrong path fails at once.
+    with storage_errors("write", output), replacing_file(output) as file, open_export(place, progress) as export:
+        accounts = EtcdAccounts() if without_accounts else translate_accounts(export.accounts, passwords)
+        skipped, reasons = [*export.unsupported(), *accounts.unsupported], []
+        if skipped and not skip_unsupported:
+            listed = "".join(f"\n  the {each}" for each in skipped)
+            reasons.append(f"etcd cannot hold:{listed}\nLeave them out with --skip-unsupported.")
+        if accounts.is_closed and not accounts.can_be_administered:
+            names = ", ".join(user.name for user in export.accounts.administrators()[:_NAMED])
+            reasons.append(
+                f"The cluster is closed, and no administrator ({names}) could log in to etcd. Give one a password with "
+                "--passwords, or open etcd to all its clients with --without-accounts."
+            )
+        if reasons:
+            raise Failure("\n".join(("nothing was written.", *reasons)), "conflict")
+        with storage_errors("write", output):
+            checksum, size_bytes = export.write(file, accounts), file.tell()
+    warnings = [f"skipped the {each}" for each in skipped]
+    if not accounts.is_closed:
+        warnings.append("authentication is off: etcd will serve all clients, unless it runs with --client-cert-auth")
+    if export.largest_bytes > _ETCD_REQUEST_BYTES:
+        warnings.append(f"to write its largest key again, etcd needs --max-request-bytes above {export.largest_bytes}")
+    if size_bytes > _ETCD_QUOTA_BYTES // 2:
+        warnings.append("etcd refuses writes when its file reaches --quota-backend-bytes, by default 2 GiB")
+    return {
+        "file": os.path.abspath(output),
+        "revision": export.revision,
+        "keys": export.key_count,
+        "leases": len(export.leases),
+        "users": len(accounts.users),
+        "roles": len(accounts.roles),
+        "closed": accounts.is_closed,
+        "skipped": skipped,
+        "warnings": warnings,
+        "bytes": size_bytes,
+        "checksum": checksum,
+    }
 
 
 @contextmanager

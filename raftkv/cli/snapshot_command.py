@@ -17,7 +17,7 @@ from raftkv.cli.argument_parsing import InputFile, check_text
 from raftkv.cli.backup_download import DownloadedBackup, fetch, report
 from raftkv.cli.client_calls import ClusterCalls, cluster_options, json_option, take_calls
 from raftkv.cli.data_dir_commands import bump_revision_option
-from raftkv.cli.etcd_backups import etcd_facts, import_warnings, imported
+from raftkv.cli.etcd_backups import etcd_facts, export_to_etcd, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
@@ -321,6 +321,46 @@ def _restored_text(facts: dict[str, Any]) -> str:
         f"such as {facts['revision'] - facts['restored_revision'] + REVISION_MARGIN}; "
         "otherwise revisions, tokens and lease ids repeat."
     )
+
+
+@snapshot.command("to-etcd", short_help="Convert the backup in FILE into a snapshot that etcd restores.")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("output", type=click.Path(dir_okay=False))
+@click.option(
+    "--passwords",
+    "passwords_path",
+    type=InputFile(dir_okay=False),
+    help="Passwords for etcd's users: lines of USER:HASH, as 'htpasswd -nB USER' prints them.",
+)
+@click.option("--without-accounts", is_flag=True, help="Leave out all users and roles, and turn authentication OFF.")
+@click.option(
+    "--skip-unsupported",
+    is_flag=True,
+    help="Leave out what etcd cannot hold, such as other namespaces, locks and passwords, and list it.",
+)
+@key_file_option
+@json_option
+def to_etcd(file: str, output: str, keys_path: str | None, as_json: bool, **choices: Any) -> None:
+    """Convert the backup in FILE into the file OUTPUT, for 'etcdutl snapshot restore'; - is standard input.
+
+    Keys keep their revisions, versions and leases, and a closed cluster stays closed. OUTPUT is not encrypted. TMPDIR
+    needs space for all keys and values.
+    """
+    if choices["passwords_path"] and choices["without_accounts"]:
+        raise click.UsageError("--passwords and --without-accounts cannot be combined")
+    if output == "-" or _is_stream(output) or os.path.realpath(output) == os.path.realpath(file):
+        raise click.UsageError("OUTPUT: expected a regular file other than FILE")
+    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, progress_stages(in_bytes=False) as progress:
+        if is_from_etcd(place):
+            raise click.ClickException(f"{file} is a snapshot of etcd already; use 'etcdutl snapshot restore'")
+        facts = export_to_etcd(without_padding(place, progress), output, progress, **choices)
+    for warning in facts["warnings"]:
+        click.echo(f"Warning: {warning}", err=True)
+    if as_json:
+        _print_json(facts)
+    else:
+        content = ", ".join(counted(facts[f"{kind}s"], kind) for kind in ("key", "lease", "user"))
+        click.echo(f"{output}: revision {facts['revision']}, {content}, {facts['bytes']} bytes")
 
 
 # -- shared --------------------------------------------------------------------------------------------------------

@@ -23,7 +23,6 @@ from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError, Store
 from raftkv.kvstore.commands import wall_time_ms
-from raftkv.kvstore.records import Records
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
@@ -302,10 +301,11 @@ def rebuild_state(
 
 
 def read_snapshot(
-    place: StoredFile, progress: Progress, engine: StorageEngine | None = None, make_records: type[Records] = Records
+    place: StoredFile, progress: Progress, engine: StorageEngine | None = None, restorer: Restorer | None = None
 ) -> tuple[SnapshotInfo, Store]:
     """Load a complete snapshot file, into memory or into an empty engine.
 
+    :param restorer: a new one that keeps less than the whole state in memory.
     :raises raftkv.errors.CorruptData: it is damaged.
     """
     reader = place.open_snapshot()
@@ -316,7 +316,7 @@ def read_snapshot(
     try:
         if engine is None:
             with closing(reader):
-                restorer = Restorer(make_records)
+                restorer = restorer or Restorer()
                 for number, chunk in enumerate(reader.chunks(), 1):
                     restorer.feed(chunk)
                     report(number)

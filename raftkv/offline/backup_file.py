@@ -121,7 +121,7 @@ def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
 
     :raises raftkv.errors.CorruptData: it is damaged.
     """
-    info, store = read_snapshot(place, progress, make_records=_recent_records(place))
+    info, store = read_snapshot(place, progress, restorer=Restorer(_recent_records(place)))
     configuration = info.meta.configuration
     return {
         "cluster_id": info.cluster_id,

@@ -1,4 +1,4 @@
-"""Reads the buckets of a bbolt file, the format of etcd's database. It trusts no number in the file.
+"""Reads and writes the buckets of a bbolt file, the format of etcd's database. The reader trusts no number in it.
 
 The file consists of pages. The first two are *meta* pages, and the newer one names the root of a B+tree whose values
 are buckets. Each bucket is another tree, or has its only page inside that value. Only meta pages have checksums.
@@ -7,8 +7,9 @@ are buckets. Each bucket is another tree, or has its only page inside that value
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
+from typing import IO, Final, NamedTuple
 
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IFile
@@ -22,8 +23,10 @@ _BUCKET: Final = struct.Struct("<QQ")  # page of the root or 0, sequence
 _ELEMENT_BYTES: Final = 16
 _MAGIC: Final = b"\xed\xda\x0c\xed"
 _VERSION: Final = 2
-_BRANCH, _LEAF = 1, 2  # kinds of pages
+_BRANCH, _LEAF, _META_PAGE, _FREE_LIST = 1, 2, 4, 16  # kinds of pages
 _PAGE_SIZES: Final = [2**power for power in range(9, 17)]
+_WRITTEN_PAGE_BYTES: Final = 4096
+_FREE_LIST_PAGE: Final = 2
 
 MAX_DEPTH: Final = 64  # a branch has at least two children
 MAX_ITEM_BYTES: Final = 64 * 1024 * 1024  # of a key with its value
@@ -174,3 +177,75 @@ class BoltFile:
             else:
                 yield from self._tree(child, depth + 1)
             position += length
+
+
+# -- writing -------------------------------------------------------------------------------------------------------
+
+_Element = tuple[bytes, bytes, int]  # of a leaf: key, value, whether it is a bucket; of a branch: key, b"", child
+
+
+def write_bolt_file(file: IO[bytes], buckets: Mapping[bytes, Iterable[tuple[bytes, bytes]]]) -> None:
+    """Write a database to an empty file. Only a few pages of each level of a tree are in memory at a time.
+
+    :param buckets: by name, the keys in order, each with its value.
+    """
+    file.seek(_FREE_LIST_PAGE * _WRITTEN_PAGE_BYTES)
+    _write_page(file, _FREE_LIST, ())
+    roots = []
+    for name in sorted(buckets):
+        root = _write_tree(file, ((key, value, False) for key, value in buckets[name]))
+        inline = b"" if root else _PAGE.pack(0, _LEAF, 0, 0)
+        roots.append((name, _BUCKET.pack(root, 0) + inline, True))
+    root, pages = _write_tree(file, roots), file.tell() // _WRITTEN_PAGE_BYTES
+    for number in (0, 1):
+        meta = _Meta(_MAGIC, _VERSION, _WRITTEN_PAGE_BYTES, 0, root, 0, _FREE_LIST_PAGE, pages, number, checksum=0)
+        meta = meta._replace(checksum=fnv1a(_META.pack(*meta)[:-8]))
+        file.seek(number * _WRITTEN_PAGE_BYTES)
+        file.write(_PAGE.pack(number, _META_PAGE, 0, 0) + _META.pack(*meta))
+
+
+def _write_tree(file: IO[bytes], elements: Iterable[_Element]) -> int:
+    """Return the page of the root; 0 if there are no elements."""
+
+    def written(kind: int, content: Iterable[_Element]) -> Iterator[_Element]:
+        return ((page[0][0], b"", _write_page(file, kind, page)) for page in _pages(content))
+
+    level = written(_LEAF, elements)
+    while len(first := [*islice(level, 2)]) > 1:
+        level = written(_BRANCH, chain(first, level))
+    return first[0][2] if first else 0
+
+
+def _pages(elements: Iterable[_Element]) -> Iterator[list[_Element]]:
+    """Group elements into pages. None has a single one, unless it is the only page: bbolt panics at such a branch.
+
+    A page is extended by further ones until at most an eighth is unused, since etcd's quota counts the whole file.
+    """
+    full: list[_Element] = []
+    page: list[_Element] = []
+    size_bytes = _PAGE.size
+    for element in elements:
+        needed, unused = _ELEMENT_BYTES + len(element[0]) + len(element[1]), -size_bytes % _WRITTEN_PAGE_BYTES
+        if len(page) > 1 and unused < min(needed, size_bytes // 8):
+            if full:
+                yield full
+            full, page, size_bytes = page, [], _PAGE.size
+        page.append(element)
+        size_bytes += needed
+    yield from filter(None, (full, page) if len(page) > 1 else (full + page,))
+
+
+def _write_page(file: IO[bytes], kind: int, elements: Sequence[_Element]) -> int:
+    """Append a page, and return its number."""
+    table, distance = [], len(elements) * _ELEMENT_BYTES
+    for key, value, detail in elements:
+        if kind == _LEAF:
+            table.append(_LEAF_ELEMENT.pack(detail, distance, len(key), len(value)))
+        else:
+            table.append(_BRANCH_ELEMENT.pack(distance, len(key), detail))
+        distance += len(key) + len(value) - _ELEMENT_BYTES
+    parts = [*table, *(part for key, value, _ in elements for part in (key, value))]
+    number, size_bytes = file.tell() // _WRITTEN_PAGE_BYTES, _PAGE.size + sum(map(len, parts))
+    head = _PAGE.pack(number, kind, len(elements), (size_bytes - 1) // _WRITTEN_PAGE_BYTES)
+    file.writelines((head, *parts, bytes(-size_bytes % _WRITTEN_PAGE_BYTES)))
+    return number

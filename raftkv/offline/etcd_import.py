@@ -110,9 +110,9 @@ def _storable(
                 raise BadRequest(f"lease: expected a positive id, got {lease}")
         except TooLarge as error:
             setting = "limits.maxKeyBytes" if len(key) > limits.max_key_bytes else "limits.maxValueBytes"
-            unsupported(f"key {_quoted(key)}: {error} ({setting})")
+            unsupported(f"key {quoted(key)}: {error} ({setting})")
         except BadRequest as error:
-            unsupported(f"key {_quoted(key)}: {str(error).removeprefix('key: ')}")
+            unsupported(f"key {quoted(key)}: {str(error).removeprefix('key: ')}")
         else:
             # A key whose lease is missing never expires in etcd either.
             yield key, record if not lease or lease in source.leases else (*record[:4], 0)
@@ -129,7 +129,7 @@ def _account_commands(source: EtcdSnapshot, unsupported: Unsupported) -> Iterato
                 yield set_role(name, filter(None, map(grant_of, role.permissions)))
                 roles[role.name] = name
             except BadRequest as error:
-                unsupported(f"role {_quoted(role.name)}: {error}")
+                unsupported(f"role {quoted(role.name)}: {error}")
     for user in source.users:
         name = user.name.decode(errors="replace")
         try:
@@ -137,8 +137,9 @@ def _account_commands(source: EtcdSnapshot, unsupported: Unsupported) -> Iterato
                 raise BadRequest(f"name: the user {name} is built in")
             yield set_user(name, roles=[roles[role] for role in user.roles if role in roles])
         except BadRequest as error:
-            unsupported(f"user {_quoted(user.name)}: {error}")
+            unsupported(f"user {quoted(user.name)}: {error}")
 
 
-def _quoted(name: bytes) -> str:
+def quoted(name: bytes) -> str:
+    """Return a key or name for a message."""
     return repr(name[:200].decode(errors="backslashreplace")).replace("\\\\x", "\\x") + "..." * (len(name) > 200)

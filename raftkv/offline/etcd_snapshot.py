@@ -31,7 +31,8 @@ STORED: Final = {
     **message_types(
         {
             "Lease": "1 ID int64, 2 TTL int64",
-            "User": "1 name bytes, 2 password bytes, 3 roles bytes[]",
+            "User": "1 name bytes, 2 password bytes, 3 roles bytes[], 4 options UserOptions",
+            "UserOptions": "1 no_password bool",
             "Role": "1 name bytes, 2 permissions Permission[]",
             "Permission": "1 permType int64, 2 key bytes, 3 range_end bytes",
         },
@@ -40,6 +41,7 @@ STORED: Final = {
 }
 
 REVISION: Final = struct.Struct(">QcQ")  #: revision, ``_``, number of the change; ``t`` follows for a deletion
+TEMPORARY_FILE: Final = "a temporary file (set TMPDIR)"  #: in place of its path, in errors
 _MAX_REVISION: Final = 2**62  # leaves room for the revisions of the new cluster
 _MAX_TTL_SECONDS: Final = 9_000_000_000  # etcd's limit
 _REPORT_BYTES: Final = 256 * 1024
@@ -172,9 +174,15 @@ def open_etcd_snapshot(place: StoredFile, progress: Progress) -> Iterator[EtcdSn
 
     :raises raftkv.errors.StorageError: it is damaged or unreadable, or there is no space to sort its keys.
     """
+    with closing(open_file(place)) as file, temporary_index() as index:
+        yield EtcdSnapshot(file, place.path, index, progress)
+
+
+@contextmanager
+def temporary_index() -> Iterator[sqlite3.Connection]:
+    """Yield an empty database in a temporary file, which disappears even if the process is killed."""
     try:
-        # An empty name gives a temporary file, which disappears even if the process is killed.
-        with closing(open_file(place)) as file, closing(sqlite3.connect("")) as index:
-            yield EtcdSnapshot(file, place.path, index, progress)
+        with closing(sqlite3.connect("")) as index:
+            yield index
     except sqlite3.OperationalError as error:
-        raise StorageError("write", "a temporary file (set TMPDIR)", str(error)) from error
+        raise StorageError("write", TEMPORARY_FILE, str(error)) from error

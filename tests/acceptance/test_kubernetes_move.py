@@ -1,4 +1,4 @@
-"""A control plane moves from etcd to three nodes, by the files and commands of ``docs/kubernetes-store.md``.
+"""A control plane moves from etcd to three nodes and back, by following ``docs/kubernetes-store.md``.
 
 Each machine is a folder with the certificates that kubeadm creates, and each of its addresses is a port on loopback.
 """
@@ -68,14 +68,14 @@ class MoveTests(KubernetesTestCase):
                 phases = ("etcd-server",)
                 for file in ("ca.crt", "ca.key"):
                     shutil.copy(self.pki / "etcd" / file, self.folder / name / "pki" / "etcd")
-            for phase in phases:
+            for phase in (*phases, "etcd-peer"):
                 self.kubeadm(name, {"certificatesDir": str(self.folder / name / "pki")}, "certs", phase)
         self.servers, *self.flags = self.localized(block("--etcd-servers")).split()
 
     def test_move(self) -> None:
-        """The move, kubeadm's preflight, refused clients, a killed leader, and a backup that is restored."""
+        """The move, kubeadm's preflight, refused clients, metrics, a killed leader, a restore, and the way back."""
         *exports, save, restore, run = guide(PAGE, "Move")
-        etcd = self.start_kubeadms_etcd()
+        etcd, *_ = members = self.start_kubeadms_etcd()
         apiserver = self.start_apiserver([etcd], *self.flags)
         controllers = self.start_controllers(apiserver)
         self.deploy(apiserver, "shop")
@@ -91,7 +91,8 @@ class MoveTests(KubernetesTestCase):
         before = self.stop_apiserver(apiserver)
         self.type("cp1", *exports, save)
         records = self.records(etcd)
-        etcd.kill()
+        for member in members:
+            member.kill()
         self.restore(nodes, restore)
         self.assertEqual(self.records(nodes[2]), records)
         self.start_on_nodes(apiserver)
@@ -103,6 +104,7 @@ class MoveTests(KubernetesTestCase):
 
         self.assertNotIn("ExternalEtcd", self.preflight())
         self.check_refusals(nodes[0], exports)
+        self.assertIn("etcd_server_has_leader 1.0", self.type("cp1", *guide(PAGE, "Monitoring")))
         killed = self.kill_leader_during_writes(apiserver, nodes)
         killed.start()
         self.wait_ready(*nodes, limit_seconds=90)
@@ -118,6 +120,36 @@ class MoveTests(KubernetesTestCase):
         self.assertEqual(self.records(nodes[1]), records)
         self.start_on_nodes(apiserver)
         self.assertEqual(objects(apiserver), before)
+        self.move_back(apiserver, nodes, exports)
+
+    def move_back(self, apiserver: Apiserver, nodes: list[Node], exports: list[str]) -> None:
+        """Change objects, return to etcd, and check that the control plane continues with equal ones."""
+        save, convert, *restore = guide(PAGE, "Back to etcd")
+        early = apiserver.call("POST", CONFIG_MAPS, {"metadata": {"name": "new"}})
+        changed = apiserver.call("PUT", f"{CONFIG_MAPS}/new", {**early, "data": {"k": "v" * 2**20}})
+        apiserver.call("DELETE", f"{CONFIG_MAPS}/large")
+        for name in ("kube-controller-manager", "kube-scheduler"):  # their successors need not wait for the elections
+            apiserver.call("DELETE", f"/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}")
+        before = self.stop_apiserver(apiserver)
+        self.assertIn("authentication is off", self.type("cp1", *exports, save, convert))
+        records = self.records(nodes[0])
+        self.assertTrue(any(each.get("lease") for each in records))
+        for node in nodes[1:]:
+            shutil.copy(self.folder / "cp1" / "etcd.db", node.folder)
+        for node in nodes:
+            own = restore[-1].replace("cp1", node.name).replace("10.0.0.1", f"10.0.0.{node.name[-1]}")
+            self.type(node.name, *restore[:-1], own)
+            node.kill()
+        members = self.start_kubeadms_etcd()
+        self.assertEqual(self.records(members[2]), records)
+        apiserver.start([member.url for member in members], *self.flags)
+        self.wait_until(apiserver.is_ready, "kube-apiserver", 180)
+        self.assertEqual(objects(apiserver), before)
+        self.assertEqual(apiserver.request("PUT", f"{CONFIG_MAPS}/new", early).status, 409)
+        changed = apiserver.call("PUT", f"{CONFIG_MAPS}/new", {**changed, "data": {}})
+        self.assertGreater(int(version_of(changed)), max(each["mod_revision"] for each in records))
+        self.start_controllers(apiserver)
+        self.deploy(apiserver, "back")
 
     def test_new_control_plane(self) -> None:
         """Without a snapshot, the nodes start closed, and the apiserver's compactor ends a list in pages."""
@@ -138,6 +170,7 @@ class MoveTests(KubernetesTestCase):
         """Return a part of the page with the addresses and folders of this test."""
         text = re.sub(r"10\.0\.0\.\d:\d+", lambda address: f"127.0.0.1:{self.port_for(address[0])}", text)
         text = text.replace("/var/lib/raftkv", str(self.folder / "data" / machine))
+        text = text.replace("/var/lib/etcd", str(self.folder / machine / "etcd"))
         return text.replace("/etc/kubernetes", str(self.folder / machine))
 
     def run_program(self, machine: str, *command: str, variables: dict[str, str], status: int = 0) -> str:
@@ -191,19 +224,27 @@ class MoveTests(KubernetesTestCase):
             context.load_cert_chain(self.pki / f"{certificate}.crt", self.pki / f"{certificate}.key")
         return context
 
-    def start_kubeadms_etcd(self) -> Node:
-        etcd, files = Node(self.folder, "etcd", {}, self.port_for("10.0.0.1:2379")), self.pki / "etcd"
-        etcd.tls = self.client_context(None)
-        etcd.command = (
-            *(etcd_program("etcd", "3.5"), f"--data-dir={etcd.data_dir}", "--client-cert-auth"),
-            *(f"--listen-client-urls={etcd.url}", f"--advertise-client-urls={etcd.url}"),
-            *(f"--listen-peer-urls=http://127.0.0.1:{free_port()}", f"--trusted-ca-file={files}/ca.crt"),
-            *(f"--cert-file={files}/server.crt", f"--key-file={files}/server.key"),
-        )
-        self.nodes.append(etcd)
-        etcd.start()
-        self.wait_until(lambda: "ready to serve client requests" in etcd.log(), "etcd")
-        return etcd
+    def start_kubeadms_etcd(self) -> list[Node]:
+        """Start a member on each machine."""
+        peers = {name: self.localized(f"https://10.0.0.{name[-1]}:2380") for name in MACHINES}
+        members = []
+        for name, peer in peers.items():
+            etcd = Node(self.folder, f"etcd-{len(self.nodes)}", {}, self.port_for(f"10.0.0.{name[-1]}:2379"))
+            etcd.tls, files = self.client_context(None), self.folder / name / "pki" / "etcd"
+            etcd.command = (
+                *(etcd_program("etcd", "3.5"), f"--name={name}", self.localized("--data-dir=/var/lib/etcd", name)),
+                *(f"--listen-client-urls={etcd.url}", f"--advertise-client-urls={etcd.url}", "--client-cert-auth"),
+                *(f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"),
+                f"--initial-cluster={','.join(map('='.join, peers.items()))}",
+                *(f"--trusted-ca-file={files}/ca.crt", f"--peer-trusted-ca-file={files}/ca.crt"),
+                *(f"--cert-file={files}/server.crt", f"--key-file={files}/server.key"),
+                *(f"--peer-cert-file={files}/peer.crt", f"--peer-key-file={files}/peer.key"),
+            )
+            self.nodes.append(etcd)
+            members.append(etcd)
+            etcd.start()
+        self.wait_until(lambda: all("ready to serve client requests" in each.log() for each in members), "etcd", 90)
+        return members
 
     def prepare(self, name: str, run: str) -> Node:
         """Write the files of a machine, and return its node."""

@@ -58,6 +58,7 @@ class DashTests(SynchronousTestCase):
         handled = {"keys create", "keys add", "keys use", "snapshot save", "snapshot status", "snapshot restore"}
         handled = {(name, "file") for name in (*handled, "set")}
         handled |= {("export", "output"), ("run", "logfile"), ("cluster", "configs")}
+        handled |= {("snapshot to-etcd", "file"), ("snapshot to-etcd", "output")}
         for words, command in commands():
             for parameter in command.params:
                 kind = parameter.type
