@@ -71,6 +71,13 @@ class CertsTests(SynchronousTestCase):
             self.assertIn(part, done.stderr)
             self.assertEqual((done.exit_code, self.folder.exists()), (1, False))
 
+    def test_name_with_colon(self) -> None:
+        """A user with a name as in etcd gets a certificate, which is revoked by that name."""
+        self.certs("create", "a=")
+        self.certs("user", "system:Apiserver")
+        self.certs("revoke", "system:Apiserver")
+        self.assertEqual(self.column("state", "show"), ["valid", "valid", "revoked"])
+
     def test_renew_and_revoke(self) -> None:
         """Only due certificates that are not revoked are renewed; a revocation includes those before a renewal."""
         past = CertificateFolder(self.folder, now=datetime.now(UTC) - timedelta(days=310))

@@ -10,7 +10,14 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.etcd.etcd_calls import CallContext
-from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, OUT_OF_RANGE, RESOURCE_EXHAUSTED, UNAVAILABLE, EtcdError
+from raftkv.etcd.etcd_errors import (
+    INVALID_ARGUMENT,
+    OUT_OF_RANGE,
+    PERMISSION_DENIED,
+    RESOURCE_EXHAUSTED,
+    UNAVAILABLE,
+    EtcdError,
+)
 from raftkv.mirror.etcd_endpoint import EndpointError
 from raftkv.mirror.key_mirror import MAX_BYTES, Mirror
 from raftkv.mirror.mirrored_range import MirroredRange, MirrorError, prefix_bounds
@@ -330,6 +337,29 @@ class MirrorTests(SynchronousTestCase):
 
         self.mirror(*[renew_late] * 30)
         self.assertEqual(self.retries, [])
+
+    def test_lease_without_readable_key(self):
+        """A closed source hides a lease that has lost its keys. That ends no mirror, unlike a refusal for any other."""
+        first, second = leases = [self.source.call("LeaseGrant", TTL=ttl).ID for ttl in (9, 600)]
+        refused, is_strict = set(), False
+
+        def hide(call, name, request):
+            is_of_source = name == "LeaseTimeToLive" and request["ID"] in leases
+            if is_of_source and request["ID"] == second:
+                self.source.put(b"a/1")  # between the event and this call
+            if is_of_source and (is_strict or not self.source.call(name, **request, keys=True).keys):
+                refused.add(request["ID"])
+                raise EndpointError(PERMISSION_DENIED, "permission denied")
+            return call()
+
+        self.source.put(b"a/1", lease=first)
+        self.mirror(
+            lambda: self.source.put(b"a/1", lease=second), *[lambda: None] * 6, self.assert_equal, intercept=hide
+        )
+        self.assertEqual(refused, {first, second})
+        is_strict = True
+        self.source.put(b"a/2", lease=second)
+        self.assertIn("permission denied", str(self.assertRaises(EndpointError, self.mirror, intercept=hide)))
 
     def test_long_lease(self):
         """A lease at the limit of the destination is copied. For a longer one, the error names key and setting."""
