@@ -17,6 +17,7 @@ import orjson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
+from raftkv.file_kinds import BEGINNING_BYTES, other_kind
 
 #: The last line of an export that failed. It is not a record, so every release refuses it.
 INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
@@ -24,10 +25,12 @@ INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
 _SPOOL_BYTES: Final = 16 * 1024 * 1024  # of a pipe's input that are kept in memory, instead of a temporary file
 _EXPECTED: Final = "expected the output of raftkv export, etcdctl get -w json or consul kv export"
 _ETCD_FIELDS: Final = frozenset({"header", "kvs", "count", "more"})
-_DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{\s*"header"|\{[ \t]*\r?\n)')
+# A list, an indented map, or a map that begins with any field of etcdctl's.
+_DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{[ \t]*\r?\n|\{\s*("(count|more)"[^,]*,\s*)*"(header|kvs)")')
+_PAGE: Final = "a page of the HTTP API; use raftkv export"
 _OTHER_FORMATS: Final = (  # recognised by the first line, if the input is malformed
     (rb'\s*\{.*"flags"\s*:', "records of consul kv export, whose values are base64; import its output unchanged"),
-    (rb'\s*\{.*"kvs"\s*:', "a page of the HTTP API; use raftkv export"),
+    (rb'\s*\{.*"kvs"\s*:', _PAGE),
     (
         rb'\s*\{(?!.*"key(_base64)?"\s*:).*\}\s*$',
         'a plain JSON map; write a line {"key": …, "value": …} for each entry',
@@ -58,12 +61,16 @@ class Dump:
         :raises BadRequest: it is malformed or incomplete.
         """
         beginning = self._beginning()
+        if found := other_kind(beginning, "dump"):
+            raise BadRequest(found)
         if beginning.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # PowerShell redirects output as UTF-16
             try:
                 self._replace(self._file.read().decode("utf-16").encode())
             except UnicodeError as error:
                 raise BadRequest(str(error)) from None
         beginning = self._beginning().removeprefix(codecs.BOM_UTF8)
+        if not beginning.strip():
+            self.warnings.append("the input is empty; check whether the command that wrote it has failed")
         if _DOCUMENT_START.match(beginning):
             self._replace(b"".join(map(json_line, self._translated(allow_empty))))
             self._check_lines(progress, may_be_encoded=False)
@@ -81,7 +88,7 @@ class Dump:
             progress(self._file.tell(), size_bytes)
 
     def _beginning(self) -> bytes:
-        found = self._file.read(64 * 1024)
+        found = self._file.read(BEGINNING_BYTES)
         self._file.seek(self._start)
         return found
 
@@ -126,6 +133,8 @@ class Dump:
                 return self._of_etcd(document, allow_empty)
         except (ValueError, LookupError, TypeError, AttributeError):
             raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
+        if "kvs" in document:
+            raise BadRequest(f"the input looks like {_PAGE}")
         raise BadRequest(f"the input is a plain JSON map; {_EXPECTED}")
 
     def _of_etcd(self, document: dict[str, Any], allow_empty: bool) -> list[dict[str, Any]]:

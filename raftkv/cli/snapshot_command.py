@@ -23,6 +23,7 @@ from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
+from raftkv.file_kinds import BEGINNING_BYTES, other_kind
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts, backup_file
 from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder
@@ -368,6 +369,7 @@ def to_etcd(file: str, output: str, keys_path: str | None, as_json: bool, **choi
 
 @contextmanager
 def _input(file: str, keyring: Keyring) -> Iterator[StoredFile]:
+    given = "standard input" if file == "-" else file
     with ExitStack() as stack:
         if file == "-":
             if sys.stdin.isatty():
@@ -377,6 +379,9 @@ def _input(file: str, keyring: Keyring) -> Iterator[StoredFile]:
             with storage_errors("read", file):
                 stream = stack.enter_context(open(file, "rb"))
             file = stack.enter_context(spooled(stream, file))
+        with storage_errors("open", os.path.abspath(file)), open(file, "rb") as opened:
+            if found := other_kind(opened.read(BEGINNING_BYTES), "backup"):
+                raise click.ClickException(f"{given}: {found}")
         folder, name = os.path.split(os.path.abspath(file))
         yield StoredFile(disk=LocalDisk(folder, read_only=True), file=name, keyring=keyring)
 

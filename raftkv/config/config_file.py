@@ -12,6 +12,7 @@ from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
+from raftkv.file_kinds import other_kind
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
@@ -68,6 +69,8 @@ def check_file(path: str) -> CheckedFile:
     except OSError as error:
         mistake = ConfigurationError(f"{path}: the configuration file cannot be read: {error.strerror}")
         return CheckedFile(config=None, mistakes=(mistake,))
+    if found := other_kind(text, "configuration"):
+        return CheckedFile(config=None, mistakes=(ConfigurationError(f"{path}: {found}"),))
     return _check_text(text, path)
 
 

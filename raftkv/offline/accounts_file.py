@@ -10,6 +10,7 @@ import yaml
 
 from raftkv.config.yaml_document import compose_mapping
 from raftkv.errors import BadRequest, ConfigurationError
+from raftkv.file_kinds import other_kind
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
@@ -79,6 +80,8 @@ def _root(path: Path) -> yaml.Node | None:
         data = path.read_bytes()
     except OSError as error:
         raise ConfigurationError(f"{path}: the accounts file cannot be read: {error.strerror}") from None
+    if found := other_kind(data, "accounts"):
+        raise ConfigurationError(f"{path}: {found}")
     try:
         root: yaml.Node | None = yaml.compose(data, Loader=yaml.SafeLoader)
     except (yaml.YAMLError, RecursionError):

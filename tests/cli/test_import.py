@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from contextlib import nullcontext
+from itertools import permutations
 from pathlib import Path
 
 from click.testing import CliRunner
@@ -114,6 +115,16 @@ class ImportTests(SynchronousTestCase):
         """Text inside a value is not taken for a lease or for the mark of a failed export."""
         done = self.run_import(lines({"key": "true", "value": '{"lease": 5}{"incomplete_export":true}'}))
         self.assertEqual((done.stdout, done.stderr), ("1 key imported\n", ""))
+
+    def test_order_of_fields(self):
+        """etcdctl's dump is recognized in any order of its fields, as after ``jq -Sc``."""
+        for fields in permutations(json.loads(of_etcd(OF_ETCD, more=False)).items()):
+            self.assertEqual(self.run_import(json.dumps(dict(fields))).output, "1 key imported\n")
+
+    def test_empty_input(self):
+        """No input at all, as from a failed command before a pipe, gets a warning."""
+        done = self.run_import("")
+        self.assertEqual((done.exit_code, "the input is empty" in done.stderr), (0, True))
 
     def test_empty_values(self):
         """With a flag, keys of etcd that really have no values are imported."""
