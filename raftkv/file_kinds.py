@@ -21,7 +21,7 @@ _LINE: Final = rb"(?:[^\0]*\n)?"  # up to the beginning of any line of a text
 #: The first match counts.
 _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
     ("backup", rb"RKVSNAP", "a backup of raftkv; use 'raftkv snapshot restore FILE'"),
-    ("backup", rb".{16}\xed\xda\x0c\xed", "a snapshot of etcd; use 'raftkv snapshot restore FILE'"),
+    ("backup", rb"\0{8}.{8}\xed\xda\x0c\xed", "a snapshot of etcd; use 'raftkv snapshot restore FILE'"),
     ("other", rb"RKVARCH", "a file of an archive; use 'raftkv snapshot restore --archive' with its folder"),
     ("other", rb"RKVSEGM", "a file of a node's log; use 'raftkv wal' with its data directory"),
     *(("other", start, f"a {name} file; unpack it with '{command}' first") for start, name, command in _PACKINGS),

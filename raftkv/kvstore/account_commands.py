@@ -28,7 +28,7 @@ _LATEST_MS: Final = 253_402_300_799_000  # the end of the year 9999; later times
 
 #: Of a user or role. etcd's users are often common names of certificates. Left out are the characters that would make
 #: a name ambiguous: ``/`` and ``%`` in URLs, commas in lists, and the brackets of ``(node)`` in the audit trail.
-ACCOUNT_NAME: Final = re.compile(r"[A-Za-z0-9._:@+=*-](?:[A-Za-z0-9._:@+=* -]{0,126}[A-Za-z0-9._:@+=*-])?")
+USER_OR_ROLE_NAME: Final = re.compile(r"[A-Za-z0-9._:@+=*-](?:[A-Za-z0-9._:@+=* -]{0,126}[A-Za-z0-9._:@+=*-])?")
 _PASSWORD_HASH: Final = re.compile(
     r"\$argon2id\$v=19\$m=([0-9]+),t=([0-9]+),p=([0-9]+)\$[A-Za-z0-9+/]+\$[A-Za-z0-9+/]+"
 )
@@ -165,7 +165,7 @@ def check_name(name: Any, field: str = "name") -> None:
 
 
 def _check_account_name(name: Any, field: str = "name") -> None:
-    if type(name) is not str or not ACCOUNT_NAME.fullmatch(name) or name in (".", ".."):
+    if type(name) is not str or not USER_OR_ROLE_NAME.fullmatch(name) or name in (".", ".."):
         characters = "A-Z a-z 0-9 . _ - : @ + = * and inner spaces"
         raise BadRequest(f"{field}: expected a name with 1 to 128 characters of {characters}, got {brief(name)}")
 

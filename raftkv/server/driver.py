@@ -138,12 +138,15 @@ class Driver(Service):
         self.messages_received = 0
         self.messages_sent = 0
         self.leaders_gone = 0
+        self._leader_changes = 0
+        self._announced_leader: str | None = None
 
     def counters(self) -> dict[str, float]:
         """Return counters for the metrics."""
         return {
             "messages_sent": self.messages_sent,
             "messages_received": self.messages_received,
+            "leader_changes": self._leader_changes,
             "leaders_gone": self.leaders_gone,
         }
 
@@ -430,6 +433,8 @@ class Driver(Service):
         self._storage.read(wanted.start, wanted.stop, wanted.max_bytes, read)
 
     def _announce(self, state: SoftState) -> None:
+        self._leader_changes += state.leader not in (None, self._announced_leader)
+        self._announced_leader = state.leader
         self._log.info(
             "{node_id} is {role} in term {term}, leader: {leader}",
             node_id=self.node.node_id,

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from raftkv.config import Limits
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
-from raftkv.kvstore import account_commands
+from raftkv.kvstore.account_commands import USER_OR_ROLE_NAME
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
 from raftkv.kvstore.feature_levels import PLAIN_NAME
@@ -37,7 +37,7 @@ def _integer(lowest: int = 0, highest: int = LARGEST_INTEGER, **more: object) ->
 
 LISTED_LIMIT: Final[Schema] = _integer(1, MAX_LISTED, default=LISTED)  #: of ``limit`` in lists of leases and locks
 MAX_TOKEN_SECONDS: Final = 100 * 365 * 86_400
-ACCOUNT_NAME: Final[Schema] = {"type": "string", "pattern": f"^{account_commands.ACCOUNT_NAME.pattern}$"}
+ACCOUNT_NAME: Final[Schema] = {"type": "string", "pattern": f"^{USER_OR_ROLE_NAME.pattern}$"}
 NAMESPACE_NAME: Final[Schema] = {"type": "string", "pattern": f"^{PLAIN_NAME.pattern}$"}
 LEASE_ID: Final[Schema] = _integer(1)
 MEMBER_ID: Final[Schema] = {"type": "string", "pattern": "^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$"}

@@ -103,7 +103,8 @@ class Api:
         store = StoreAccess(limits)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
-        node_routes = NodeRoutes(node, make_registry(node, self.metrics, *collectors), reload)
+        registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
+        node_routes = NodeRoutes(node, registry, reload)
         routes = (
             *KeyRoutes(store).routes(),
             *RangeRoutes(store, tokens, TurnBudget(clock)).routes(),
@@ -242,6 +243,7 @@ _NO_GRPC = HttpResponse(
     ),
     b"",
 )
+_ONLY_V3: Final = "; raftkv serves only v3 of etcd's API, so configure the client for that (in Patroni: etcd3)"
 
 
 def _make_app(api: Api) -> ApiKlein:
@@ -251,7 +253,8 @@ def _make_app(api: Api) -> ApiKlein:
     def unrouted(request: IRequest, failure: Failure) -> DeferredResource:
         if (request.getHeader(b"content-type") or b"").startswith(b"application/grpc"):
             return _answered(request, api, lambda exchange: exchange.answer(_NO_GRPC))
-        error = NotFound(f"unknown path {shown(request.uri.partition(b'?')[0])}")
+        advice = _ONLY_V3 if request.uri.startswith(b"/v2/") else ""
+        error = NotFound(f"unknown path {shown(request.uri.partition(b'?')[0])}{advice}")
         return _answered(request, api, lambda exchange: api.refuse(exchange, error))
 
     return app

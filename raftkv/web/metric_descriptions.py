@@ -5,7 +5,7 @@ The manual's table is made from this one. :mod:`raftkv.web.prometheus_metrics` e
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 
@@ -61,6 +61,12 @@ _TABLE: Final = (
         "gauge",
         "Current term of Raft; each election increases it.",
         "if it grows without restarts: check disks, network and CPU load of the nodes",
+    ),
+    Metric(
+        "raftkv_leader_changes_total",
+        "counter",
+        "Times that this node has found a leader after another one, or after none.",
+        "as for raftkv_term",
     ),
     Metric(
         "raftkv_leaders_gone_total",
@@ -323,4 +329,25 @@ _TABLE: Final = (
     Metric("process_start_time_seconds", "gauge", "Start time of the process since unix epoch in seconds.", "nothing"),
 )
 
-METRICS: Final = {metric.name: metric for metric in _TABLE}
+#: With ``etcdApi``, these metrics are also exported under the names that etcd's standard alerts use.
+ETCD_NAMES: Final = {
+    "raftkv_has_leader": "etcd_server_has_leader",
+    "raftkv_leader_changes_total": "etcd_server_leader_changes_seen_total",
+    "raftkv_log_write_duration_seconds": "etcd_disk_wal_fsync_duration_seconds",
+}
+_OF_ETCD: Final = (
+    *(
+        replace(metric, name=ETCD_NAMES[metric.name], advice=f"as for {metric.name}; only with etcdApi")
+        for metric in _TABLE
+        if metric.name in ETCD_NAMES
+    ),
+    Metric(
+        "grpc_server_handling_seconds",
+        "histogram",
+        "Time to answer a call of etcd's API, apart from streams, locks and elections.",
+        "as for raftkv_http_request_duration_seconds; only with etcdApi",
+        ("grpc_type", "grpc_service", "grpc_method"),
+    ),
+)
+
+METRICS: Final = {metric.name: metric for metric in (*_TABLE, *_OF_ETCD)}

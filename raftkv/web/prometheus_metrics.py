@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import Any, Final
 
@@ -19,11 +19,12 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from raftkv.alarms import ALARMS
+from raftkv.etcd.etcd_messages import METHODS
 from raftkv.interfaces import INode
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.web.http.exchange import Exchange
-from raftkv.web.metric_descriptions import METRICS
+from raftkv.web.metric_descriptions import ETCD_NAMES, METRICS
 
 BUCKETS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
@@ -31,6 +32,14 @@ _FAMILIES: Final = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily, 
 
 #: Other methods are counted as ``other``: clients can send any word, and each label takes memory.
 _METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"OPTIONS"})
+
+#: The labels of etcd's unary calls by route. Locks and elections are left out, since they wait on purpose.
+_GRPC_LABELS: Final = {
+    route: ("unary", *method.path.split("/")[1:])
+    for method in METHODS.values()
+    if method.path.startswith("/etcdserverpb.") and not method.streams_responses
+    for route in (method.path, *method.gateway_paths)
+}
 
 
 def _labelled(name: str, family: type[Metric]) -> Any:
@@ -133,6 +142,17 @@ class RequestMetrics(Collector):
         connections.add_metric((), self.connections)
         yield connections
 
+    def grpc_durations(self) -> Any:
+        """Return etcd's histogram of calls. As in etcd, it includes those through the JSON gateway."""
+        latencies: dict[tuple[str, ...], _Durations] = defaultdict(_Durations)
+        for (route, _, _), timed in self._timed.items():
+            if route in _GRPC_LABELS:
+                latencies[_GRPC_LABELS[route]].merge(timed)
+        family = _labelled("grpc_server_handling_seconds", HistogramMetricFamily)
+        for labels, latency in latencies.items():
+            family.add_metric(labels, latency.buckets(), latency.total_seconds)
+        return family
+
 
 class NodeMetrics(Collector):
     """Exports the status and the counters of a node."""
@@ -182,12 +202,32 @@ class NodeMetrics(Collector):
         yield from (usage, quotas)
 
 
-def make_registry(node: INode, requests: RequestMetrics, *others: Collector) -> CollectorRegistry:
+class _WithEtcdNames(Collector):
+    """Exports the metrics of some collectors, and a copy of each one that etcd has under another name."""
+
+    def __init__(self, requests: RequestMetrics, collectors: Sequence[Collector]) -> None:
+        self._requests = requests
+        self._collectors = collectors
+
+    def collect(self) -> Iterator[Metric]:
+        for family in (family for collector in self._collectors for family in collector.collect()):
+            yield family
+            suffix = "_total" if family.type == "counter" else ""
+            if name := ETCD_NAMES.get(family.name + suffix, "").removesuffix(suffix):
+                copy = Metric(name, family.documentation, family.type)
+                copy.samples = [each._replace(name=each.name.replace(family.name, name)) for each in family.samples]
+                yield copy
+        yield self._requests.grpc_durations()
+
+
+def make_registry(
+    node: INode, requests: RequestMetrics, *others: Collector, has_etcd_api: bool = False
+) -> CollectorRegistry:
     """Return the registry of one node.
 
     :param others: more collectors, such as that of the process.
     """
-    registry = CollectorRegistry()
-    for collector in (requests, NodeMetrics(node), *others):
+    registry, collectors = CollectorRegistry(), [requests, NodeMetrics(node), *others]
+    for collector in [_WithEtcdNames(requests, collectors)] if has_etcd_api else collectors:
         registry.register(collector)
     return registry

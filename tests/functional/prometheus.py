@@ -21,20 +21,24 @@ FILES = ROOT / "deploy" / "prometheus"
 class PrometheusTestCase(ClosedNodeTestCase):
     """A test with one Prometheus."""
 
+    job = "raftkv"
+
     def setUp(self) -> None:
         if shutil.which("prometheus") is None:
             raise SkipTest("prometheus is not installed")
         super().setUp()
 
-    def scrape(self, nodes: Sequence[Node], *, minute_ms: int) -> None:
+    def scrape(self, nodes: Sequence[Node], *, minute_ms: int, more_rules: str = "") -> None:
         """Start Prometheus, and wait until it has scraped all nodes.
 
         :param minute_ms: how long a minute of the rules lasts.
+        :param more_rules: appended to the file of the rules.
         """
-        rules = (FILES / "alerts.yml").read_text()
+        rules = (FILES / "alerts.yml").read_text() + more_rules
         (self.folder / "alerts.yml").write_text(re.sub(r"\b(\d+)m\b", lambda m: f"{int(m[1]) * minute_ms}ms", rules))
         targets = [f"127.0.0.1:{node.http_port}" for node in nodes]
         settings = re.sub("targets: .*", f"targets: {targets}", (FILES / "prometheus.yml").read_text())
+        settings = settings.replace("job_name: raftkv", f"job_name: {self.job}")
         if nodes[0].tls is not None:
             settings = re.sub(r"# (?=\w+:)", "", settings)
         (self.folder / "prometheus.yml").write_text(settings.replace("15s", "500ms"))
