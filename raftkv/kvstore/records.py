@@ -475,9 +475,9 @@ class Records:
 
     # -- memory --------------------------------------------------------------------------------------------------
 
-    def make_room(self) -> None:
+    def make_room(self, first_table_keys: int = 0) -> None:
         """Prepare for more keys, so that adding them causes no pause; called between entries."""
-        if type(self._by_key) is RecordTable and len(self._by_key) >= FIRST_TABLE_KEYS:
+        if type(self._by_key) is RecordTable and len(self._by_key) >= (first_table_keys or FIRST_TABLE_KEYS):
             self._by_key = ShardedRecordTable(self._by_key)
 
     def tidy(self, limit: int) -> bool:

@@ -118,6 +118,10 @@ class Store:
         self._state.check_next(index)
         self._state.applied_index = index
 
+    def make_room(self, first_table_keys: int) -> None:
+        """Use the tables of a large store from so many keys on; the simulator calls it between entries."""
+        self._records.make_room(first_table_keys)
+
     def take_changed_tickets(self) -> list[int]:
         """Return the tickets that acquired their lock or ended since the last call. There may be only one caller."""
         locks = self._leases_and_locks.locks

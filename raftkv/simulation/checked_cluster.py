@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import cached_property
 from math import inf
 
 from raftkv.errors import CorruptData, DamagedLog
@@ -27,6 +28,7 @@ from raftkv.simulation.coverage import Coverage
 from raftkv.simulation.log_replay import AppliedWrites, LogReplay
 from raftkv.testing.cluster import ClusterObserver, ClusterSettings, Composition, Life, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
+from raftkv.testing.streams import StreamNetwork
 
 
 class CheckedCluster(SimulatedCluster):
@@ -63,6 +65,11 @@ class CheckedCluster(SimulatedCluster):
         self.log_reads: Counter[str] = Counter()
         self.long_entries: Counter[str] = Counter()
         self.observers.append(_Checks(self))
+
+    @cached_property
+    def streams(self) -> StreamNetwork:
+        """The TCP connections between nodes that use their real protocols."""
+        return StreamNetwork(self.network)
 
     def may_start(self, name: str) -> bool:
         """See :class:`SimulatedCluster`; a node with damaged data stays down."""

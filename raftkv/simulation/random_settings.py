@@ -71,6 +71,11 @@ def draw_cache(rng: random.Random) -> int:
     return rng.choice((1, 1, 200, 1000, 4000, 32 * 1024 * 1024))
 
 
+def draw_first_table(rng: random.Random) -> int:
+    """Draw from how many keys on a store counts as large; in most runs it never does."""
+    return rng.choice((0, 0, 0, 1, 4))
+
+
 def draw_history(rng: random.Random) -> dict[str, Any]:
     """Draw how many past revisions are kept, and the limits for leases and locks."""
     return {

@@ -43,6 +43,7 @@ from raftkv.simulation.random_settings import (
     draw_cache,
     draw_cluster,
     draw_digests,
+    draw_first_table,
     draw_history,
     draw_leases,
     draw_operations,
@@ -322,6 +323,7 @@ def _draw_settings(
         spares=spares,
         asks_first=losses.asks_first,
         log_cache_bytes=draw_cache(sources.cache),
+        first_table_keys=draw_first_table(sources.cache),
         **draw_history(sources.operations),
         **draw_steps(sources.steps),
     )

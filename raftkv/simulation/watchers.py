@@ -15,9 +15,10 @@ from typing import Any
 from raftkv.errors import Compacted, NoLeader, Overflow, RaftKVError
 from raftkv.kvstore import prefix_end
 from raftkv.simulation.checkers.violation import Violation
+from raftkv.simulation.ports.http_watch import HttpWatch
 from raftkv.simulation.watch_checks import WatchHistory, WatchTranscript
 from raftkv.testing.network import ProcessConnections, SimulatedNetwork
-from raftkv.watches import IWatch, WatchEvent, WatchRequest, by_revision
+from raftkv.watches import IWatch, WatchEvent, WatchReceiver, WatchRequest, by_revision
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +62,7 @@ class Watchers:
         corrected, and may spread its past by snapshots.
     :ivar expected: the correct history; an observer of the cluster.
     :ivar counts: number of streams, by how they ended.
+    :ivar watch_at_port: may return a watch that uses a port of a process, in place of one of its store.
     """
 
     def __init__(
@@ -79,6 +81,9 @@ class Watchers:
         self.settings = settings
         self.expected = WatchHistory()
         self.counts: Counter[str] = Counter()
+        self.watch_at_port: Callable[[ProcessConnections, WatchRequest, WatchReceiver], HttpWatch | None] = (
+            lambda process, request, receiver: None
+        )
         self.seen_revision = 0
         self.is_calm = False
         self.is_stopped = False
@@ -265,7 +270,7 @@ class WatcherStream:
         self._watcher = watcher
         self._request = request
         self._process: ProcessConnections | None = None
-        self._watch: IWatch | None = None
+        self._watch: IWatch | HttpWatch | None = None
         self._ticket = 0
         self._is_cut = False
         self._under_way: deque[tuple[str, Any]] = deque()  # sent by the node, and not received yet
@@ -304,7 +309,8 @@ class WatcherStream:
     def _begin(self) -> None:
         if self._process is None or self._process.key_value is None or self._is_cut:
             return
-        self._watch = self._process.key_value.watch(self._request, self)
+        at_port = self._watchers.watch_at_port(self._process, self._request, self)
+        self._watch = at_port or self._process.key_value.watch(self._request, self)
         self._watch.begin()
 
     def _broken(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from raftkv.interfaces import Command, Consistency
 from raftkv.kvstore.callers import NODE
@@ -19,6 +20,8 @@ from raftkv.simulation.history import ClientOperation, OperationHistory, Operati
 from raftkv.simulation.log_replay import command_of
 from raftkv.simulation.store_queries import Query
 from raftkv.testing.network import SimulatedNetwork
+
+BURST_CLIENT: Final = "hasty"  #: the client that has several operations at a time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +90,7 @@ class Workload:
         self.has_foreign_leases = False
         self.is_stopped = False
         self.clients = [Client(self, f"c{number}") for number in range(settings.clients)]
-        self._burst_client = Client(self, "hasty")
+        self._burst_client = Client(self, BURST_CLIENT)
 
     def start(self) -> None:
         """Start all clients, at different times."""

@@ -189,7 +189,7 @@ class Moves(Feature):
 
     def prepare(self) -> None:
         simulation = self.simulation
-        compose, streams = simulation.compose, StreamNetwork(self.cluster.network)
+        compose, streams = simulation.compose, self.cluster.streams
         simulation.compose = lambda config, environment: compose(config, with_real_transport(environment, streams))
         # Only then the initial members store the cluster id, which has to survive a change of addresses.
         self.cluster.settings = replace(self.cluster.settings, asks_first=True)

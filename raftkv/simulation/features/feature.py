@@ -11,6 +11,7 @@ from raftkv.simulation.corruption import Corruption
 from raftkv.simulation.fault_schedule import FaultSchedule
 from raftkv.simulation.final_checks import LoggedFailures
 from raftkv.simulation.liveness import Liveness
+from raftkv.simulation.watchers import Watchers
 from raftkv.simulation.workload import Workload
 from raftkv.testing.cluster import Composition
 
@@ -33,6 +34,8 @@ class Run(Protocol):
     compose: Composition
     keyring: Keyring
     workload: Workload
+    watchers: Watchers
+    features: dict[str, Feature]
     corruption: Corruption
     liveness: Liveness
     logged: LoggedFailures

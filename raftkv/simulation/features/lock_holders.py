@@ -24,6 +24,7 @@ from raftkv.kvstore.commands import GRANT, KEEPALIVE, OK, REVOKE
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.feature import Feature, Run
+from raftkv.simulation.features.port_clients import Ports
 from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.network import ProcessConnections
 from raftkv.testing.transport import RemoteCall
@@ -165,13 +166,17 @@ class Locks(Feature, ClusterObserver):
 
         def ask(process: ProcessConnections, answer: Callable[[Any], None]) -> None:
             assert process.key_value is not None  # for mypy: the call has arrived
-            if commands.innermost(command)[0] == commands.LOCK:
+            is_wait, ports = commands.innermost(command)[0] == commands.LOCK, self.simulation.features.get("ports")
+            if isinstance(ports, Ports):
+                cancel = ports.send_for_holder(process, command, answer)
+            elif is_wait:
                 cancel = process.key_value.acquire(command, answer, caller=ANONYMOUS)
-                close.append(lambda: self._close(process, cancel))
             else:
                 process.key_value.write(
                     [command], lambda got: answer(got if isinstance(got, Exception) else got[0]), caller=ANONYMOUS
                 )
+            if is_wait:
+                close.append(lambda: self._close(process, cancel))
 
         def answered(answer: Any) -> None:
             if not done.called:

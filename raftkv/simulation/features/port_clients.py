@@ -1,291 +1,219 @@
-"""Sends some operations of the simulated clients as bytes through the real HTTP, RPC and etcd ports of the nodes.
+"""Lets simulated clients and nodes use the real HTTP, RPC and etcd ports, with :mod:`raftkv.simulation.ports`.
 
-The responses become results in the history, so that all checks of a run apply to them. Each request has a connection of
-its own, in the process of the node; the simulated network carries it there.
+The responses become results in the history, so that all checks of a run apply to them.
 """
 
 from __future__ import annotations
 
-import json
 import random
-from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
-import msgpack
-from twisted.internet.address import IPv4Address
-from twisted.internet.protocol import connectionDone
-from twisted.internet.testing import StringTransport
-
-from raftkv.client_ports import ClientPorts, PortEnvironment, client_ports
-from raftkv.errors import OutcomeUnknown
-from raftkv.etcd.etcd_messages import METHODS
-from raftkv.http2 import http2_frames as frames
-from raftkv.http2.header_compression import encode_fields
-from raftkv.interfaces import Command
+from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.config import NodeConfig
+from raftkv.errors import Compacted, FutureRevision, LeaseNotFound, OutcomeUnknown, RaftKVError
+from raftkv.interfaces import Command, Identity
 from raftkv.kvstore.callers import ANONYMOUS
-from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
-from raftkv.protocols.framing import TERMINATOR, pack
-from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
-from raftkv.protocols.rpc_port import rpc_messages
-from raftkv.protocols.rpc_port.rpc_errors import decode_error
+from raftkv.kvstore.commands import LOCK, innermost
+from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
+from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.client_requests import Served
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.history import ClientOperation
+from raftkv.simulation.ports import etcd_requests, http_requests, rpc_requests
+from raftkv.simulation.ports.http_watch import HttpWatch
+from raftkv.simulation.ports.node_connections import NodeConnections, NotExpressible, Request
+from raftkv.simulation.ports.port_reads import shown_answer, states_up_to
+from raftkv.simulation.store_queries import GetQuery, Query, answer_of
+from raftkv.simulation.workload import BURST_CLIENT
+from raftkv.testing.clock import NodeClock
+from raftkv.testing.cluster import Composition
 from raftkv.testing.network import ProcessConnections
+from raftkv.watches import WatchReceiver, WatchRequest
 
-_LOOPBACK: Final = IPv4Address("TCP", "127.0.0.1", 0)
-_INCOMPLETE: Final = object()
-_FAULT_STATUSES: Final = (429, 503, 504, 507)
-
-#: A request, and a function that returns the record, the result or the error in the bytes received so far.
-_Exchange = tuple[bytes, Callable[[bytes], Any]]
+_WRITES: Final[Mapping[str, Callable[..., Request]]] = {
+    "http": http_requests.write,
+    "short_routes": partial(http_requests.write, short=True),
+    "rpc": rpc_requests.write,
+    "grpc": etcd_requests.write,
+    "gateway": partial(etcd_requests.write, gateway=True),
+}
+_READS: Final[Mapping[str, Callable[..., Request]]] = {
+    "http": http_requests.read,
+    "short_routes": partial(http_requests.read, short=True),
+    "rpc": rpc_requests.read,
+    "grpc": etcd_requests.read,
+    "gateway": partial(etcd_requests.read, gateway=True),
+}
+_WEIGHTS: Final = {"http": 4, "short_routes": 1, "rpc": 2, "grpc": 3, "gateway": 1}
+_GROUP_SECONDS: Final = 0.012  # for this long, a burst's requests to one node are collected
+_BURST_PAUSE_SECONDS: Final = 4.0  # mean
 
 
 class Ports(Feature):
-    """Send requests of half of the clients through the HTTP, RPC and etcd ports."""
+    """Send half of the requests and watches, and all forwarded writes, through the HTTP, RPC and etcd ports."""
 
     SHARE = 0.6
 
     def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv ports {simulation.seed}")
-        self._clients = {f"c{number}" for number in range(0, len(simulation.workload.clients), 2)}
-        self._ports: dict[ProcessConnections, ClientPorts] = {}
+        self._clients = {BURST_CLIENT, *(f"c{number}" for number in range(0, len(simulation.workload.clients), 2))}
+        self._nodes: dict[str, NodeConnections] = {}
+        # Requests that will be sent together, and the order in which they prefer the ports.
+        self._groups: dict[NodeConnections, tuple[list[Callable[[], object]], list[str]]] = {}
 
     def prepare(self) -> None:
-        self.simulation.corruption.end()  # a response does not say whether its state was corrupted on purpose
-        self.simulation.workload.send_to_port = self._send
-        self.simulation.workload.caller = ANONYMOUS  # all clients share their leases
+        simulation = self.simulation
+        simulation.corruption.end()  # a response does not say whether its state was corrupted on purpose
+        simulation.compose = partial(self._compose, simulation.compose)
+        simulation.workload.send_to_port = self._send
+        simulation.workload.caller = ANONYMOUS  # all clients share their leases
+        simulation.watchers.watch_at_port = self._watch
+
+    def start(self) -> None:
+        self.cluster.clock.callLater(self._rng.expovariate(1 / _BURST_PAUSE_SECONDS), self._burst)
+
+    def end(self) -> None:
+        self._clients.remove(BURST_CLIENT)  # the final scenarios need its requests at exact times
+
+    def _burst(self) -> None:
+        if BURST_CLIENT in self._clients:
+            name = self._rng.choice(self.cluster.names)
+            self.simulation.workload.write_burst(name, 3)
+            self.simulation.workload.read_burst(name, self._rng.choice((0, 2)))
+            self.start()
+
+    # -- the nodes ---------------------------------------------------------------------------------------------------
+
+    def _compose(self, compose: Composition, config: NodeConfig, environment: Environment) -> Replica:
+        """Assemble a node that reaches the others at their RPC ports."""
+        clock = environment.clock
+        assert isinstance(clock, NodeClock)  # for mypy
+
+        def forwarder(identity: Identity) -> RpcForwarder:
+            return RpcForwarder(
+                identity=identity,
+                connect=lambda address: self.cluster.streams.client(address, clock),
+                clock=clock,
+                request_timeout_seconds=config.limits.request_timeout_seconds,
+            )
+
+        replica = compose(config, replace(environment, forwarder=forwarder))
+        self._connections(replica, clock).ports.rpc.startService()
+        return replica
+
+    def _connections(self, node: object, clock: NodeClock) -> NodeConnections:
+        """Return the connections to a process; the first call builds its ports."""
+        known = self._nodes.get(clock.name)
+        if known is None or known.clock is not clock:
+            assert isinstance(node, Replica | UnavailableNode)  # for mypy
+            environment = PortEnvironment(
+                clock=clock,
+                wall_seconds=self.cluster.wall_seconds,
+                random=random.Random(self._rng.random()),
+                rpc_endpoint=self.cluster.streams.server(node.identity.rpc_addr, clock),
+            )
+            ports = client_ports(node, self.cluster.config(clock.name), environment)
+            ports.authorizer.startService()
+            known = self._nodes[clock.name] = NodeConnections(ports, clock, self._rng)
+        return known
+
+    # -- the clients -------------------------------------------------------------------------------------------------
+
+    def _watch(self, process: ProcessConnections, request: WatchRequest, receiver: WatchReceiver) -> HttpWatch | None:
+        if not request.is_progress_regular:  # HTTP has that only with a long interval
+            return None
+        self.counts["watches_through_http"] += 1
+        return HttpWatch(self._connections(process.node, process.clock), request, receiver)
+
+    def send_for_holder(
+        self, process: ProcessConnections, command: Command, answer: Callable[[Any], None]
+    ) -> Callable[[], None]:
+        """Send a command of a client that waits for its locks, and return a function that ends such a wait."""
+        _, request = _first_request(_WRITES, ["http"] if innermost(command)[0] == LOCK else self._draw_ports(), command)
+        assert request is not None  # for mypy: the RPC port takes any command
+        node = self._connections(process.node, process.clock)
+        return node.start(request(node), answer).cancel
 
     def _send(
         self, process: ProcessConnections, operation: ClientOperation, command: Command, answer: Callable[[Any], None]
     ) -> bool:
         """See :attr:`raftkv.simulation.client_requests.Sender.send_to_port`."""
-        kinds = _ports_for(operation) if operation.client in self._clients else ()
-        if not kinds:
+        if operation.client not in self._clients or (operation.query and not self.cluster.starts_empty):
             return False
-        kind, ports, clock = self._rng.choice(kinds), self._ports_of(process), self.cluster.clock
-        request, parse = _EXCHANGES[kind](operation, command)
+        node = self._connections(process.node, process.clock)
+        group, ports = self._groups.get(node) or ([], self._draw_ports())
+        if operation.is_read:
+            reading = (_query_of(operation), operation.consistency, operation.max_stale_seconds)
+            port, request = _first_request(_READS, ports, *reading)
+        else:  # these clients need the ticket of a lock
+            port, request = _first_request(_WRITES, ["rpc"] if innermost(command)[0] == LOCK else ports, command)
+        if request is None:
+            return False
 
         def responded(outcome: Any) -> None:
-            is_error = isinstance(outcome, Exception)
-            self.counts[f"{'errors' if is_error else 'results'}_through_{kind}"] += 1
-            if is_error or not operation.is_read:
-                answer(outcome if is_error else (outcome,))
-            else:
-                answer(
-                    Served(
-                        found=outcome,
-                        staleness_seconds=None,
-                        at=clock.seconds(),
-                        revision=0,
-                        index=None,
-                        is_excused=False,
-                    )
-                )
+            if operation.is_read:
+                outcome = self._served(process, operation, outcome)
+            is_error = isinstance(outcome, RaftKVError)
+            self.counts[f"{'errors' if is_error else 'results'}_through_{port}"] += 1
+            answer(outcome if is_error or operation.is_read else (outcome,))
 
-        protocol = ports.rpc.build_connection() if kind == "rpc" else ports.site.buildProtocol(_LOOPBACK)
-        _Connection(process, protocol, parse, responded).send(request)
+        if not group:
+            self._groups[node] = group, ports
+            node.clock.callLater(_GROUP_SECONDS if operation.client == BURST_CLIENT else 0, self._send_group, node)
+        group.append(lambda: node.start(request(node), responded))
         return True
 
-    def _ports_of(self, process: ProcessConnections) -> ClientPorts:
-        if process not in self._ports:
-            assert isinstance(process.node, Replica | UnavailableNode)  # for mypy
-            environment = PortEnvironment(
-                clock=process.clock, wall_seconds=self.cluster.wall_seconds, random=random.Random(self._rng.random())
-            )
-            self._ports = {each: ports for each, ports in self._ports.items() if not each.clock.is_dead}
-            self._ports[process] = client_ports(
-                process.node, self.cluster.config(process.identity.node_id), environment
-            )
-            self._ports[process].authorizer.startService()
-        return self._ports[process]
+    def _draw_ports(self) -> list[str]:
+        return sorted(_WEIGHTS, key=lambda port: self._rng.expovariate(_WEIGHTS[port]))
+
+    def _send_group(self, node: NodeConnections) -> None:
+        group, _ = self._groups.pop(node)
+        self.counts["requests_sent_together"] += len(group) if len(group) > 1 else 0
+        for send in group:
+            send()
+
+    def _served(self, process: ProcessConnections, operation: ClientOperation, shown: Any) -> Served | RaftKVError:
+        """Attribute a response to the latest state of its node that explains it; later checks judge that state's age.
+
+        :raises Violation: the node never had such a state.
+        """
+        if isinstance(shown, Compacted | FutureRevision):
+            shown = shown.code
+        elif isinstance(shown, LeaseNotFound):
+            shown = None
+        elif isinstance(shown, RaftKVError):
+            return shown
+        served = partial(Served, staleness_seconds=None, at=self.cluster.clock.seconds(), is_excused=False)
+        if not self.cluster.starts_empty:  # there is no reference store
+            return served(found=shown, revision=0, index=None)
+        assert isinstance(process.node, Replica)  # for mypy: no other node serves reads
+        query, store, replay = _query_of(operation), process.node.state_machine.store, self.cluster.replay
+        if store.is_applying and store.applied_index == replay.index:
+            return OutcomeUnknown("the reference store has not applied the entry within which the node may have read")
+        for moment, index, is_within in states_up_to(replay, store.applied_index, is_applying=store.is_applying):
+            if shown_answer(query, moment) == shown:
+                found = answer_of(query, moment)
+                return served(found=found, revision=moment.revision, index=index, is_within_entry=is_within)
+        raise Violation("wrong read", f"no state up to entry {store.applied_index} has {shown}: {operation}")
 
 
-def _ports_for(operation: ClientOperation) -> tuple[str, ...]:
-    """Return the kinds of requests that can express an operation."""
-    if not operation.is_plain:
-        return ("rpc",) if operation.kind == "write" else ()
-    is_simple = operation.expect == ANY and operation.sequence is None and operation.consistency == "linearizable"
-    return (
-        ("http", "rpc", "grpc", "grpc", "gateway", "gateway")
-        if is_simple and operation.kind != "delete"
-        else ("http", "rpc")
-    )
+def _query_of(operation: ClientOperation) -> Query:
+    return operation.query or GetQuery(key=operation.key, revision=0)
 
 
-class _Connection(StringTransport):
-    """The node's end of a connection for one request; it is closed after the response."""
-
-    bufferSize = 2**62  # Twisted's name
-
-    def __init__(
-        self, process: ProcessConnections, protocol: Any, parse: Callable[[bytes], Any], done: Callable[[Any], None]
-    ) -> None:
-        super().__init__(_LOOPBACK, _LOOPBACK, lenient=True)
-        self._clock = process.clock
-        self._protocol = protocol
-        self._parse = parse
-        self._done = done
-        self._is_over = False
-
-    def send(self, request: bytes) -> None:
-        self._protocol.makeConnection(self)
-        self._protocol.dataReceived(request)
-
-    def write(self, data: bytes) -> None:
-        super().write(bytes(data))
-        self._clock.callLater(0, self._read)  # outside the port, which would catch a violation
-
-    def writeSequence(self, data: Any) -> None:
-        self.write(b"".join(data))
-
-    def loseConnection(self) -> None:
-        self.disconnecting = True
-        self._clock.callLater(0, self._read)
-
-    def abortConnection(self) -> None:
-        self.loseConnection()
-
-    def _read(self) -> None:
-        outcome = _INCOMPLETE if self._is_over else self._parse(self.value())
-        if not self._is_over and (outcome is not _INCOMPLETE or self.disconnecting):
-            self._is_over = True
-            self._protocol.connectionLost(connectionDone)
-            self._done(OutcomeUnknown("the connection was closed") if outcome is _INCOMPLETE else outcome)
-
-
-# -- the RPC port ------------------------------------------------------------------------------------------------
-
-
-def _rpc(operation: ClientOperation, command: Command) -> _Exchange:
-    request: tuple[Any, ...] = (rpc_messages.WRITE, 0, (command,), 0)
-    if operation.is_read:
-        request = (rpc_messages.GET, 0, (operation.key,), rpc_messages.CONSISTENCY_NUMBERS[operation.consistency])
-        if operation.max_stale_seconds is not None:
-            request = (*request, int(operation.max_stale_seconds * 1000))
-
-    def parse(data: bytes) -> Any:
-        unpacker = msgpack.Unpacker(use_list=False)
-        unpacker.feed(data)
-        for message in unpacker:
-            match message:
-                case (rpc_messages.RESULT, 0, (result,), *_):
-                    return result
-                case (rpc_messages.ERROR, 0, *error):
-                    return decode_error(*error)
-        return _INCOMPLETE
-
-    hello = encode_hello(
-        Hello(identity=replace(client_identity(), feature_level=HIGHEST_LEVEL), purpose=Purpose.CLIENT)
-    )
-    return b"".join(pack(message) + TERMINATOR for message in (hello, request)), parse
-
-
-# -- HTTP --------------------------------------------------------------------------------------------------------
-
-
-def _http(operation: ClientOperation, command: Command) -> _Exchange:
-    path, headers = f"/v1/kv/{operation.key.decode()}", []
-    if operation.consistency != "linearizable":
-        path += f"?consistency={operation.consistency}"
-    if operation.max_stale_seconds is not None:
-        path += f"&max_stale={operation.max_stale_seconds}"
-    if operation.expect != ANY:
-        conditions = {ABSENT: "If-None-Match: *", EXISTS: "If-Match: *"}
-        headers.append(conditions.get(operation.expect, f'If-Match: "{operation.expect}"'))
-    if operation.sequence is not None:
-        headers += [f"X-Client-Id: {operation.client}", f"X-Request-Seq: {operation.sequence}"]
-
-    def read(status: int, document: Any) -> Any:
-        error = document.get("error", {})
-        if status in _FAULT_STATUSES:
-            return decode_error(error["code"], error["message"], error["outcome"], {})
-        if error.get("code") == "precondition_failed":
-            return (PRECONDITION_FAILED, document["mod_revision"])
-        if error.get("code") == "key_not_found" and operation.is_read:
-            return None
-        if error:
-            raise Violation("wrong answer", f"{operation} got {status} {document}")
-        if operation.is_read:
-            value = document["value"].encode() if "value" in document else b64decode(document["value_base64"])
-            return (value, document["create_revision"], document["mod_revision"], document["version"], 0)
-        return (OK, document["revision"], *((document["deleted"],) if operation.kind == "delete" else ()))
-
-    return _http_exchange(f"{operation.kind.upper()} {path}", headers, operation.value, read)
-
-
-def _http_exchange(route: str, headers: list[str], body: bytes, read: Callable[[int, Any], Any]) -> _Exchange:
-    def parse(data: bytes) -> Any:
-        head, _, document = data.partition(b"\r\n\r\n")
-        return read(int(head.split()[1]), json.loads(document)) if document.endswith(b"\n") else _INCOMPLETE
-
-    lines = [f"{route} HTTP/1.1", "Host: localhost", f"Content-Length: {len(body)}", *headers, "", ""]
-    return "\r\n".join(lines).encode() + body, parse
-
-
-# -- etcd's API: its errors do not say whether a write was applied -----------------------------------------------
-
-
-def _etcd_call(operation: ClientOperation) -> tuple[Any, dict[str, bytes]]:
-    if operation.is_read:
-        return METHODS["/etcdserverpb.KV/Range"], {"key": operation.key}
-    return METHODS["/etcdserverpb.KV/Put"], {"key": operation.key, "value": operation.value}
-
-
-def _etcd_outcome(operation: ClientOperation, response: Any) -> Any:
-    if not operation.is_read:
-        return (OK, response.header.revision)
-    records = [(kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease) for kv in response.kvs]
-    return records[0] if records else None
-
-
-def _gateway(operation: ClientOperation, command: Command) -> _Exchange:
-    method, request = _etcd_call(operation)
-
-    def read(status: int, document: Any) -> Any:
-        if status in _FAULT_STATUSES:
-            return OutcomeUnknown(document["message"])
-        if "header" not in document:
-            raise Violation("wrong answer", f"{operation} got {status} {document}")
-        return _etcd_outcome(operation, method.response.from_json(document))
-
-    body = json.dumps(method.request.to_json(request)).encode()
-    return _http_exchange(f"POST {method.gateway_paths[0]}", [], body, read)
-
-
-def _grpc(operation: ClientOperation, command: Command) -> _Exchange:
-    method, request = _etcd_call(operation)
-    message = method.request.encode(request)
-    head = encode_fields(
-        *((b":method", b"POST"), (b":scheme", b"http"), (b":path", method.path.encode())),
-        *((b":authority", b"localhost"), (b"content-type", b"application/grpc")),
-    )
-
-    def parse(data: bytes) -> Any:
-        body, start = b"", 0
-        while start + frames.FRAME_HEAD.size <= len(data):
-            length_and_type, flags, stream = frames.FRAME_HEAD.unpack_from(data, start)
-            length, kind = divmod(length_and_type, 256)
-            start += frames.FRAME_HEAD.size + length
-            if kind == frames.DATA:
-                body += data[start - length : start]
-            elif stream and kind == frames.HEADERS and flags & frames.END_STREAM:
-                return _etcd_outcome(operation, method.response.decode(body[5:])) if body else OutcomeUnknown()
-        return _INCOMPLETE
-
-    sent = (
-        frames.frame(frames.SETTINGS, 0, 0),
-        frames.frame(frames.HEADERS, frames.END_HEADERS, 1, head),
-        frames.frame(frames.DATA, frames.END_STREAM, 1, len(message).to_bytes(5) + message),
-    )
-    return frames.PREFACE + b"".join(sent), parse
-
-
-_EXCHANGES: Final = {"rpc": _rpc, "http": _http, "gateway": _gateway, "grpc": _grpc}
+def _first_request(
+    makers: Mapping[str, Callable[..., Request]], ports: list[str], *arguments: object
+) -> tuple[str, Request | None]:
+    """Return the first of some ports that can express a command or query, with its request."""
+    for port in ports:
+        with suppress(NotExpressible):
+            return port, makers[port](*arguments)
+    return "", None

@@ -18,9 +18,9 @@ from raftkv.kvstore import prefix_end
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.kubernetes import guarantees
-from raftkv.simulation.kubernetes.grpc_client import ClientConnection
 from raftkv.simulation.kubernetes.guarantees import CompactionRule, Swap, WatchedPrefix
 from raftkv.simulation.kubernetes.watch_stream import WatchStream
+from raftkv.simulation.ports.grpc_client import ClientConnection
 
 _PODS, _EVENTS, _NODES = _RESOURCES = (b"/registry/pods/", b"/registry/events/", b"/registry/nodes/")
 _OBJECTS: Final = 5  # of each resource

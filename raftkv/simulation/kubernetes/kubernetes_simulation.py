@@ -20,11 +20,11 @@ from raftkv.simulation.checkers import Violation
 from raftkv.simulation.faults import Faults, FaultSettings, draw_network
 from raftkv.simulation.final_checks import LoggedFailures, describe_event
 from raftkv.simulation.kubernetes.api_server import ApiServer, ControlPlane
-from raftkv.simulation.kubernetes.grpc_client import ClientConnection
 from raftkv.simulation.kubernetes.guarantees import CompactionRule, check_swaps
 from raftkv.simulation.liveness import LIVENESS_SECONDS
 from raftkv.simulation.log_replay import AppliedWrites
 from raftkv.simulation.outcome import Outcome, outcome_of, paused_collector
+from raftkv.simulation.ports.grpc_client import ClientConnection
 from raftkv.simulation.random_settings import draw_cluster, draw_leases
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.cluster import ClusterObserver

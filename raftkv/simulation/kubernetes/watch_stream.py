@@ -13,8 +13,8 @@ from raftkv.etcd.etcd_errors import UNAVAILABLE, EtcdError
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.kubernetes.grpc_client import ClientCall, ClientConnection
 from raftkv.simulation.kubernetes.guarantees import WatchedPrefix
+from raftkv.simulation.ports.grpc_client import ClientCall, ClientConnection
 
 _WATCH: Final = METHODS["/etcdserverpb.Watch/Watch"]
 _ALL_WATCHES: Final = -1  # the id in the response to a progress request

@@ -18,7 +18,7 @@ from raftkv.simulation.checkers import Violation
 from raftkv.testing.clock import NodeClock
 from raftkv.web import ApiSite
 
-_LOOPBACK: Final = IPv4Address("TCP", "127.0.0.1", 0)
+LOOPBACK: Final = IPv4Address("TCP", "127.0.0.1", 0)
 _PREFIX_BYTES: Final = 5  # of a message
 
 
@@ -100,7 +100,7 @@ class ClientConnection(StringTransport):
     bufferSize = 2**62  # Twisted's name
 
     def __init__(self, site: ApiSite, clock: NodeClock, *, delay: Callable[[], float], window_bytes: int) -> None:
-        super().__init__(_LOOPBACK, _LOOPBACK, lenient=True)
+        super().__init__(LOOPBACK, LOOPBACK, lenient=True)
         self.window_bytes = window_bytes
         self.calls: dict[int, ClientCall] = {}
         self.is_closed = False
@@ -109,7 +109,7 @@ class ClientConnection(StringTransport):
         self._decode = HeaderDecoder(frames.FRAME_BYTES).decode
         self._next_number = 1
         self._to_node = self._to_client = b""
-        self._protocol: Any = site.buildProtocol(_LOOPBACK)
+        self._protocol: Any = site.buildProtocol(LOOPBACK)
         clock.run(lambda: self._protocol.makeConnection(self))
         self._transmit(frames.PREFACE)
         self.send(frames.SETTINGS, 0, 0, frames.SETTING.pack(frames.INITIAL_WINDOW_SIZE, window_bytes))

@@ -1,0 +1,61 @@
+"""The simulator takes the paths of ordinary requests, and detects a bug that is planted in each."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.kvstore.record_tables import ShardedRecordTable
+from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
+from raftkv.reading.range_reads import RangeReads
+from raftkv.simulation.shrinking import Reduction
+from raftkv.simulation.simulation import Simulation, run_seed
+from raftkv.web import event_stream, plain_keys
+from tests.seeds.seed_search import assert_caught
+
+run_with_ports = partial(run_seed, features=["ports"], reduction=Reduction(seconds=12.0))
+
+
+class PlantedBugTests(SynchronousTestCase):
+    def test_stale_plain_read(self) -> None:
+        """Reads on a kept connection skip the barrier."""
+        self.patch(plain_keys, "_QUERIES", {**plain_keys._QUERIES, b"": "stale"})
+        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=0)
+
+    def test_swapped_results_of_puts(self) -> None:
+        """Two combined puts get each other's revision."""
+        written = plain_keys.PlainPuts._written
+        self.patch(
+            plain_keys.PlainPuts, "_written", lambda own, puts, outcome: written(own, puts[1::-1] + puts[2:], outcome)
+        )
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
+
+    def test_swapped_forwarded_writes(self) -> None:
+        """A follower forwards its writes in another order than that in which it expects their results."""
+        write = RpcForwarder.write
+        self.patch(
+            RpcForwarder, "write", lambda own, to, sent, *rest, **more: write(own, to, sent[::-1], *rest, **more)
+        )
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
+
+    def test_ignored_token(self) -> None:
+        """The second page of a range begins at its start again."""
+        self.patch(RangeReads, "position_of", lambda reads, query: None)
+        assert_caught(self, run_with_ports, "wrong read", start=0)
+
+    def test_early_progress(self) -> None:
+        """A stream of events reports progress one revision ahead."""
+        text = event_stream.progress_text
+        self.patch(event_stream, "progress_text", lambda revision: text(revision + 1))
+        assert_caught(self, run_with_ports, "watch begun", "stale watch", "watch bookmark", "watch unique", start=0)
+
+    def test_large_table(self) -> None:
+        """A large store keeps the deleted keys of its first table."""
+        pop = ShardedRecordTable.pop
+        self.patch(
+            ShardedRecordTable, "pop", lambda table, key, default: table._first.get(key) or pop(table, key, None)
+        )
+        assert_caught(
+            self, run_seed, "wrong result", suits=lambda seed: Simulation(seed).cluster.settings.first_table_keys
+        )
