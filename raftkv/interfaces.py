@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from twisted.internet.defer import Deferred
 from zope.interface import Attribute, Interface
@@ -28,6 +28,19 @@ Command = tuple[Any, ...]  #: a command of the state machine, see ``raftkv.kvsto
 Result = tuple[Any, ...]  #: the result of a command; the first element is its status
 Record = tuple[bytes, int, int, int, int]  #: value, create_revision, mod_revision, version, lease (0: none)
 Consistency = Literal["linearizable", "lease", "stale"]
+
+
+class Position(NamedTuple):
+    """How far the state of a node has come.
+
+    :ivar applied_index: of its last entry.
+    :ivar term: the node's current term at that time, which may be later than that of the entry.
+    :ivar revision: that a state with this entry has at least.
+    """
+
+    applied_index: int = 0
+    term: int = 0
+    revision: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -463,7 +476,8 @@ class IKeyValue(Interface):
         :param done: called with ``None`` when it can be read; the caller must read it within this call. Otherwise
             called with the error.
         :param max_stale_seconds: for ``stale`` only: the state must include everything that was committed so long ago.
-            If this is not known, the leader is asked, as for a lease read. ``None`` for any state.
+            If this is not known, the leader is asked, as for a lease read. ``None`` for any state that is not older
+            than one that this node has reported.
         """
 
     def awaits_accounts() -> bool:
@@ -497,6 +511,9 @@ class IKeyValue(Interface):
     def revision() -> int:
         """Return the revision of this node's state."""
 
+    def position() -> Position:
+        """Return the latest state that this node has reported: its own, or the leader's after a forwarded write."""
+
     def state() -> Store:
         """Return this node's state for reads; for calls from ``done`` of a :meth:`barrier`.
 
@@ -518,6 +535,7 @@ class Leadership:
     :ivar leader_rpc_addr: address of the leader's RPC server; empty if unknown.
     :ivar is_leader: whether this node is the leader.
     :ivar history_id: the id of the cluster's history; empty if unknown.
+    :ivar leaderless_seconds: if there is no leader, for how long.
     """
 
     node_id: str
@@ -527,6 +545,7 @@ class Leadership:
     leader_rpc_addr: str
     is_leader: bool
     history_id: str = ""
+    leaderless_seconds: float = float("inf")
 
 
 class INode(Interface):
@@ -647,6 +666,12 @@ class IForwarder(Interface):
 
         If the connection is lost after sending, the error is :exc:`raftkv.errors.OutcomeUnknown`; if it cannot be
         established, :exc:`raftkv.errors.NoLeader`.
+        """
+
+    def on_position(listener: Callable[[Position | None], None]) -> None:
+        """Call ``listener`` before the results of each write, with a position of the leader that includes the write.
+
+        It is ``None`` if the leader's program is too old to send one.
         """
 
     def call(rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:

@@ -35,6 +35,8 @@ class WatchRequest:
     :ivar progress_seconds: the longest time between two reports of the progress, without events.
     :ivar is_progress_regular: whether to report the progress as often with events, too.
     :ivar merges_revisions: whether the receiver accepts several small revisions in one call.
+    :ivar needs_leader: if false, the node's own revision and accounts count when the leader does not answer. The
+        caller has to pass the barrier of a stale read first.
     """
 
     start: bytes = b""
@@ -47,6 +49,7 @@ class WatchRequest:
     progress_seconds: float = PROGRESS_SECONDS
     is_progress_regular: bool = False
     merges_revisions: bool = False
+    needs_leader: bool = True
 
 
 class WatchEvent:

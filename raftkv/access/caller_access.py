@@ -12,7 +12,7 @@ from raftkv.access.guarded_requests import GuardedWait, GuardedWatch
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
-from raftkv.interfaces import Command, Consistency, Result
+from raftkv.interfaces import Command, Consistency, Position, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
@@ -267,6 +267,9 @@ class Access:
 
     def revision(self) -> int:
         return self._key_value.revision()
+
+    def position(self) -> Position:
+        return self._key_value.position()
 
     def staleness(self) -> float | None:
         return self._key_value.staleness()

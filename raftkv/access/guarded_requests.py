@@ -56,8 +56,16 @@ class GuardedWatch:
     def begin(self) -> None:
         if self._count is not None and (refusal := self._count()):
             self.ended(refusal)
+        elif not self._request.needs_leader and (self._request.from_revision is None or not self._local.are_absent):
+            self._local.confirm_if_possible(self._begin_anyway)
         elif not self._local.are_absent or self._refusal() is not None:
             self._local.confirm(self._begin)
+        else:
+            self._begin(None)
+
+    def _begin_anyway(self, error: RaftKVError | None) -> None:
+        if error is not None and self._refusal() is not None and self._local.node.leadership().leader is not None:
+            self._local.confirm(self._begin)  # the leader may only be slow, and the right new
         else:
             self._begin(None)
 

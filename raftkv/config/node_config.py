@@ -117,6 +117,7 @@ class Limits:
     max_lock_wait_seconds: float = 3600.0
     max_lock_waiters: int = 100_000
     max_watchers: int = 10_000
+    etcd_watch_progress_seconds: float = 10.0
     watch_stall_seconds: float = 30.0
     watch_buffer_bytes: int = 64 * KIB
 

@@ -704,6 +704,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         "has a connection, so `limits.maxConnections` must be larger.",
     ),
     Setting(
+        key="limits.etcdWatchProgress",
+        field="etcd_watch_progress_seconds",
+        kind=Seconds(0.1, 86_400),
+        unit="seconds",
+        doc="Time without events after which a watch of etcd's API with `progress_notify` gets a notification.",
+    ),
+    Setting(
         key="limits.watchStall",
         field="watch_stall_seconds",
         kind=Seconds(0.1, 86_400),

@@ -117,7 +117,12 @@ async def defragment(call: EtcdCall, request: Request) -> Response:
 
 
 async def hash_state(call: EtcdCall, request: Request) -> Response:
-    return {"header": call.header(), "hash": int(call.member.node.status()["digest"][:8], 16)}
+    await call.barrier("stale")
+    return _hash(call)
+
+
+def _hash(call: EtcdCall) -> Response:
+    return {"header": call.state_header(), "hash": int(call.member.node.status()["digest"][:8], 16)}
 
 
 async def hash_keys(call: EtcdCall, request: Request) -> Response:
@@ -130,7 +135,7 @@ async def hash_keys(call: EtcdCall, request: Request) -> Response:
     if 0 < request.revision < state.revision:
         raise Conflict(f"raftkv has a hash only for the current revision, {state.revision}")
     revisions = {"compact_revision": state.compact_revision or -1, "hash_revision": state.revision}
-    return {**await hash_state(call, request), **revisions}
+    return {**_hash(call), **revisions}
 
 
 async def move_leader(call: EtcdCall, request: Request) -> Response:

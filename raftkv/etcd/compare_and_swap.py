@@ -83,5 +83,5 @@ async def after_failed_compare(call: EtcdCall, request: Request, command: Comman
     record, expect = state.get(command[2]), command[_EXPECT[command[0]]]
     if expect in ((ABSENT,) if record is None else (EXISTS, record[2])):
         return await kv_service.transact(call, request)  # the key has changed again, and the compare holds now
-    header = call.header()
+    header = call.state_header()
     return transaction_response(request, (OK, header["revision"], False, [(commands.GET, record)]), header)

@@ -161,7 +161,8 @@ class EtcdApi:
         :param done: called once, possibly before this method returns. It must not raise.
         :return: to be called if the client stops waiting; ``done`` may still be called for a call in a batch.
         """
-        if self._batches.add(method, request, context, done):
+        awaits_leader = context.requires_leader and self._member.node.leadership().leader is None
+        if not awaits_leader and self._batches.add(method, request, context, done):
             return _let_complete
         return self._start_call(method, request, context, done)
 
@@ -219,7 +220,8 @@ class EtcdApi:
         if method not in _STREAMS:
             raise await self._refusal(stream.call, method)
         right, handler = _STREAMS[method]
-        await self._admit(stream.call, method, right)
+        admit = partial(self._admit, stream.call, method, right)
+        await (stream.call.patiently(admit) if handler is watch_service.watch else admit())
         if stream.call.context.requires_leader:
             stream.require_leader()
         with stream.call.store.keeping_login():
@@ -231,13 +233,15 @@ class EtcdApi:
         return server_error(UNIMPLEMENTED, f"raftkv does not support {method.rpartition('/')[2][:80]}{advice}")
 
     async def _admit(self, call: EtcdCall, method: str, right: RouteRight) -> None:
+        if call.context.requires_leader:
+            await call.require_leader()
         authorizer, peer, credentials = self._authorizer, call.context.peer, _credentials(call.context)
         known = authorizer.readmit(peer, credentials, DEFAULT_NAMESPACE) if right == "keys" else None
         call.store = known or await callback(partial(authorizer.admit, peer, credentials, right, action=method))
         if not call.store.revision() and right != "public":
             await self._take_first_revision(call)
-        elif call.context.requires_leader and self._member.node.leadership().leader is None:
-            await call.barrier()
+        elif right not in ("public", "keys") and call.store.staleness() is None:
+            await call.barrier("stale")  # after a restart, even the revision in the header may be too old
 
     async def _take_first_revision(self, call: EtcdCall) -> None:
         """Let an empty store begin at revision 1, as etcd's does.

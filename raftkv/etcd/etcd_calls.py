@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import types
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from random import Random
@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 from raftkv.access.authorizer import Authorizer
 from raftkv.access.caller_access import Access
 from raftkv.config import Limits
-from raftkv.errors import InvariantViolation, RaftKVError, StorageError, Unauthenticated
+from raftkv.errors import InvariantViolation, NoLeader, RaftKVError, RequestTimeout, StorageError, Unauthenticated
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
 from raftkv.etcd.response_memory import ResponseMemory
 from raftkv.interfaces import Command, Consistency, IBackups, INode, Result
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 Request = Any  #: a protobuf message; the classes are created at run time
 Response = dict[str, Any]  #: the fields of a message by name
 Resume = Callable[[Any], None]  #: continues a handler with a value, or raises an exception in it
+
+_POLL_SECONDS: Final = 0.05  # while a call waits for a leader
 
 _T = TypeVar("_T")
 _log: Final = Logger()
@@ -136,6 +138,11 @@ class EtcdMember:
     def id_of(self, node_id: str) -> int:
         """Return the number by which etcd's clients know a member."""
         return _hashed(f"{self._cluster_id}/{node_id}")
+
+    def has_lost_leader(self) -> bool:
+        """Return whether this node has had no leader for ``limits.leaderWait``. Shorter elections stay hidden."""
+        leadership = self.node.leadership()
+        return leadership.leader is None and leadership.leaderless_seconds >= self.limits.leader_wait_seconds
 
     def header(self, revision: int) -> Response:
         """Return the header of a response."""
@@ -237,8 +244,12 @@ class EtcdCall:
         return call
 
     def header(self, revision: int = 0) -> Response:
-        """Return the header of a response; by default with the revision of this node's state."""
-        return self.member.header(revision or self.store.revision())
+        """Return the header of a response; by default with the latest revision that this node has reported."""
+        return self.member.header(revision or max(self.store.revision(), self.store.position().revision))
+
+    def state_header(self) -> Response:
+        """Return the header of a response that is read from this node's state."""
+        return self.member.header(self.store.revision())
 
     async def read(self, consistency: Consistency = "linearizable") -> Store:
         """Begin a request that reads, and return the state. It is valid until the handler waits again."""
@@ -260,12 +271,43 @@ class EtcdCall:
         self.member.checker.check(command)
         return successful(command, await self.propose(command))
 
-    async def pause(self) -> None:
-        """Let the reactor serve other clients between two steps of a long read."""
+    async def next_turn(self) -> None:
+        """Let the reactor serve other clients."""
         await callback(lambda resume: self.member.turns.later(partial(resume, None)))
         if self._is_cancelled:
             raise _cancelled()
+
+    async def pause(self) -> None:
+        """Do the same between two steps of a long read."""
+        await self.next_turn()
         await self.barrier("stale")  # fails if the node has stopped serving meanwhile
+
+    async def require_leader(self) -> None:
+        """Wait for the end of an election, or raise :exc:`NoLeader`."""
+        while self.member.node.leadership().leader is None:
+            if self.member.has_lost_leader():
+                raise NoLeader
+            await self._sleep()
+
+    async def patiently(self, step: Callable[[], Awaitable[object]]) -> None:
+        """Repeat a step of a watch until there is a leader: after ``no leader``, Go's client gives up all watches."""
+        while True:
+            try:
+                await step()
+                return
+            except (NoLeader, RequestTimeout) as error:
+                # The subclasses say that this node cannot serve even with a leader.
+                if self.context.requires_leader or type(error) not in (NoLeader, RequestTimeout):
+                    raise
+            await self._sleep()
+
+    async def _sleep(self) -> None:
+        timer = self.member.clock.callLater(_POLL_SECONDS, self._resume, None)
+        try:
+            await self.interruptible(lambda resume: None)
+        finally:
+            if timer.active():
+                timer.cancel()
 
     async def interruptible(self, start: Callable[[Resume], object]) -> Any:
         """Wait like :func:`callback`, for an event that may never come.

@@ -9,7 +9,7 @@ from typing import Final, cast
 
 from twisted.internet.interfaces import IDelayedCall
 
-from raftkv.errors import Forbidden, LeaseNotFound, Overloaded, RaftKVError
+from raftkv.errors import Forbidden, LeaseNotFound, NoLeader, Overloaded, RaftKVError
 from raftkv.etcd.etcd_calls import (
     BinarySink,
     CallContext,
@@ -111,7 +111,7 @@ class EtcdStream:
         self._taken_in_turn = self._taken_in_turn + 1 if self._requests else 0
         if self._taken_in_turn > _REQUESTS_IN_TURN:
             self._taken_in_turn = 0
-            await self.call.pause()
+            await self.call.next_turn()
         await self.until(lambda: self.is_writable if self._requests else self._is_half_closed)
         if not self._requests:
             return None
@@ -162,20 +162,14 @@ class EtcdStream:
             self.close()
             sink.end(error)
 
-    def require_leader(self, error: RaftKVError | None = None) -> None:
+    def require_leader(self) -> None:
         """End the stream when this node has had no leader for as long as a read waits for one."""
-        if error is not None:
-            self.fail(error)
+        if self.call.member.has_lost_leader():
+            self.fail(NoLeader())
         elif self._sink is not None:
             # At whole seconds, so that the streams share one wake-up: Kubernetes has one for each kind of object.
             clock = self.call.member.clock
-            self._leader_check = clock.callLater(1.5 - (clock.seconds() + 0.5) % 1, self._check_leader)
-
-    def _check_leader(self) -> None:
-        if self.call.member.node.leadership().leader is None:
-            self.call.store.barrier("linearizable", self.require_leader)
-        else:
-            self.require_leader()
+            self._leader_check = clock.callLater(1.5 - (clock.seconds() + 0.5) % 1, self.require_leader)
 
 
 async def keep_alive(stream: EtcdStream) -> None:

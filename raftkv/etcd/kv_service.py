@@ -38,7 +38,7 @@ async def range_after_barrier(call: EtcdCall, request: Request, operation: Opera
     async def read(reservation: Reservation) -> Response:
         if call.context.is_binary and is_in_key_order(operation):
             return await RevisionReader(call, reservation).encoded_range(operation)
-        header = call.header()
+        header = call.state_header()
         if operation[0] != commands.GET:
             result = await RevisionReader(call, reservation).range(operation, may_be_short=True)
             return kv_translation.range_response(request, result, header)
@@ -175,7 +175,8 @@ async def time_to_live(call: EtcdCall, request: Request) -> Response:
 
 
 async def list_leases(call: EtcdCall, request: Request) -> Response:
-    page = listed_leases(await call.read(), 0, LISTED)
+    has_leader = call.member.node.leadership().leader is not None  # etcd needs none for this
+    page = listed_leases(await call.read("linearizable" if has_leader else "stale"), 0, LISTED)
     leases = page.leases
     while page.last is not None:
         await call.pause()

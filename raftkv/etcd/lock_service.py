@@ -64,7 +64,7 @@ async def resign(call: EtcdCall, request: Request) -> Response:
 
 async def leader(call: EtcdCall, request: Request) -> Response:
     await call.read()
-    header = call.header()
+    header = call.state_header()
     found = await _contender(call, request.name)
     if found is None:
         raise EtcdError(UNKNOWN, "election: no leader")

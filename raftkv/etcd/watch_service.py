@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 
 from raftkv.errors import Compacted, RaftKVError, Unauthenticated
@@ -36,14 +36,18 @@ async def watch(stream: EtcdStream) -> None:
     """Serve the requests in order, since clients match the notices of created watches by their order."""
     watches = _StreamWatches(stream)
     stream.on_resume = watches.resume
+    store, caught_up = stream.call.store, partial(stream.call.barrier, "stale")
     try:
         while (request := await stream.next_request()) is not None:
             match request.WhichOneof("request_union"):
                 case "create_request":
+                    await stream.call.patiently(caught_up)
                     await watches.create(request.create_request)
                 case "cancel_request":
                     watches.cancel(request.cancel_request.watch_id)
                 case "progress_request":
+                    if store.revision() < store.position().revision:
+                        await stream.call.patiently(caught_up)
                     watches.request_progress()
         await stream.until(lambda: not watches.by_id)
     finally:
@@ -159,6 +163,8 @@ class _Watcher:
             deletes=FilterType.NODELETE not in request.filters,
             with_previous=request.prev_kv,
             merges_revisions=owner.stream.is_binary,
+            progress_seconds=self._call.member.limits.etcd_watch_progress_seconds,
+            needs_leader=False,
         )
         self.watch = self._call.store.watch(watched, self)
 

@@ -33,6 +33,7 @@ from raftkv.interfaces import (
     INode,
     IPeerTransport,
     Leadership,
+    Position,
     Record,
     Result,
 )
@@ -338,6 +339,15 @@ class Replica(Service):
         else:
             self._parts.reads.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
 
+    def backup_barrier(self, consistency: Consistency, done: Callable[[RaftKVError | None], None]) -> None:
+        """Wait like :meth:`barrier`. A stale backup names its revision, so it may be older than a read."""
+
+        def passed(error: RaftKVError | None) -> None:
+            is_sound = not isinstance(error, ShuttingDown) and self.state_machine.is_readable
+            done(self._refusal(consistency) if error and consistency == "stale" and is_sound else error)
+
+        self.barrier(consistency, passed)
+
     def at_turn_end(self, call: Callable[[], None]) -> bool:
         return self.driver.at_turn_end(call)
 
@@ -352,6 +362,9 @@ class Replica(Service):
 
     def revision(self) -> int:
         return self.state_machine.store.revision
+
+    def position(self) -> Position:
+        return self._parts.reads.position()
 
     def state(self) -> Store:
         return self.state_machine.store
@@ -373,6 +386,7 @@ class Replica(Service):
             leader_rpc_addr=addresses.rpc_addr,
             is_leader=is_leader,
             history_id=history_id,
+            leaderless_seconds=self._parts.reads.leaderless_seconds(),
         )
         if is_leader:
             self._own_leadership = leadership

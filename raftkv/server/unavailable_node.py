@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from raftkv import __version__
 from raftkv.errors import NoLeader, RaftKVError
-from raftkv.interfaces import Command, Consistency, Identity, IKeyValue, INode, Leadership, Record, Result
+from raftkv.interfaces import Command, Consistency, Identity, IKeyValue, INode, Leadership, Position, Record, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
@@ -151,6 +151,9 @@ class UnavailableNode:
 
     def revision(self) -> int:
         return 0
+
+    def position(self) -> Position:
+        return Position()
 
     def state(self) -> Store:
         """Never used, since every barrier fails."""

@@ -99,9 +99,14 @@ class SimulatedRequest:
             clock=None,
             to=node,
             ask=self._ask,
-            answered=lambda answer: self._handle(attempt, answer),
+            answered=lambda answer: self._received(node, attempt, answer),
         ).depart()
         workload.network.clock.callLater(workload.patience_seconds, self._handle, attempt, None)
+
+    def _received(self, node: str, attempt: int, answer: Any) -> None:
+        if not self._ended:
+            self._operation.node = node
+        self._handle(attempt, answer)
 
     def _any_node(self) -> str:
         return self._workload.random.choice(self._workload.nodes)

@@ -129,6 +129,24 @@ def check_real_time(operations: Iterable[ClientOperation], replay: LogReplay) ->
     return len(places)
 
 
+def check_reported_states(operations: Iterable[ClientOperation], replay: LogReplay) -> None:
+    """Check that no node, even after a restart, serves a read from a state older than one of its earlier answers.
+
+    :raises Violation: a read lacks an entry that an earlier answer of the same node has shown.
+    """
+    places = [(operation, index) for operation, (index, _) in _placed(operations, replay) if operation.node]
+    events = [(operation.invoked, False, operation, index) for operation, index in places if operation.is_read]
+    events += [(operation.returned, True, operation, index) for operation, index in places if operation.returned]
+    reported: dict[str, tuple[int, ClientOperation]] = {}
+    for _, is_return, operation, index in sorted(events, key=lambda event: event[0]):
+        known, witness = reported.get(operation.node, (0, None))
+        # A keepalive can be answered before any node has applied it.
+        if is_return and index > known and not (operation.command and operation.command[0] == KEEPALIVE):
+            reported[operation.node] = index, operation
+        elif not is_return and index < known:
+            raise Violation("older than reported", f"{operation.node} has answered {witness}, and then {operation}")
+
+
 def _placed(
     operations: Iterable[ClientOperation], replay: LogReplay
 ) -> Iterator[tuple[ClientOperation, tuple[int, int]]]:

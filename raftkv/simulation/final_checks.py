@@ -7,7 +7,7 @@ from zope.interface import implementer
 
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
-from raftkv.simulation.consistency_checks import check_reads, check_real_time, reported_ends
+from raftkv.simulation.consistency_checks import check_reads, check_real_time, check_reported_states, reported_ends
 from raftkv.simulation.history import OperationHistory
 from raftkv.simulation.lease_checks import LeaseChecker
 from raftkv.simulation.linearizability import check_history
@@ -40,11 +40,13 @@ def check_results(history: OperationHistory, cluster: CheckedCluster) -> dict[st
     replay = cluster.replay
     completed = check_plain_keys(history, cluster)
     cluster.key_timelines.check(history)
-    return {
+    counts = {
         "reads_compared": check_reads(completed, replay),
         "operations_in_order": check_real_time(completed, replay),
         "lease_results": LeaseChecker(completed, replay, drift=cluster.settings.drift).check(),
     }
+    check_reported_states(completed, replay)
+    return counts
 
 
 def check_states(cluster: CheckedCluster) -> None:

@@ -56,6 +56,7 @@ class ClientOperation:
     :ivar index: of a successful read: the applied index of the state; ``None`` if unknown.
     :ivar is_within_entry: whether a read was served between two steps of the entry after ``index``.
     :ivar is_excused: whether the state was corrupted on purpose.
+    :ivar node: that has answered.
     """
 
     number: int
@@ -83,6 +84,7 @@ class ClientOperation:
     index: int | None = None
     is_excused: bool = False
     is_within_entry: bool = False
+    node: str = ""
 
     @property
     def is_plain(self) -> bool:

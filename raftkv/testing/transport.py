@@ -14,9 +14,10 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.errors import NoLeader, OutcomeUnknown, RaftKVError, StorageError
-from raftkv.interfaces import Command, Identity, IForwarder, IPeerReceiver, IPeerTransport, Result
+from raftkv.interfaces import Command, Identity, IForwarder, IPeerReceiver, IPeerTransport, Position, Result
 from raftkv.kvstore.callers import CallerRuns
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile
+from raftkv.protocols.rpc_port.rpc_messages import POSITION_LEVEL
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import InstallSnapshot, Message, SnapshotMeta
 from raftkv.testing.clock import NodeClock
@@ -161,6 +162,10 @@ class SimulatedForwarder:
     def __init__(self, network: SimulatedNetwork, process: ProcessConnections) -> None:
         self._network = network
         self._process = process
+        self._report_position: Callable[[Position | None], None] = lambda position: None
+
+    def on_position(self, listener: Callable[[Position | None], None]) -> None:
+        self._report_position = listener
 
     def write(
         self,
@@ -169,11 +174,26 @@ class SimulatedForwarder:
         done: Callable[[Sequence[Result] | RaftKVError], None],
         callers: CallerRuns = (),
     ) -> None:
-        def ask(process: ProcessConnections, answer: Callable[[Any], None]) -> None:
-            if process.key_value is not None:
-                process.key_value.write(commands, answer, forwarded=True, callers=callers)
+        position: Position | None = None
 
-        self._call(rpc_addr, ask, done)
+        def ask(process: ProcessConnections, answer: Callable[[Any], None]) -> None:
+            if (leader := process.key_value) is None:
+                return
+
+            def written(outcome: Sequence[Result] | RaftKVError) -> None:
+                nonlocal position
+                if min(process.identity.feature_level, self._process.identity.feature_level) >= POSITION_LEVEL:
+                    position = leader.position()
+                answer(outcome)
+
+            leader.write(commands, written, forwarded=True, callers=callers)
+
+        def answered(outcome: Sequence[Result] | RaftKVError) -> None:
+            if not isinstance(outcome, RaftKVError):
+                self._report_position(position)
+            done(outcome)
+
+        self._call(rpc_addr, ask, answered)
 
     def call(self, rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         fired: Deferred[Any] = Deferred()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.functional.beside_etcd import BesideEtcdTestCase
+from tests.functional.beside_etcd import BesideEtcdFollowerTestCase, BesideEtcdTestCase
 
 
 class DifferenceTests(BesideEtcdTestCase):
@@ -14,3 +14,14 @@ class DifferenceTests(BesideEtcdTestCase):
         """Random calls and watches over gRPC have the same responses, errors and events."""
         for seed in range(1, 21):
             self.compare_seed(seed, rounds=15)
+
+
+class FollowerDifferenceTests(BesideEtcdFollowerTestCase):
+    """Three nodes of each."""
+
+    timeout = 900
+
+    def test_like_etcd(self) -> None:
+        """A follower answers as one of etcd does, with a leader and without."""
+        self.compare_seed(0, rounds=12)
+        self.compare_without_leader()

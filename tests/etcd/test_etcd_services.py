@@ -361,6 +361,7 @@ class MaintenanceTests(EtcdTestCase):
 
     def test_health_check(self) -> None:
         """Without a leader, the server still serves, and the service ``readyz`` does not."""
+        self.wait(lambda: self.replica(self.node).is_ready()[0])
         self.assertEqual([self.call("Check", service=name).status for name in ("", "readyz")], [1, 1])
         for name in {*NAMES} - {self.node}:
             self.cluster.crash(name, power_loss=False)

@@ -17,7 +17,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 
 from tests.etcd.etcd_model import BY_NAME, KEYS, RandomRequests
-from tests.functional.processes import FunctionalTestCase, Node
+from tests.functional.processes import STEADY, FunctionalTestCase, Node, etcd_program, free_port
 from tests.web.grpc_test_case import ClientStream, message, request_headers
 
 _LEASES = (1001, 2**63 - 1, 0, 5)  # the last two never exist
@@ -37,9 +37,9 @@ class BlockingClient:
         self._h2.initiate_connection()
         self._streams: dict[int, ClientStream] = {}
 
-    def open(self, name: str) -> ClientStream:
+    def open(self, name: str, **metadata: str) -> ClientStream:
         stream = ClientStream(self._h2.get_next_available_stream_id(), BY_NAME[name].path)
-        self._h2.send_headers(stream.number, request_headers(stream.path, {"te": "trailers"}))
+        self._h2.send_headers(stream.number, request_headers(stream.path, {"te": "trailers", **metadata}))
         self._streams[stream.number] = stream
         return stream
 
@@ -70,9 +70,9 @@ class BlockingClient:
                 self._h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
         self.socket.sendall(self._h2.data_to_send())
 
-    def call(self, name: str, request: dict[str, Any]) -> Any:
+    def call(self, name: str, request: dict[str, Any], **metadata: str) -> Any:
         """Return the response, or the code and text of the error."""
-        stream = self.open(name)
+        stream = self.open(name, **metadata)
         self.send(stream, request, ends=True)
         self.wait(lambda: stream.status)
         if stream.status[0]:
@@ -98,9 +98,15 @@ class Watches:
         self._client = client
         self._stream = client.open("Watch")
         self._given_up: set[int] = set()
+        self._requested = 0
+        self.add(requests)
+
+    def add(self, requests: list[dict[str, Any]]) -> None:
+        """Create watches, and wait for the responses."""
+        self._requested += len(requests)
         for each in requests:
-            client.send(self._stream, {"create_request": each})
-        client.wait(lambda: sum(each.created for each in self._stream.responses()) == len(requests))
+            self._client.send(self._stream, {"create_request": each})
+        self._client.wait(lambda: sum(each.created for each in self._stream.responses()) == self._requested)
 
     def catch_up(self, revision: int) -> None:
         """Wait for all events up to the current revision. etcd ignores a progress request while a watch lags."""
@@ -147,14 +153,18 @@ class BesideEtcdTestCase(FunctionalTestCase):
 
     def setUp(self) -> None:
         super().setUp()
+        self.clients = [*map(BlockingClient, self.start_servers())]
+        for each in self.clients:
+            self.addCleanup(each.socket.close)
+        self.state = SimpleNamespace(revision=1, compact_revision=0)
+
+    def start_servers(self) -> list[Node]:
+        """Return the node of raftkv and the member of etcd that get the calls."""
         node = self.make_node()
         node.start()
         etcd = self.start_etcd("--unsafe-no-fsync")
         self.wait_ready(node)
-        self.clients = [BlockingClient(node), BlockingClient(etcd)]
-        for each in self.clients:
-            self.addCleanup(each.socket.close)
-        self.state = SimpleNamespace(revision=1, compact_revision=0)
+        return [node, etcd]
 
     def compare_seed(self, seed: int, rounds: int) -> None:
         """In each round, begin some watches, make calls, and compare the events."""
@@ -166,10 +176,13 @@ class BesideEtcdTestCase(FunctionalTestCase):
             self.catch_up(streams)  # or a compaction might overtake the watches of one server only
             for _ in range(40):
                 self.compare(*(requests.draw() if self.random.random() < 0.75 else self.draw_unusual()))
-            self.catch_up(streams)
-            ours, theirs = (each.finish(self.state.compact_revision) for each in streams)
-            for watch_id in {*ours, *theirs}:
-                self.assertEqual(ours.get(watch_id), theirs.get(watch_id), f"seed {seed}: {watch_id} of {wanted}")
+            self.compare_events(streams, wanted)
+
+    def compare_events(self, streams: list[Watches], wanted: list[dict[str, Any]]) -> None:
+        self.catch_up(streams)
+        ours, theirs = (each.finish(self.state.compact_revision) for each in streams)
+        for watch_id in {*ours, *theirs}:
+            self.assertEqual(ours.get(watch_id), theirs.get(watch_id), f"seed {self.seed}: {watch_id} of {wanted}")
 
     def catch_up(self, streams: list[Watches]) -> None:
         for _ in range(2):  # so that the watches of future revisions have begun
@@ -177,8 +190,8 @@ class BesideEtcdTestCase(FunctionalTestCase):
         for each in streams:
             each.catch_up(self.state.revision)
 
-    def compare(self, name: str, request: dict[str, Any]) -> None:
-        ours, theirs = (each.call(name, request) for each in self.clients)
+    def compare(self, name: str, request: dict[str, Any], **metadata: str) -> None:
+        ours, theirs = (each.call(name, request, **metadata) for each in self.clients)
         if request.get("ignore_value") and (ours, theirs) == _KEY_AND_LEASE_MISSING:
             return
         self.assertEqual(ours, theirs, f"seed {self.seed}, at {self.state}: {name} {request}\n{ours}\n{theirs}")
@@ -228,3 +241,58 @@ class BesideEtcdTestCase(FunctionalTestCase):
                 ("Txn", {"compare": [{**keys, "target": choice(range(5)), "result": choice(range(4))}]}),
             )
         )
+
+
+class BesideEtcdFollowerTestCase(BesideEtcdTestCase):
+    """A follower of three nodes, and one of three members of etcd."""
+
+    def start_servers(self) -> list[Node]:
+        program = etcd_program("etcd", self.etcd_version)
+        peers = {self.make_node(f"etcd{number}"): f"http://127.0.0.1:{free_port()}" for number in range(3)}
+        for member, url in peers.items():
+            member.command = (
+                *(program, "--name", member.name, "--data-dir", str(member.data_dir), "--election-timeout", "2000"),
+                *("--listen-client-urls", member.url, "--advertise-client-urls", member.url),
+                *("--listen-peer-urls", url, "--initial-advertise-peer-urls", url),
+                *("--initial-cluster", ",".join(f"{each.name}={peers[each]}" for each in peers)),
+            )
+            member.start()
+        nodes = self.make_cluster(**STEADY)
+        self.wait_until(lambda: all("ready to serve client requests" in each.log() for each in peers), "etcd")
+        self.followers = [next(filter(_follows, cluster)) for cluster in (nodes, peers)]
+        return self.followers
+
+    def compare_without_leader(self) -> None:
+        """Stop all but the followers, compare calls and streams, and then the events after the next election."""
+        wanted = [{"key": b"round", "watch_id": _FIRST_WATCH}, {"key": b"\0", "range_end": b"\0"}]
+        streams = [Watches(each, wanted[:1]) for each in self.clients]
+        demanding = {each: each.open("Watch", hasleader="true") for each in self.clients}
+        self.compare("Put", {"key": b"round", "value": b"last"})
+        others = [each for each in self.nodes if each not in self.followers]
+        for each in others:
+            each.kill()
+        for client, stream in demanding.items():
+            client.wait(lambda stream=stream: stream.status)
+            self.assertEqual(stream.status, (14, "etcdserver: no leader"))
+        for watches in streams:
+            watches.add(wanted[1:])
+            watches.catch_up(self.state.revision)
+        read = {**wanted[1], "serializable": True}
+        local = [("Range", read), ("Txn", {"success": [{"request_range": read}]}), ("LeaseLeases", {})]
+        for name, request in local:
+            self.compare(name, request)
+        for name, request in (*local, ("Put", {"key": b"k"}), ("Status", {}), ("LeaseKeepAlive", {"ID": 5})):
+            self.compare(name, request, hasleader="true")
+        for client in self.clients:
+            status = client.call("Status", {})
+            self.assertEqual((status.header.revision, status.errors[0]), (self.state.revision, "etcdserver: no leader"))
+            self.assertEqual(client.call("Range", {"key": b"k"})[0], 14)
+        for each in others:
+            each.start()
+        self.wait_until(lambda: all(type(each.call("Range", wanted[1])) is not tuple for each in self.clients), "reads")
+        self.compare_events(streams, wanted)
+
+
+def _follows(server: Node) -> bool:
+    status = server.request("POST", "/v3/maintenance/status", {}).json
+    return bool(status["leader"] != status["header"]["member_id"])

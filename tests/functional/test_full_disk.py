@@ -154,7 +154,7 @@ class FullDiskTests(FunctionalTestCase):
             lambda: full.request("POST", "/v1/cluster/transfer-leadership", {"to": "n1"}).status == 200, "n1 to lead"
         )
         codes = []
-        self.wait_until(lambda: codes.extend(self.fill(nodes, 100)) or len(self.acknowledged) >= 600, "600 writes")
+        self.wait_until(lambda: codes.extend(self.fill(nodes[1:], 100)) or len(self.acknowledged) >= 600, "600 writes")
         self.assertEqual(set(codes) - {"disk_full"}, set())
         self.assertIsNot(self.leader(nodes), full)
         self.wait_until(lambda: self.has(full, "disk_full"), "the alarm")
@@ -162,6 +162,9 @@ class FullDiskTests(FunctionalTestCase):
         self.assertEqual(full.get(key, "stale"), value)
         behind = full.request("GET", f"/get?key={key}")
         self.assertEqual((behind.status, behind.json["error"]["code"]), (503, "behind"))
+        self.assertEqual(self.put(full, "forwarded")[0], 200)
+        lacking = full.request("GET", "/get?key=forwarded&consistency=stale")
+        self.assertEqual((lacking.status, lacking.json["error"]["code"]), (503, "behind"))
         self.assertGreater(self.leader(nodes).status()["applied_index"], full.status()["last_index"])
         self.disks["n1"].resize("64m")
         self.wait_until(lambda: not self.has(full, "disk_full"), "the end of the alarm")

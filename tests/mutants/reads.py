@@ -171,7 +171,9 @@ MUTANTS = (
         name="stale-read-of-a-half-restored-state",
         rule="No reads are served while a snapshot is restored, since the state is too old.",
         reference="our design, B32",
-        edits=(Edit(SERVER_READS, "done(None if is_readable else NoLeader())", "done(None)"),),
+        edits=(
+            Edit(SERVER_READS, "is_restoring:\n            done(NoLeader())", "is_restoring:\n            done(None)"),
+        ),
         hints=("tests.server.test_reads",),
     ),
     Mutant(

@@ -151,8 +151,8 @@ MUTANTS = (
         edits=(
             Edit(
                 FORWARDING,
-                "connection.write(commands, done, forwarded=True, callers=callers)",
-                "connection.write(commands, done, forwarded=False)",
+                "done), forwarded=True, callers=callers)",
+                "done), forwarded=False)",
             ),
         ),
         hints=("tests.protocols.test_rpc",),

@@ -6,10 +6,12 @@ from dataclasses import replace
 from typing import Any
 
 from raftkv.errors import BadRequest, Forbidden, LevelNotSupported
+from raftkv.interfaces import Position
 from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.callers import NODE, Caller
 from raftkv.kvstore.commands import OK, SET_USER, put
 from raftkv.protocols.handshake import Purpose
+from raftkv.protocols.rpc_port.rpc_messages import POSITION_LEVEL
 from tests.protocols.rpc_test_case import RpcTestCase
 from tests.protocols.support import identity
 
@@ -72,3 +74,26 @@ class OldLeaderTests(CallerTestCase):
         """A leader without accounts gets no callers, and no write for a namespace."""
         answers = [self.answer(Purpose.NODE, put(b"k", b""), forwarded=True, callers=[(c, 1)]) for c in (NODE, APP)]
         self.assertEqual((answers[0], type(answers[1]), self.arrived), (((OK, 1),), LevelNotSupported, [[]]))
+
+
+class PositionTests(CallerTestCase):
+    """Both nodes know positions."""
+
+    level = POSITION_LEVEL
+    expected: Position | None = Position(7, 2, 5)
+
+    def test_before_results(self) -> None:
+        """The forwarder reports the leader's position, or that there is none, before the results."""
+        self.patch(self.key_value, "position", lambda: Position(7, 2, 5))
+        seen: list[Any] = []
+        self.forwarder.on_position(seen.append)
+        self.forwarder.write("a:rpc", [put(b"k", b"")], seen.append)
+        self.network.flush()
+        self.assertEqual(seen, [self.expected, ((OK, 1),)])
+
+
+class NoPositionTests(PositionTests):
+    """Nodes of release 0.2.0 would take a position for a malformed response."""
+
+    level = POSITION_LEVEL - 1
+    expected = None

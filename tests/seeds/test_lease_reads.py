@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import random
+from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft import replication
 from raftkv.raft.leadership import LeaderState
-from raftkv.server.requests.read_barriers import StateAge
+from raftkv.server.requests.read_barriers import Reads, StateAge
 from raftkv.simulation import simulation
 from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.watchers import WatcherSettings
@@ -71,6 +72,24 @@ class BrokenRuleTests(LeaseTestCase):
         )
         self.choose(bound=DRIFT, lease_share=1.0)
         assert_caught(self, run_seed, "linearizability", "read misses a write", start=3)
+
+    def test_forgets_forwarded_writes(self) -> None:
+        """A follower whose stale reads lack a write that it has acknowledged is detected."""
+        self.patch(Reads, "reported", lambda reads, position: None)
+        self.choose(bound=DRIFT, lease_share=0.0)
+        assert_caught(self, run_seed, "older than reported")
+
+    def test_forgets_its_last_life(self) -> None:
+        """A restarted node that serves stale reads before it has caught up is detected."""
+        create = Reads.__init__
+
+        def create_trusting(reads: Reads, **parts: Any) -> None:
+            create(reads, **parts)
+            reads._covering_context = None
+
+        self.patch(Reads, "__init__", create_trusting)
+        self.choose(bound=DRIFT, lease_share=0.0)
+        assert_caught(self, run_seed, "older than reported")
 
     def test_before_the_first_commit(self) -> None:
         """A new leader that serves lease reads before its first commit is detected (B29)."""

@@ -72,6 +72,9 @@ class FakeForwarder:
     def call(self, rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         return succeed(None)
 
+    def on_position(self, listener: object) -> None:
+        """It has no leader whose position it could report."""
+
     def prepare(self, rpc_addr: str) -> None:
         pass
 

@@ -54,6 +54,13 @@ class ReadsTests(SynchronousTestCase):
 
         self.reads.barrier(consistency, done, max_stale_seconds=max_stale)
 
+    def catch_up(self) -> None:
+        """Confirm the state, as after each start, with the context 40. Then let it grow old."""
+        self.reads.tick()
+        self.reads.gather()
+        self.reads.resolved((ReadState(context=self.node.contexts.pop(), index=0),))
+        self.clock.advance(60)
+
     def apply(self, index: int) -> None:
         payload = pack_batch(0, 0, [put(b"k", b"v")])
         self.state_machine.apply([Entry(index=index, term=1, kind=EntryKind.COMMANDS, payload=payload)])
@@ -113,6 +120,7 @@ class ReadsTests(SynchronousTestCase):
 
     def test_stale(self) -> None:
         """A stale read sends no message."""
+        self.catch_up()
         self.barrier("x", "stale")
         self.assertEqual((self.answers, self.node.contexts), ({"x": None}, []))
 
@@ -332,6 +340,7 @@ class ReadsTests(SynchronousTestCase):
 
     def test_too_stale_and_nobody_to_ask(self) -> None:
         """A bounded read that cannot be served in time fails as any other read does; an unbounded one does not wait."""
+        self.catch_up()
         self.node.follow(None)
         self.barrier("x", "stale", max_stale=1)
         self.barrier("y", "stale")
@@ -343,11 +352,12 @@ class ReadsTests(SynchronousTestCase):
     def test_kept_fresh_while_stale_reads_come(self) -> None:
         """Once stale reads come the leader is asked once a tick, so that the next ones know how old the state is; when
         they stop, so do the questions."""
+        self.catch_up()
         self.reads.tick()
         self.reads.gather()
         self.assertEqual(self.node.contexts, [])
         self.barrier("x", "stale")
-        for context in (40, 41, 42):
+        for context in (41, 42, 43):
             self.reads.tick()
             self.reads.gather()
             self.assertEqual(self.node.contexts[-1], context)
@@ -357,14 +367,28 @@ class ReadsTests(SynchronousTestCase):
         self.clock.advance(10)
         self.reads.tick()
         self.reads.gather()
-        self.assertEqual(self.node.contexts, [40, 41, 42])
+        self.assertEqual(self.node.contexts, [41, 42, 43])
 
     def test_one_question_at_a_time_keeps_fresh(self) -> None:
         """While any question is open none is asked only to know the age."""
+        self.catch_up()
         self.barrier("x", "stale")
         self.reads.tick()
         self.barrier("y")
         self.reads.gather()
         self.reads.tick()
         self.reads.gather()
-        self.assertEqual(self.node.contexts, [40])
+        self.assertEqual(self.node.contexts, [41])
+
+    def test_result_without_a_position(self) -> None:
+        """Only a read index that was requested after such a result lets stale reads go on."""
+        self.barrier("x")
+        self.reads.gather()
+        self.reads.reported(None)
+        self.reads.resolved((ReadState(context=40, index=0),))
+        self.barrier("y", "stale")
+        self.assertEqual(self.answers, {"x": None})
+        self.reads.gather()
+        self.reads.resolved((ReadState(context=41, index=0),))
+        self.barrier("z", "stale")
+        self.assertEqual(self.answers, {"x": None, "y": None, "z": None})

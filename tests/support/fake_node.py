@@ -21,6 +21,7 @@ from raftkv.interfaces import (
     IKeyValue,
     INode,
     Leadership,
+    Position,
     Record,
     Result,
 )
@@ -160,6 +161,9 @@ class FakeNode:
         if self.endings is not None:
             self.endings.append(call)
         return self.endings is not None
+
+    def position(self) -> Position:
+        return Position(revision=self.revision())
 
     def staleness(self) -> float | None:
         return self.age

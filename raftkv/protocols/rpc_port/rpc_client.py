@@ -15,7 +15,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
 from raftkv.errors import LevelNotSupported, OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
-from raftkv.interfaces import Command, Consistency, Identity
+from raftkv.interfaces import Command, Consistency, Identity, Position
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE, CallerRuns
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.protocols.connecting import Unreachable
@@ -31,6 +31,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     GET,
     MAX_ITEMS,
     PING,
+    POSITION,
     RESULT,
     RPC_LIMITS,
     WRITE,
@@ -81,6 +82,7 @@ class RpcClientProtocol(HandshakeProtocol):
             warnings=warnings,
         )
         self.refusal = ""  # why one of the sides has refused the connection
+        self.position: Position | None = None  # of the other node, including all writes that it has answered
         self._ready = ready
         self.request_timeout_seconds = request_timeout_seconds
         # By request id, in the order of sending: done, time, whether it may change something, expected number of items.
@@ -239,6 +241,11 @@ class RpcClientProtocol(HandshakeProtocol):
         """Handle one response."""
         if type(message) is not tuple or len(message) < 3 or type(message[0]) is not int:
             raise ProtocolViolation("expected a response: an array that starts with its type")
+        if message[0] == POSITION:
+            if [*map(type, message)] != [int] * 4:
+                raise ProtocolViolation("expected a position: index, term and revision")
+            self.position = Position(*message[1:])
+            return
         kind, request_id = message[0], message[1]
         if type(request_id) is not int or not 0 <= request_id < self._next_id:
             raise ProtocolViolation("a response to an unknown request")

@@ -64,6 +64,8 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     MAX_REQUEST_ID,
     MAX_STALE_MS,
     PING,
+    POSITION,
+    POSITION_LEVEL,
     RESULT,
     WRITE,
     PackedRange,
@@ -134,6 +136,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._max_group_bytes = settings.max_group_bytes
         self._from_node = False
         self._expects_text_keys = False
+        self._expects_positions = False
         self._refuses_requests = False
         self._closes_when_idle = False
         self._outstanding = 0  # commands, keys and calls without a response
@@ -167,6 +170,7 @@ class RpcServerProtocol(HandshakeProtocol):
         """Note whether the other side is a client or a node."""
         self._from_node = hello.purpose is Purpose.NODE
         self._expects_text_keys = not self._from_node and hello.identity.feature_level < TENANCY_LEVEL
+        self._expects_positions = self._from_node and hello.identity.feature_level >= POSITION_LEVEL
         self._login = RpcLogin(
             self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
         )
@@ -288,6 +292,8 @@ class RpcServerProtocol(HandshakeProtocol):
 
     def _written(self, ids: Sequence[tuple[int, int]], outcome: Sequence[Result] | RaftKVError) -> None:
         total = sum(map(_count_of, ids))
+        if self._expects_positions and not (self.closing or isinstance(outcome, RaftKVError)):
+            self.queue_packed([pack((POSITION, *self._login.access.position()))], self._authorizer.at_turn_end)
         if isinstance(outcome, RaftKVError):
             error = encode_error(outcome)
             for request_id, _ in ids:

@@ -56,6 +56,8 @@ PING: Final = 5  # (PING, request_id)                          -> nil
 RESULT: Final = 20  # (RESULT, request_id, value)
 #                     (RESULT, request_id, records, staleness_ms or nil), to a GET with max_stale_ms
 ERROR: Final = 21  # (ERROR, request_id, code, message, outcome, details)
+POSITION: Final = 22  # (POSITION, applied index, term, revision), before the results of a node's WRITE
+POSITION_LEVEL: Final = 5  #: nodes whose hello has a lower feature level do not know POSITION
 
 FORWARDED: Final = 1  # flag of a WRITE from another node, which must not be forwarded again (B64)
 

@@ -3,6 +3,8 @@
 All reads of one turn share one request to the core, and requests share rounds of heartbeats. Reads that accept a lease
 have a request of their own. Stale reads do not wait if the state is known to be recent enough. Nothing is read here:
 the caller reads the state machine in its callback.
+
+No read sees a state older than one that this node has reported, see ``docs/decisions/reported-state.md``.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from twisted.logger import Logger
 
 from raftkv.config import Limits
 from raftkv.errors import NoLeader, Overloaded, RaftKVError, RequestTimeout, ShuttingDown, StateBehind
-from raftkv.interfaces import Consistency
+from raftkv.interfaces import Consistency, Position
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import ReadState, SoftState
 from raftkv.server.state.state_machine import StateMachine
@@ -71,11 +73,13 @@ class _Asked:
     """A read index request, and then the wait until its index is applied.
 
     :ivar asked_steady: time of the request on the clock of leases: the index covers everything that was committed then.
+    :ivar context: number of the request; -1 if the leader was not asked.
     """
 
     reads: list[_Read]
     asked: float
-    asked_steady: float
+    asked_steady: float = -inf
+    context: int = -1
 
 
 class Reads:
@@ -120,6 +124,10 @@ class Reads:
         self._asked: dict[int, _Asked] = {}
         self._applying: dict[int, _Asked] = {}  # by the index that they wait for
         self._next_context = first_context
+        self._reported = Position()  # which the state may not have reached
+        # While it is unknown what was reported, as before this start: the first request whose index covers it.
+        self._covering_context: int | None = first_context
+        self._leader_lost_at: float | None = seconds()
         self._pending = 0
         self._refusing = False
         self._stale_read_came = False
@@ -143,27 +151,31 @@ class Reads:
         """Wait until a read can be served; see :meth:`raftkv.interfaces.IKeyValue.barrier`."""
         self.barriers += 1
         is_unbounded = consistency == "stale" and max_stale_seconds is None
+        state_machine, reported_index = self._state_machine, self._reported.applied_index
+        is_local = False  # whether the read needs no leader
+        if consistency == "stale":
+            self._stale_read_came = True
+            is_young = max_stale_seconds is None or self._is_fresher_than(max_stale_seconds)
+            is_local = is_young and (self._covering_context is None or self._leads_by_lease())
         if self._refusing:
             done(ShuttingDown())
-        elif is_unbounded and ((is_readable := self._state_machine.is_readable) or self._state_machine.is_restoring):
-            self._stale_read_came = True
+        elif is_local and state_machine.is_readable and state_machine.store.applied_index >= reported_index:
             self.served_stale += 1
-            done(None if is_readable else NoLeader())
+            done(None)
+        elif is_unbounded and state_machine.is_restoring:
+            done(NoLeader())
         elif consistency == "lease" and self._leads_by_lease():
             self.served_by_lease += 1
-            done(None)
-        elif consistency == "stale" and self._is_fresher_than(max_stale_seconds or 0.0):
-            self.served_stale += 1
             done(None)
         elif self._pending >= self._limits.max_pending_writes:
             limit = self._limits.max_pending_writes
             done(Overloaded(f"{self._pending} reads are pending; the limit is {limit} (limits.maxPendingWrites)"))
-        elif is_unbounded:
-            # A long entry is changing leases. The read waits only for that, and proves nothing about the age.
+        elif is_local:
+            # It waits for a reported entry, or for a long one that changes leases, and proves nothing about the age.
             self._pending += 1
             self.served_stale += 1
             now = self._seconds()
-            self._serve(_Asked([_Read(done, now, may_lease=True)], now, -inf), self._state_machine.store.applied_index)
+            self._serve(_Asked([_Read(done, now, may_lease=True)], now), reported_index)
         else:
             self._pending += 1
             self._arrived.append(_Read(done, self._seconds(), may_lease=consistency != "linearizable"))
@@ -173,6 +185,27 @@ class Reads:
         """Return the maximum age of the state; see :meth:`raftkv.interfaces.IKeyValue.staleness`."""
         return 0.0 if self._leads_by_lease() else self._state_age.age()
 
+    def position(self) -> Position:
+        """Return the latest reported state; see :meth:`raftkv.interfaces.IKeyValue.position`."""
+        store = self._state_machine.store
+        if self._reported.applied_index > store.applied_index:
+            return self._reported
+        # Within a long entry, the revision is ahead of the index.
+        return Position(store.applied_index, self._node.current_term, 0 if store.is_applying else store.revision)
+
+    def reported(self, position: Position | None) -> None:
+        """Note that a client gets a result from the leader's state; ``None`` if its position is unknown."""
+        if position is None:
+            self._covering_context = self._next_context
+        elif position > self._reported:
+            self._reported = position
+            if position.applied_index > self._node.commit_index:
+                self._wake()
+
+    def leaderless_seconds(self) -> float:
+        """Return for how long this node has known no leader."""
+        return 0.0 if self._leader_lost_at is None else self._seconds() - self._leader_lost_at
+
     def _leads_by_lease(self) -> bool:
         """Return whether a lease proves that the local state is the newest at this moment."""
         # Read the clock now, just before the read is served: after a pause of the process the lease has expired (B30).
@@ -181,7 +214,6 @@ class Reads:
         return index is not None and not state_machine.is_restoring and state_machine.store.applied_index >= index
 
     def _is_fresher_than(self, max_stale_seconds: float) -> bool:
-        self._stale_read_came = True
         age = self.staleness()
         return age is not None and age <= max_stale_seconds and self._state_machine.store.is_readable
 
@@ -189,6 +221,8 @@ class Reads:
 
     def gather(self) -> None:
         """Request one read index for all reads that arrived in this turn, and one for those that accept a lease."""
+        if self._reported.applied_index > self._node.commit_index:
+            self._node.learn_commit(self._reported.applied_index, self._reported.term)
         if not (self._arrived or self._refresh_due) or self._node.leader is None:
             return
         if self._arrived:
@@ -203,7 +237,7 @@ class Reads:
         if not reads and not is_refresh:
             return
         context, self._next_context = self._next_context, self._next_context + 1
-        self._asked[context] = _Asked(reads, self._seconds(), self._state_age.now())
+        self._asked[context] = _Asked(reads, self._seconds(), self._state_age.now(), context)
         self.rounds_asked += 1
         self._node.read_index(context, lease=lease)
 
@@ -224,6 +258,7 @@ class Reads:
         if waiting is not None:
             waiting.reads.extend(asked.reads)
             waiting.asked_steady = max(waiting.asked_steady, asked.asked_steady)
+            waiting.context = max(waiting.context, asked.context)
             return
         # One entry for each index: while a snapshot is restored, reads arrive and time out for minutes.
         self._applying[index] = asked
@@ -235,11 +270,17 @@ class Reads:
             return
         if waiting.asked_steady > -inf:
             self._state_age.confirmed(waiting.asked_steady)
+        if self._covering_context is not None and waiting.context >= self._covering_context:
+            self._covering_context = None
         for read in waiting.reads:
             self._answer(read, None)
 
     def soft_state_changed(self, state: SoftState) -> None:
         """Repeat the pending requests with the new leader."""
+        if state.leader is not None:
+            self._leader_lost_at = None
+        elif self._leader_lost_at is None:
+            self._leader_lost_at = self._seconds()
         for context in list(self._asked):
             self._arrived.extend(self._asked.pop(context).reads)
         if self._arrived:
@@ -259,12 +300,14 @@ class Reads:
 
     def _keep_fresh(self, now: float) -> None:
         """While there are stale reads, confirm the age of the state once a tick: responses report it, and requests may
-        limit it.
+        limit it. Likewise cover a result without a position, before the leader may be lost.
         """
         if self._stale_read_came:
             self._stale_read_came = False
             self._keep_fresh_until = now + _KEEP_FRESH_SECONDS
-        self._refresh_due = now < self._keep_fresh_until and not self._asked and not self._leads_by_lease()
+        is_uncovered = self._covering_context is not None and not self._applying
+        is_ageing = now < self._keep_fresh_until and not self._leads_by_lease()
+        self._refresh_due = (is_uncovered or is_ageing) and not self._asked
 
     def _expire(self, now: float) -> None:
         limits = self._limits
@@ -280,11 +323,14 @@ class Reads:
         for index, asked in self._applying.items():
             # The leader sends no entries to a node with a full disk, so this index may not arrive for a long time.
             is_spared = self._node.disk_is_full and self._node.last_index < index
+            needs_leader = self._node.leader is None and self._node.commit_index < index
             for read in asked.reads:
                 if now - read.arrived >= limits.request_timeout_seconds:
                     self._answer(read, RequestTimeout(message, "not_applied"))
                 elif is_spared and now - read.arrived >= self._ask_again_seconds:
                     self._answer(read, StateBehind())
+                elif needs_leader and now - read.arrived >= limits.leader_wait_seconds:
+                    self._answer(read, self._no_leader())
             asked.reads = [read for read in asked.reads if not read.answered]
 
     def _answer(self, read: _Read, error: RaftKVError | None) -> None:
@@ -310,6 +356,8 @@ class Reads:
 
     def interrupt(self, reason: type[RaftKVError]) -> None:
         """Fail all pending reads. Later ones are accepted."""
+        # An older state may replace this one, whose revision may be wrong.
+        self._reported = max(self._reported, Position(self._state_machine.store.applied_index))
         waiting = list(self._arrived)
         for asked in (*self._applying.values(), *self._asked.values()):
             waiting.extend(asked.reads)

@@ -6,7 +6,7 @@ slow receivers, have no queue: they read their events from the history of the st
 share a separate pass over the history, so that they do not wait for watches that begin far back.
 
 Only committed changes are sent. A watch begins after a linearizable read, or at the revision that its client names, so
-it never goes back in time, whichever node serves it (B54).
+it never goes back in time, whichever node serves it (B54). Only etcd's watches may begin without a leader.
 """
 
 from __future__ import annotations
@@ -233,7 +233,9 @@ class Watches:
         watch.begun_at = self._clock.seconds()
         request = watch.request
         first = request.from_revision
-        if first is None or (request.resumes and first > self._revision + 1):
+        if first is None and not request.needs_leader:
+            self._may_begin(watch, None)
+        elif first is None or (request.resumes and first > self._revision + 1):
             self._barrier(partial(self._may_begin, watch))
         else:
             self._begin_at(watch, first)

@@ -1,0 +1,1 @@
+``limits.etcdWatchProgress`` sets the interval of the progress notifications of etcd's watches.
