@@ -27,6 +27,7 @@ import msgpack
 
 from raftkv.checksums import extend
 from raftkv.checksums import value as crc32c
+from raftkv.kvstore.weak_callbacks import weakly
 
 Record = tuple[bytes, int, int, int, int]  #: value, create_revision, mod_revision, version, lease (0: none)
 
@@ -135,7 +136,7 @@ _Row = TypeVar("_Row", bound=tuple[Any, ...])
 class DigestedTable(Generic[_Key, _Row]):
     """Immutable rows by their first field, and their sum in the digest.
 
-    :param changed: called with the old and the new row of each change, to update indexes.
+    :param changed: a method of the owner, called with the old and the new row of each change, to update indexes.
     :ivar rows: only for reading. Their order differs between nodes.
     """
 
@@ -144,7 +145,7 @@ class DigestedTable(Generic[_Key, _Row]):
     def __init__(self, changed: Callable[[_Row | None, _Row | None], None] | None = None) -> None:
         self.rows: dict[_Key, _Row] = {}
         self.weight = 0
-        self._changed = changed
+        self._changed = weakly(changed) if changed else None
 
     def set(self, key: _Key, row: _Row | None) -> None:
         """Add or replace a row; ``None`` removes it."""

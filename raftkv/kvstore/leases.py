@@ -16,6 +16,7 @@ from typing import Final
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.ordered_keys import OrderedKeys
+from raftkv.kvstore.weak_callbacks import weakly
 from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 Lease = tuple[int, int, int]  #: time to live in milliseconds, deadline in cluster time, kind
@@ -34,13 +35,13 @@ _Owner = tuple[int, int, int]  # numbers of a lease or ticket, its user and its 
 class Deadlines:
     """Finds the number with the earliest deadline, although deadlines can be extended and numbers can end.
 
-    :param deadline: returns the current deadline of a number; ``None`` if it has ended.
+    :param deadline: a method of the owner that returns the current deadline of a number; ``None`` if it has ended.
     """
 
     __slots__ = ("_deadline", "_heap")
 
     def __init__(self, deadline: Callable[[int], int | None]) -> None:
-        self._deadline = deadline
+        self._deadline = weakly(deadline)
         self._heap: list[tuple[int, int]] = []
 
     def add(self, at_ms: int, number: int, alive: int) -> None:
@@ -81,6 +82,7 @@ class Leases:
     """
 
     __slots__ = (
+        "__weakref__",
         "_by_number",
         "_counts",
         "_deadlines",

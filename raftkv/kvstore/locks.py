@@ -57,7 +57,17 @@ class Locks:
     :ivar usage: the tickets, and the size of their names.
     """
 
-    __slots__ = ("_by_lease", "_by_name", "_by_number", "_deadlines", "changed", "reserved", "usage", "weight")
+    __slots__ = (
+        "__weakref__",
+        "_by_lease",
+        "_by_name",
+        "_by_number",
+        "_deadlines",
+        "changed",
+        "reserved",
+        "usage",
+        "weight",
+    )
 
     def __init__(self) -> None:
         self.weight = 0

@@ -27,6 +27,7 @@ from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.protocols.rpc_port.rpc_limits import frame_limits
 from raftkv.server.startup_log import listeners
+from raftkv.transport.dialing import DialingReactor
 
 _log = Logger()
 _DIAL_SECONDS = 1.0
@@ -145,9 +146,9 @@ class PeerNetwork:
         return self._secure(self._connect_socket(address))
 
     def _connect_socket(self, address: str) -> IStreamClientEndpoint:
-        target = Address.parse(address)
+        target, reactor = Address.parse(address), DialingReactor(self._reactor)
         # An IP address needs no resolver, which would use a thread.
         for is_literal, endpoint in ((isIPAddress, TCP4ClientEndpoint), (isIPv6Address, TCP6ClientEndpoint)):
             if is_literal(target.host):
-                return endpoint(self._reactor, target.host, target.port, timeout=_DIAL_SECONDS)
-        return HostnameEndpoint(self._reactor, target.host, target.port, timeout=_DIAL_SECONDS)
+                return endpoint(reactor, target.host, target.port, timeout=_DIAL_SECONDS)
+        return HostnameEndpoint(reactor, target.host, target.port, timeout=_DIAL_SECONDS)
