@@ -12,9 +12,7 @@ from typing import Final
 from prometheus_client.registry import Collector
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.python.failure import Failure
 from twisted.web.iweb import IRequest
-from werkzeug.exceptions import HTTPException
 
 from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer
 from raftkv.access.caller_access import Access
@@ -126,7 +124,7 @@ class Api:
         by_template = {route.template: route for route in routes}
         self.probes = {route.template.encode(): route for route in routes if route.template in _PROBES}
         self.routes = (*routes, with_slash(by_template["/v1/kv"], by_template[KEY_ROUTE]))
-        self.app = _make_app(self)
+        self.app = ApiKlein.serving(self.routes, partial(_routed, self), partial(_unrouted, self))
 
     def max_body_bytes(self, method: bytes, path: bytes) -> tuple[int, str]:
         """Return the maximum size of a request's body, and the setting that defines it.
@@ -246,28 +244,19 @@ _NO_GRPC = HttpResponse(
 _ONLY_V3: Final = "; raftkv serves only v3 of etcd's API, so configure the client for that (in Patroni: etcd3)"
 
 
-def _make_app(api: Api) -> ApiKlein:
-    app = ApiKlein(api.routes, partial(_handler, api))
-
-    @app.handle_errors(HTTPException)
-    def unrouted(request: IRequest, failure: Failure) -> DeferredResource:
-        if (request.getHeader(b"content-type") or b"").startswith(b"application/grpc"):
-            return _answered(request, api, lambda exchange: exchange.answer(_NO_GRPC))
-        advice = _ONLY_V3 if request.uri.startswith(b"/v2/") else ""
-        error = NotFound(f"unknown path {shown(request.uri.partition(b'?')[0])}{advice}")
-        return _answered(request, api, lambda exchange: api.refuse(exchange, error))
-
-    return app
+def _unrouted(api: Api, request: IRequest) -> DeferredResource:
+    if (request.getHeader(b"content-type") or b"").startswith(b"application/grpc"):
+        return _answered(request, api, lambda exchange: exchange.answer(_NO_GRPC))
+    advice = _ONLY_V3 if request.uri.startswith(b"/v2/") else ""
+    error = NotFound(f"unknown path {shown(request.uri.partition(b'?')[0])}{advice}")
+    return _answered(request, api, lambda exchange: api.refuse(exchange, error))
 
 
-def _handler(api: Api, route: HttpRoute) -> Callable[..., DeferredResource | None]:
-    def handle(request: Exchange | IRequest, **path_parameters: str) -> DeferredResource | None:
-        if isinstance(request, Exchange):
-            api.serve(route, request)
-            return None
-        return _answered(request, api, partial(api.serve, route))
-
-    return handle
+def _routed(api: Api, route: HttpRoute, request: Exchange | IRequest) -> DeferredResource | None:
+    if isinstance(request, Exchange):
+        api.serve(route, request)
+        return None
+    return _answered(request, api, partial(api.serve, route))
 
 
 def _answered(request: IRequest, api: Api, serve: Callable[[Exchange], None]) -> DeferredResource:

@@ -7,15 +7,22 @@ rendering of ``twisted.web``, which take several times as long as the rest of a 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, ClassVar, cast
 
 from klein import Klein
 from klein.resource import KleinResource
+from twisted.python.failure import Failure
 from twisted.web.iweb import IRequest
+from werkzeug.exceptions import HTTPException
 from werkzeug.routing import BaseConverter
 
 from raftkv.web.request_credentials import NAMESPACE_PATH, split_namespace
 from raftkv.web.routes import HttpRoute
+
+_Serve = Callable[[HttpRoute, Any], Any]
+_Unrouted = Callable[[IRequest], Any]
 
 
 class _RestOfPath(BaseConverter):
@@ -47,27 +54,27 @@ class ApiResource(KleinResource):
 class ApiKlein(Klein):
     """A Klein application for declared routes. The name of an endpoint is the template of its route.
 
-    :param handler_of: returns the function of a route's endpoint, which takes an exchange or an ``IRequest``.
     :ivar direct_endpoints: those in the URL map that connections execute themselves.
     """
 
-    def __init__(self, routes: Iterable[HttpRoute], handler_of: Callable[[HttpRoute], Callable[..., Any]]) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.url_map.converters["rest"] = _RestOfPath
         self.direct_endpoints: set[str] = set()
         # Matches of the URL map, in which a search takes half as long as a whole read: by path, and by its beginning.
         self._matches: dict[bytes, str] = {}
         self._prefix_matches: list[tuple[bytes, str]] = []
-        direct = set()
-        for route in routes:
-            rule = route.template
-            for parameter, converter in (("key", "rest"), ("name", "rest"), ("id", "string")):
-                rule = rule.replace(f"{{{parameter}}}", f"<{converter}:{parameter}>")
-            # Accepts an additional slash at the end. That of a key or name belongs to it.
-            self.route(rule, endpoint=route.template, strict_slashes=False)(handler_of(route))
-            if route.is_direct:
-                direct.add(route.template)
-        self._cache_matches(direct)
+
+    @staticmethod
+    def serving(routes: Iterable[HttpRoute], serve: _Serve, unrouted: _Unrouted | None = None) -> ApiKlein:
+        """Return the application for some routes.
+
+        :param serve: called with a route, and an exchange or an ``IRequest``.
+        :param unrouted: called with an ``IRequest`` that matches no route.
+        """
+        by_template = {route.template: route for route in routes}
+        app = cast(ApiKlein, _endpoints_class(*by_template)(by_template, serve, unrouted).app)
+        app._cache_matches({template for template, route in by_template.items() if route.is_direct})
+        return app
 
     def _cache_matches(self, endpoints: set[str]) -> None:
         """Remember the paths that the URL map gives to these endpoints. Any other path is routed with its request."""
@@ -101,3 +108,38 @@ class ApiKlein(Klein):
 
     def resource(self) -> ApiResource:
         return ApiResource(self)
+
+
+@dataclass
+class _Endpoints:
+    """The object to which Klein binds the application of its class."""
+
+    app: ClassVar[Klein]
+    routes: dict[str, HttpRoute]
+    serve: _Serve
+    unrouted: _Unrouted | None
+
+
+@cache
+def _endpoints_class(*templates: str) -> type[_Endpoints]:
+    """Return a class with an application for these paths. Its URL map takes 0.1 s to build, so nodes share it."""
+    declared = ApiKlein()
+    declared.url_map.converters["rest"] = _RestOfPath
+    for template in templates:
+        rule = template
+        for parameter, converter in (("key", "rest"), ("name", "rest"), ("id", "string")):
+            rule = rule.replace(f"{{{parameter}}}", f"<{converter}:{parameter}>")
+
+        # Accepts an additional slash at the end. That of a key or name belongs to it.
+        @declared.route(rule, endpoint=template, strict_slashes=False)
+        def serve(endpoints: _Endpoints, request: Any, template: str = template, **path_parameters: str) -> Any:
+            return endpoints.serve(endpoints.routes[template], request)
+
+    @declared.handle_errors(HTTPException)
+    def unrouted(endpoints: _Endpoints, request: IRequest, failure: Failure) -> Any:
+        return endpoints.unrouted(request) if endpoints.unrouted else failure
+
+    class Endpoints(_Endpoints):
+        app = declared
+
+    return Endpoints

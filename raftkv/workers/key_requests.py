@@ -60,14 +60,11 @@ class _RecordingStore(StoreAccess):
         request.operation, request.render = self._wrapped(exchange, command), render
 
 
-def _handler(route: HttpRoute) -> Callable[[KeyRequest], None]:
-    def handle(request: KeyRequest) -> None:
-        method = route.methods.get(request.method)
-        if method is None:
-            raise MethodNotAllowed(request.method.decode("ascii"), route.allowed())
-        method.serve(request, query_parameters(request.query, method.query))
-
-    return handle
+def _serve(route: HttpRoute, request: KeyRequest) -> None:
+    method = route.methods.get(request.method)
+    if method is None:
+        raise MethodNotAllowed(request.method.decode("ascii"), route.allowed())
+    method.serve(request, query_parameters(request.query, method.query))
 
 
 class KeyRequestParser(KeyRoutes):
@@ -75,7 +72,7 @@ class KeyRequestParser(KeyRoutes):
 
     def __init__(self, limits: Limits) -> None:
         super().__init__(_RecordingStore(limits))
-        self._app = ApiKlein(self.routes(), _handler)
+        self._app = ApiKlein.serving(self.routes(), _serve)
         self._max_head_bytes = min(_MAX_HEAD_BYTES, limits.max_header_bytes)
         self._max_body_bytes = min(MAX_REQUEST_BYTES, limits.max_value_bytes, limits.max_body_bytes)
 

@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
+from raftkv.web import klein_app
 from tests.support.fake_node import FakeNode, ports_of
 from tests.web.api_test_case import ApiServer, parse_responses, request
 from tests.workers.memory_worker import WorkerServer
@@ -99,6 +100,9 @@ class RouteTableTests(SynchronousTestCase):
         ("/v1/kv/{key}", "GET", "/ns/default/v1/kv/a", None),
         ("/delete", "DELETE", "/delete?key=a", None),
     )
+
+    def setUp(self):
+        self.patch(klein_app, "_endpoints_class", klein_app._endpoints_class.__wrapped__)  # no shared URL map
 
     def servers(self, route):
         """Return a server for each path, built with another ``Klein.route``. Its workers keep the original one."""
