@@ -103,6 +103,7 @@ def client_ports(
         clock=clock,
         random=environment.random,
         version=config.etcd_version,
+        guessed_http_addr=config.guessed_http_addr,
     )
     hosts = HostCheck(lambda: live.current, is_open=lambda: authorizer.is_open, seconds=clock.seconds)
     api = Api(
@@ -116,6 +117,7 @@ def client_ports(
         backups=node.backups,
         etcd=etcd if config.etcd_api else None,
         hosts=hosts if config.http_addr.is_loopback else None,
+        guessed_http_addr=config.guessed_http_addr,
         reload=lambda: logged_reload(live),
     )
     site = ApiSite(reactor=clock, api=api, quota=environment.quota)

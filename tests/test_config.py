@@ -157,7 +157,9 @@ class TableTests(SynchronousTestCase):
     def test_every_field_has_a_setting(self) -> None:
         """Every field of the dataclasses can be set, once, and nothing else can."""
         fields = sorted(entry.name for owner in (NodeConfig, Limits) for entry in dataclasses.fields(owner))
-        self.assertEqual(sorted([*(setting.field for setting in SETTINGS), "limits", "warnings"]), fields)
+        self.assertEqual(
+            sorted([*(setting.field for setting in SETTINGS), "limits", "warnings", "guessed_http_addr"]), fields
+        )
 
     def test_every_setting_is_documented(self) -> None:
         """Every setting has a description, and fields with units have them in their names."""

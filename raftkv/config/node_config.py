@@ -199,14 +199,17 @@ class NodeConfig:
     etcd_version: str = "3.6.5"
     limits: Limits = field(default_factory=Limits)
     warnings: tuple[str, ...] = ()
+    guessed_http_addr: str = field(default="", compare=False)  # the advertised one, if no setting names it
 
     def __post_init__(self) -> None:
-        bind = self.raft_bind_addr
+        bind, is_guessed = self.raft_bind_addr, not (self.raft_advertised_addr or self.http_advertised_addr)
         raft = self.raft_advertised_addr or str(Address("127.0.0.1", bind.port) if bind.is_wildcard else bind)
         host = Address.parse(raft).host
         object.__setattr__(self, "raft_advertised_addr", raft)
         for name, listener in (("rpc_advertised_addr", self.rpc_addr), ("http_advertised_addr", self.http_addr)):
             object.__setattr__(self, name, getattr(self, name) or str(Address(host, listener.port)))
+        if is_guessed:
+            object.__setattr__(self, "guessed_http_addr", self.http_advertised_addr)
         if self.tls_dir and not self.tls_mode:
             object.__setattr__(self, "tls_mode", "required")
 

@@ -99,7 +99,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="http_advertised_addr",
         kind=ReachableAddress(),
         derived="the host of `raft.advertisedAddr` with the port of `httpAddr`",
-        doc="Address at which others reach the HTTP server.",
+        doc="Address at which others reach the HTTP server. Without it and `raft.advertisedAddr`, a cluster of one "
+        "lists the address to which each client has sent its request.",
     ),
     Setting(
         key="httpAccessLog",

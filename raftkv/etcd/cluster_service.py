@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftkv.config import Address
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, result_of, successful
 from raftkv.etcd.etcd_errors import NOT_FOUND, EtcdError, server_error
@@ -30,7 +31,25 @@ async def list_members(call: EtcdCall, request: Request) -> Response:
     """List the members that this node knows. Clients use it to find other nodes, so it needs no leader."""
     if request.linearizable:
         await call.barrier()
-    return _members(call, call.member.node.local_cluster())
+    return _members(
+        call, as_reached(call.member.node.local_cluster(), call.member.guessed_http_addr, call.context.host)
+    )
+
+
+def as_reached(cluster: dict[str, Any], guessed_http_addr: str, host: bytes) -> dict[str, Any]:
+    """Return a cluster of one with the address that the client has used, in place of a guessed one.
+
+    The guess is often 127.0.0.1, and in a container even the address of the socket would be useless to the client.
+
+    :param host: the request's header. Without a port it is ignored: proxies put names of their own there.
+    """
+    if not guessed_http_addr or [each["http_addr"] for each in cluster["members"]] != [guessed_http_addr]:
+        return cluster
+    try:
+        reached = Address.parse(host.decode("ascii"))
+    except ValueError:
+        return cluster
+    return {**cluster, "members": [{**cluster["members"][0], "http_addr": str(reached)}]} if reached.host else cluster
 
 
 async def remove_member(call: EtcdCall, request: Request) -> Response:

@@ -129,6 +129,7 @@ class EtcdApi:
         clock: IReactorTime,
         random: Random,
         version: str,
+        guessed_http_addr: str = "",
     ) -> None:
         self._authorizer = authorizer
         self._member = EtcdMember(
@@ -139,6 +140,7 @@ class EtcdApi:
             clock=clock,
             random=random,
             version=version,
+            guessed_http_addr=guessed_http_addr,
         )
         self._calls = reactor_calls(clock)
         self.version = version

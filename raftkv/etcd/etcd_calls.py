@@ -53,12 +53,14 @@ class CallContext:
     :ivar requires_leader: whether the call must fail on a node without a leader, even if it could be served.
     :ivar peer: the connection.
     :ivar is_binary: whether the transport is gRPC, which also takes an ``EncodedResponse``.
+    :ivar host: the header ``Host`` or ``:authority``; gRPC passes it only to MemberList.
     """
 
     token: bytes = b""
     requires_leader: bool = False
     peer: ConnectionFacts = field(default_factory=ConnectionFacts)
     is_binary: bool = False
+    host: bytes = b""
 
 
 class ResponseSink(Protocol):
@@ -119,6 +121,7 @@ class EtcdMember:
         clock: IReactorTime,
         random: Random,
         version: str,
+        guessed_http_addr: str,
     ) -> None:
         self.authorizer = authorizer
         self.node = node
@@ -129,6 +132,7 @@ class EtcdMember:
         self.random = random
         self.queued_bytes = 0
         self.version = version
+        self.guessed_http_addr = guessed_http_addr
         self.memory = ResponseMemory(limits, clock)
         self.remaining_counts: dict[tuple[int, bytes, bytes], int] = {}
         self.encoded_event_bytes = 0

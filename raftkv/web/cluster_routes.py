@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from raftkv.errors import BadRequest, ConfigurationError, NoLeader, RaftKVError
+from raftkv.etcd.cluster_service import as_reached
 from raftkv.interfaces import INode
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail_with
@@ -42,7 +43,14 @@ class NotReady(RaftKVError):
 class NodeRoutes:
     """Serves the state of the node, without waiting for a leader."""
 
-    def __init__(self, node: INode, registry: CollectorRegistry, reload: Callable[[], dict[str, list[str]]]) -> None:
+    def __init__(
+        self,
+        node: INode,
+        registry: CollectorRegistry,
+        reload: Callable[[], dict[str, list[str]]],
+        guessed_http_addr: str,
+    ) -> None:
+        self._guessed_http_addr = guessed_http_addr
         self._reload = reload
         self._node = node
         self._registry = registry
@@ -112,7 +120,8 @@ class NodeRoutes:
         exchange.answer(json_response(self._node.status()))
 
     def cluster(self, exchange: Exchange, parameters: Parameters) -> None:
-        _answer_when_done(exchange, self._node.cluster())
+        host = b"" if exchange.peer.is_control else exchange.headers.get(b"host", b"")
+        _answer_when_done(exchange, self._node.cluster().addCallback(as_reached, self._guessed_http_addr, host))
 
     def member_statuses(self, exchange: Exchange, parameters: Parameters) -> None:
         _answer_when_done(exchange, self._node.member_statuses())

@@ -92,6 +92,8 @@ class EtcdGateway:
             headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
             headers.get(b"grpc-metadata-hasleader") == b"true",
             exchange.peer,
+            False,
+            headers.get(b"host", b""),
         )
         if len(exchange.body) <= SMALL_REQUEST_BYTES:
             self._serve(method, exchange, context)

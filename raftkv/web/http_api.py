@@ -79,6 +79,7 @@ class Api:
         backups: IBackups | None = None,
         etcd: EtcdApi | None = None,
         hosts: HostCheck | None = None,
+        guessed_http_addr: str = "",
         reload: Callable[[], dict[str, list[str]]] = lambda: {"applied": [], "restart": []},
     ) -> None:
         """
@@ -102,7 +103,7 @@ class Api:
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
-        node_routes = NodeRoutes(node, registry, reload)
+        node_routes = NodeRoutes(node, registry, reload, guessed_http_addr)
         routes = (
             *KeyRoutes(store).routes(),
             *RangeRoutes(store, tokens, TurnBudget(clock)).routes(),

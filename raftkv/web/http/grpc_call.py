@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, cast
 from urllib.parse import quote
@@ -41,6 +42,8 @@ _DEADLINE_RESET_COST: Final = 0.1  # a busy node reads calls together with the r
 _NEARLY: Final = 0.9  # the client's reset for a deadline can arrive before our measure of it has passed
 _STEP_RECORDS: Final = 400
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
+_MEMBER_LIST: Final = METHODS["/etcdserverpb.Cluster/MemberList"]
+_MAX_HOST_BYTES: Final = 260  # a name of DNS with a port
 #: Unknown methods with one request, whose clients use another method if they get the status ``Unimplemented``.
 _WITH_FALLBACK: Final = frozenset({b"/etcdserverpb.KV/RangeStream", b"/grpc.health.v1.Health/Watch"})
 _CONTENT_TYPE: Final = b"application/grpc"
@@ -193,6 +196,8 @@ class GrpcCall(Http2Stream):
         if token != context.token or requires_leader is not context.requires_leader:
             context = CallContext(token[:MAX_TOKEN_BYTES], requires_leader, context.peer, is_binary=True)
             connection.last_context = context
+        if method is _MEMBER_LIST:
+            context = replace(context, host=headers.get(b":authority", b"")[:_MAX_HOST_BYTES])
         self._context = context
         self._counted_bytes = CALL_BYTES
         connection.incomplete_bytes += CALL_BYTES
