@@ -11,7 +11,7 @@ from raftkv.embedding import embed_node
 def stop(error):
     """Decide what happens when the node cannot continue. This application stops, too."""
     print("the node has failed:", error)
-    reactor.stop()
+    reactor.stop()  # type: ignore[misc]  # type checkers need a plugin for Twisted's interfaces
 
 
 application = Application("shop")

@@ -15,9 +15,10 @@ from typing import Final, Protocol, TypeAlias
 from urllib.parse import quote
 
 from raftkv.bench.load import Load
+from raftkv.errors import ProtocolViolation
 from raftkv.kvstore.commands import OK, REFUSALS, error_of_result, put
 from raftkv.protocols.framing import MIB, FrameLimits, make_unpacker, pack
-from raftkv.protocols.handshake import HELLO, REFUSAL, Hello, Purpose, client_identity, encode_hello
+from raftkv.protocols.handshake import HELLO, REFUSAL, Hello, Purpose, client_identity, decode_hello, encode_hello
 from raftkv.protocols.rpc_port.rpc_messages import CALL, CONSISTENCY_NUMBERS, ERROR, GET, MAX_ITEMS, RESULT, WRITE
 
 KEY_NOT_FOUND = "key_not_found"  #: the error code of a read without a result: all keys of a load exist
@@ -98,6 +99,14 @@ class RpcCodec:
     def greeting(self) -> bytes:
         """Return the hello message; requests may follow without waiting."""
         return pack(encode_hello(Hello(identity=client_identity(), purpose=Purpose.CLIENT))) + b"\n"
+
+    def decode_history(self, data: bytes) -> str | None:
+        """Return the history in the server's hello; empty if it has none or is no hello, ``None`` before its end."""
+        try:
+            self._unpacker.feed(data)
+            return next((decode_hello(message).identity.history_id or "" for message in self._unpacker), None)
+        except (ValueError, ProtocolViolation):
+            return ""
 
     def login(self) -> bytes:
         """Return the message that follows the hello, if the load needs one. Requests must wait for its response."""

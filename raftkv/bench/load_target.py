@@ -48,18 +48,22 @@ class LoadTarget:
         :raises NoAddress: it is unknown.
         """
         member = next(each for each in self.members if each.id == self.leader)
-        found = self.forwarded or _address(member, via)
+        found = self.forwarded or address_of(member, via)
         if not found:
             raise NoAddress(
                 f"{self.leader} leads, but the cluster does not know its {'HTTP' if via == 'http' else 'RPC'} address"
             )
         return found
 
+    def has_address(self, via: Via) -> bool:
+        """Return whether the leader's own address for an interface is known."""
+        return any(address_of(each, via) for each in self.members if each.id == self.leader)
+
     def others(self, via: Via) -> tuple[str, ...]:
         """Return the known addresses of the other members."""
         if self.forwarded:
             return ()
-        return tuple(found for each in self.members if each.id != self.leader and (found := _address(each, via)))
+        return tuple(found for each in self.members if each.id != self.leader and (found := address_of(each, via)))
 
 
 def target_of(cluster: Cluster) -> LoadTarget:
@@ -73,7 +77,8 @@ def target_of(cluster: Cluster) -> LoadTarget:
     return LoadTarget(cluster_id=cluster.cluster_id, leader=cluster.leader, term=cluster.term, members=cluster.members)
 
 
-def _address(member: Member, via: Via) -> str:
+def address_of(member: Member, via: Via) -> str:
+    """Return the address of a member for an interface; empty if it is unknown."""
     return member.http_addr if via == "http" else member.rpc_addr
 
 

@@ -153,6 +153,21 @@ def connect(
     return made
 
 
+def history_at(address: str, load: Load, timeout: float) -> str:
+    """Return the history that an RPC port shows before a login; empty if it shows none, or does not answer."""
+    codec = RpcCodec(load)
+    try:
+        with connect(address, timeout, load.tls_context()) as connected:
+            connected.settimeout(timeout)
+            connected.sendall(codec.greeting())
+            while data := connected.recv(_READ_BYTES):
+                if (history := codec.decode_history(data)) is not None:
+                    return history
+    except OSError:
+        return ""
+    return ""
+
+
 class ClosedLoop:
     """Keeps a fixed number of requests outstanding: each response is followed by the next request."""
 

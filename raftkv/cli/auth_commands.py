@@ -117,7 +117,7 @@ def callers(calls: ClusterCalls, user: str | None) -> None:
     rows, problems = [], []
     for name, url in urls.items():
         try:
-            with calls.client_of([url], follow_leader=False) as client:
+            with calls.client_of([calls.verified_url(name, url)], follow_leader=False) as client:
                 found = client.request("GET", "/v1/auth/callers", query={"user": user})
             rows += [{"node": name, **each} for each in found["callers"]]
         except RaftKVError as error:

@@ -11,7 +11,6 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import click
 from rich.console import Console
@@ -50,15 +49,6 @@ class BenchPlan:
     overwrites: bool
     keeps: bool
     as_json: bool
-
-    def urls(self, target: LoadTarget) -> tuple[str, ...]:
-        """Return the given addresses and those of all members, so that the cluster is reached if some nodes are
-        down."""
-        scheme = urlsplit(self.addresses[0]).scheme
-        if scheme == "unix" or target.forwarded:
-            return self.addresses
-        members = (f"{scheme}://{member.http_addr}" for member in target.members if member.http_addr)
-        return tuple(dict.fromkeys((*self.addresses, *members)))
 
     def sentences(self, target: LoadTarget) -> list[tuple[str, str]]:
         """Return the plan as pairs of a heading and a text."""

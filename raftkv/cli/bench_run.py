@@ -7,10 +7,10 @@ deletes the keys also after a signal.
 from __future__ import annotations
 
 import signal
-import socket
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from types import FrameType
@@ -21,12 +21,13 @@ import click
 
 from raftkv.bench.generator_process import Begun, GeneratorFailed, GeneratorProcess
 from raftkv.bench.load import Load
-from raftkv.bench.load_target import LeaderPoller, LoadTarget, NoAddress, delete_load_keys, target_of
+from raftkv.bench.load_target import LeaderPoller, LoadTarget, NoAddress, address_of, delete_load_keys, target_of
 from raftkv.bench.measurements import LeaderChange, LoadResults
+from raftkv.bench.socket_load import history_at
 from raftkv.cli.bench_output import BenchOutput, BenchPlan, size
 from raftkv.cli.client_calls import ClusterCalls
-from raftkv.cli.member_statuses import status_at
-from raftkv.client import NotReached, UnexpectedAnswer
+from raftkv.cli.node_probes import node_at
+from raftkv.client import Member, NotReached, UnexpectedAnswer
 from raftkv.client.sync import KVClient
 from raftkv.errors import NoLeader, RaftKVError, TooLarge
 
@@ -97,38 +98,44 @@ class BenchRun:
                 if plan.via != "http" and plan.load.tls and first.status().raw.get("tls_mode") not in _TLS_MODES:
                     # A proxy has added TLS to the HTTP port only.
                     self._plan = replace(plan, load=replace(plan.load, tls=False))
-            if not self._is_reachable(target):
-                target = self._forwarded(target)
-            with self._calls.client_of(plan.urls(target), follow_leader=not target.forwarded) as client:
+            target.address(plan.via)  # raises if the cluster knows none
+            verified = self._verified(target)
+            target = verified if verified.has_address(plan.via) else self._forwarded(target)
+            with self._client(target) as client:
                 yield client, target
         except NoAddress as error:
             raise click.ClickException(f"{error}; try another --via") from None
         except RaftKVError as error:
             _complain(error, plan.addresses)
 
-    def _is_reachable(self, target: LoadTarget) -> bool:
-        """Return whether the leader's advertised address leads to this cluster from here.
+    def _client(self, target: LoadTarget, **settings: float) -> KVClient:
+        return self._calls.client(all_members=not target.forwarded, follow_leader=not target.forwarded, **settings)
 
-        :raises NoAddress: it is unknown.
-        """
-        via = self._plan.via
-        address = urlsplit(f"//{target.address(via)}")
-        if self._calls.is_control:
-            return True
-        status = status_at(self._calls, f"{self._calls.scheme}://{target.address('http')}", _CONNECT_SECONDS)
-        if status is not None or via == "http":
-            return status is not None and status["cluster_id"] == target.cluster_id
-        try:
-            socket.create_connection((address.hostname, address.port or 0), _CONNECT_SECONDS).close()
-        except OSError:
-            return False
-        return True
+    def _verified(self, target: LoadTarget) -> LoadTarget:
+        """Return the cluster without the advertised addresses that do not lead to it from here."""
+        calls, plan, history = self._calls, self._plan, self._calls.history_id
+
+        def checked(member: Member) -> Member:
+            if not address_of(member, plan.via):
+                return member
+            if plan.via == "http":
+                url = f"{calls.scheme}://{member.http_addr}"
+                is_ours = url in calls.urls or (history and node_at(url, calls.settings) == (member.id, history))
+            else:
+                is_ours = history and history_at(member.rpc_addr, plan.load, _CONNECT_SECONDS) == history
+            return member if is_ours else replace(member, http_addr="", rpc_addr="")
+
+        with ThreadPoolExecutor(len(target.members)) as threads:
+            return replace(target, members=tuple(threads.map(checked, target.members)))
 
     def _forwarded(self, target: LoadTarget) -> LoadTarget:
         """Change to HTTP at a given address, whose node forwards requests to the leader."""
+        if self._calls.is_control:
+            raise click.ClickException(f"the address of the leader {target.leader} is not verified; give it with -a")
         if self._over_http is None:
             raise click.ClickException(
-                f"the leader {target.leader} cannot be reached at {target.address(self._plan.via)}; "
+                f"the leader {target.leader} cannot be reached at {target.address(self._plan.via)}, "
+                "or does not show there that it belongs to this cluster; "
                 "use --via http, which also works through a forwarded port"
             )
         self._plan, self._output = self._over_http, BenchOutput(self._over_http)
@@ -223,11 +230,9 @@ class BenchRun:
 
     def _measure(self, target: LoadTarget) -> None:
         results = self._results
+        client = self._client(target, timeout=3.0, attempt_timeout=1.0)
         self._began = time.monotonic() + self._plan.load.warmup_seconds
-        with self._running(self._plan.load, target) as generator:
-            client = self._calls.client_of(
-                self._plan.urls(target), timeout=3.0, attempt_timeout=1.0, follow_leader=not target.forwarded
-            )
+        with client, self._running(self._plan.load, target) as generator:
             watch = LeaderPoller(
                 client, target, lambda now: self._leader_changed(generator, replace(now, forwarded=target.forwarded))
             )
@@ -265,7 +270,8 @@ class BenchRun:
         """Record the change, and redirect the load; called in another thread."""
         seconds = time.monotonic() - self._began
         self._results.changes.append(LeaderChange(seconds=seconds, leader=target.leader, term=target.term))
-        if self._plan.via != "client":
+        if self._plan.via != "client" and not target.forwarded:
+            target = self._verified(target)
             try:
                 generator.redirect([target.address(self._plan.via)], target.others(self._plan.via))
             except NoAddress:

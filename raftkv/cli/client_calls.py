@@ -33,6 +33,7 @@ from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
+    from raftkv.cli.node_probes import NodeName
     from raftkv.client import Cluster, Fence
     from raftkv.client.discovered_route import ClientSource
     from raftkv.client.sync import KVClient
@@ -43,7 +44,7 @@ PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
 
 _TABLE_ROWS = 10_000  # a longer list is printed as several tables, so that it need not fit into memory
-_MEMBERS_SECONDS = 2.0
+_MEMBERS_SECONDS = 6.0
 _URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:[1-5]?\d{1,4})?", re.ASCII)
 
 
@@ -129,6 +130,7 @@ class ClusterCalls:
         self.as_json = as_json
         self.has_default_urls = not urls
         self._source = source
+        self._nodes: dict[str, NodeName | None] = {}  # by URL
         self._patience_seconds = patience_seconds
 
     @cached_property
@@ -184,16 +186,17 @@ class ClusterCalls:
         """
         node = self.connect()
         node.close()
+        from raftkv.client.handles import add_advertised
         from raftkv.errors import RaftKVError
 
-        urls = [node.url, *self.urls]
-        if all_members and not self.is_control:
-            with self.client_of([node.url], timeout=_MEMBERS_SECONDS) as client, suppress(RaftKVError):
-                # Without an answer, or without the right to ask, the given addresses have to do.
-                urls += self.member_urls(client.cluster()).values()
         if self._source is not None:
             settings["discover"] = self._source
-        return self.client_of(list(dict.fromkeys(urls)), **settings)
+        client = self.client_of(list(dict.fromkeys([node.url, *self.urls])), **settings)
+        if all_members and not self.is_control:
+            with suppress(RaftKVError):  # without an answer, or the right to ask, the given addresses have to do
+                cluster = client.cluster(timeout=min(_MEMBERS_SECONDS, self.timeout_seconds))
+                add_advertised(client, self.member_urls(cluster).values())
+        return client
 
     def client_of(self, urls: Sequence[str], **settings: Any) -> KVClient:
         """Return a blocking client of certain nodes."""
@@ -211,8 +214,38 @@ class ClusterCalls:
             return client.request(method, path, document, query=query)
 
     def member_urls(self, cluster: Cluster) -> dict[str, str]:
-        """Return the URLs of the members whose address is known, by id."""
+        """Return the URLs that members advertise, by id. They may lead elsewhere; see :meth:`verified_url`."""
         return {member.id: f"{self.scheme}://{member.http_addr}" for member in cluster.members if member.http_addr}
+
+    def verified_url(self, name: str, advertised: str) -> str:
+        """Return a URL that leads to a member: the advertised one if it shows the cluster's history, or a given one.
+
+        :raises raftkv.client.NotReached: there is none.
+        """
+        from raftkv.client import NotReached
+
+        found = self._node_at(advertised)
+        if self.history_id and found == (name, self.history_id):
+            return advertised
+        for url in self.urls:
+            if self._node_at(url) in ((name, self.history_id), (name, "")):
+                return url
+        problem = f"no node answers at {advertised}"
+        if found is not None:
+            problem = f"{found.node_id} answers at its address, and does not show that it is {name} of this cluster"
+        raise NotReached(f"{problem}; if {name} runs, add an address of it with -a")
+
+    @cached_property
+    def history_id(self) -> str:
+        """The history of the first given node that reports one; empty if none does."""
+        return next((found.history_id for found in map(self._node_at, self.urls) if found and found.history_id), "")
+
+    def _node_at(self, url: str) -> NodeName | None:
+        from raftkv.cli.node_probes import node_at
+
+        if url not in self._nodes:
+            self._nodes[url] = node_at(url, self._settings)
+        return self._nodes[url]
 
     def variables(self) -> dict[str, str]:
         """Return the environment variables with which the commands of a child process use the same cluster."""

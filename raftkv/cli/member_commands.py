@@ -234,9 +234,7 @@ def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -
         return "its HTTP address is unknown"
     calls.note(f"{name} takes a snapshot …")
     try:
-        with calls.client_of([url], follow_leader=False) as client:
-            if (found := client.status().node_id) != name:
-                return f"{found} answers at its address"
+        url = calls.verified_url(name, url)
         with calls.client_of(
             [url], follow_leader=False, timeout=_SNAPSHOT_SECONDS, attempt_timeout=_SNAPSHOT_SECONDS
         ) as client:

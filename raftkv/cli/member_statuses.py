@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.client import CertificateRefused, Cluster
-from raftkv.errors import NotFound, RaftKVError
+from raftkv.errors import Forbidden, NotFound, RaftKVError, Unauthenticated
 
 NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
 
@@ -32,8 +32,11 @@ def member_statuses(calls: ClusterCalls) -> tuple[Cluster, dict[str, NodeStatus 
         status: NodeStatus | None = collected.get(name)
         if status is not None or calls.is_control or name not in urls:
             return status
-        status = status_at(calls, urls[name])
-        return status if status and (status["cluster_id"], status["node_id"]) == (cluster.cluster_id, name) else None
+        status = _status_at(calls, name, urls[name])
+        if not status or (status["cluster_id"], status["node_id"]) != (cluster.cluster_id, name):
+            return None
+        history = status.get("history_id")
+        return None if history and calls.history_id not in ("", history) else status
 
     urls = calls.member_urls(cluster)
     names = [member.id for member in cluster.members]
@@ -41,13 +44,20 @@ def member_statuses(calls: ClusterCalls) -> tuple[Cluster, dict[str, NodeStatus 
         return cluster, dict(zip(names, threads.map(ask, names), strict=True))
 
 
-def status_at(calls: ClusterCalls, url: str, timeout_seconds: float = _NODE_TIMEOUT_SECONDS) -> NodeStatus | None:
-    """Return the status of the node at a URL; ``None`` if none answers."""
-    with calls.client_of([url], timeout=timeout_seconds, follow_leader=False) as client:
-        try:
+def _status_at(calls: ClusterCalls, name: str, advertised: str) -> NodeStatus | None:
+    """Return the status at a member's address; ``None`` without an answer. Only a verified address gets the token."""
+
+    def read(url: str, **credentials: None) -> NodeStatus:
+        with calls.client_of([url], timeout=_NODE_TIMEOUT_SECONDS, follow_leader=False, **credentials) as client:
             return client.status().raw
-        except CertificateRefused as error:
-            calls.note(str(error))
-            return None
-        except RaftKVError:
-            return None
+
+    try:
+        try:
+            return read(advertised, token=None)
+        except (Unauthenticated, Forbidden):
+            return read(calls.verified_url(name, advertised))
+    except CertificateRefused as error:
+        calls.note(str(error))
+        return None
+    except RaftKVError:
+        return None

@@ -172,6 +172,7 @@ class DiscoveredRoute(Route):
             addresses, self.source_problem = tuple(self._results.get()), ""
             if addresses != self.addresses:
                 self.addresses, self._current = addresses, 0
+            self._advertised = frozenset()
 
     def _start_lookup(self, now: float) -> None:
         if now < self._next_lookup or (self._thread is not None and self._thread.is_alive()):

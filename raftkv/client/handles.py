@@ -325,6 +325,11 @@ class ClientHandle(CallsHandle):
         super().__init__(engine, Calls(engine, lock=lock, label=label))
 
 
+def add_advertised(client: CallsHandle, urls: Iterable[str]) -> None:
+    """Let a client that has had a response fall back on addresses that members advertise, which it verifies."""
+    client._engine.core.route.add_advertised(urls)
+
+
 def make_engine(
     make_runtime: Callable[..., Runtime],
     addresses: str | Iterable[str],

@@ -24,6 +24,8 @@ from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, Req
 
 T = TypeVar("T")
 
+#: In a request, the history that the server has to show on the same connection before the request is sent.
+HISTORY_HEADER: Final = "X-Raft-History"
 _ATTEMPTS: Final = 3  # that have to fit into a short call
 # Such an attempt lasts at least this many times the usual response time of writes; on a slow network none would succeed
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
@@ -106,6 +108,21 @@ class Core:
         mean = seconds if self._answer_seconds is None else self._answer_seconds
         self._answer_seconds = mean + _SMOOTHING * (seconds - mean)
 
+    def url_of(self, address: str, headers: dict[str, str]) -> str:
+        """Return the URL of an address, and add the headers that each request to it needs."""
+        if history := self.route.history_to_verify(address):
+            headers[HISTORY_HEADER] = history
+        if not address.startswith("unix:"):
+            return address
+        headers["Host"] = "localhost"
+        return url_of_socket(address)
+
+    def probe(self, address: str, path: str, timeout_seconds: float) -> HTTPRequest:
+        """Return a request for a health check, which has no credentials."""
+        headers: dict[str, str] = {}
+        url = self.url_of(address, headers) + path
+        return HTTPRequest(method="GET", url=url, headers=headers, body=None, timeout_seconds=timeout_seconds)
+
     def call(self, operation: Operation[T], *, now: float, timeout_seconds: float | None = None) -> HTTPCall[T]:
         """Make a call.
 
@@ -128,6 +145,8 @@ class HTTPCall(Generic[T]):
     :meth:`timed_out`. These say whether to call :meth:`send` again. In any case, call :meth:`end` at the end.
 
     :ivar deadline: the end of the call, also while it waits for :meth:`admit` or a back-off.
+    :ivar address: of the last attempt.
+    :ivar waits_long: whether an attempt may wait for a lock for longer than a node needs to respond.
     """
 
     def __init__(
@@ -136,8 +155,9 @@ class HTTPCall(Generic[T]):
         self._core = core
         self._operation = operation
         self._session = core.waiting_session if operation.wait_seconds else core.session
+        self.waits_long = operation.wait_seconds > 0 and attempt_timeout_seconds > core.policy.attempt_timeout_seconds
         self._sequence: int | None = None
-        self._address = ""
+        self.address = ""
         self._token = ""  # of the last attempt
         self._is_repeat = False
         self._sent = now
@@ -183,7 +203,7 @@ class HTTPCall(Generic[T]):
         attempt = self._retries.attempt(now)
         if isinstance(attempt, GiveUp):
             return attempt
-        self._address = base = attempt.address
+        self.address = attempt.address
         self._sent = now
         self._is_under_way = True
         operation = self._operation
@@ -195,8 +215,7 @@ class HTTPCall(Generic[T]):
             self._token = self._core.token or ""
         if self._token:
             headers["Authorization"] = f"Bearer {self._token}"
-        if base.startswith("unix:"):
-            base, headers["Host"] = url_of_socket(base), "localhost"
+        base = self._core.url_of(self.address, headers)
         if (namespace := self._core.credentials.namespace) and operation.target.startswith(_IN_NAMESPACES):
             base += f"/ns/{namespace}"
         return HTTPRequest(
@@ -293,7 +312,8 @@ class HTTPCall(Generic[T]):
             return  # the response of a proxy, or to a client that is not logged in
         term = headers.get("x-raft-term", "")
         self._core.route.heard(
-            self._address,
-            leader=_leader_address(headers["x-raft-leader"], asked=self._address),
+            self.address,
+            leader=_leader_address(headers["x-raft-leader"], asked=self.address),
             term=int(term) if term.isascii() and term.isdigit() else 0,
+            history=headers.get("x-raft-history", ""),
         )

@@ -33,7 +33,7 @@ from raftkv.client.programs.bulk_program import (
     parts_of_lines,
 )
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
-from raftkv.client.programs.update_queues import IS_NESTED, UpdateQueues, call_marked
+from raftkv.client.programs.update_queues import IS_NESTED, Change, UpdateQueues, call_marked
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
 from raftkv.client.results import (
     Consistency,
@@ -71,7 +71,6 @@ from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
-_Change = Callable[[str | None], str | bytes | Awaitable[str | bytes]]
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
 _UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
@@ -315,7 +314,7 @@ class KeyCalls:
         return self._update_in_turn(key_bytes(key), function, lock, timeout, is_nested=IS_NESTED.get())
 
     async def _update_in_turn(
-        self, key: bytes, function: _Change, lock: FenceLike | None, timeout: float | None, *, is_nested: bool
+        self, key: bytes, function: Change, lock: FenceLike | None, timeout: float | None, *, is_nested: bool
     ) -> Record:
         runtime, (policy, _) = self._runtime(), self._retrying()
         seconds = timeout or policy.timeout_seconds
@@ -329,7 +328,7 @@ class KeyCalls:
             return await self._update(key, function, lock, timeout, deadline)
 
     async def _update(
-        self, key: bytes, function: _Change, lock: FenceLike | None, timeout: float | None, deadline: float
+        self, key: bytes, function: Change, lock: FenceLike | None, timeout: float | None, deadline: float
     ) -> Record:
         runtime, (_, random), conflicts = self._runtime(), self._retrying(), 0
         while True:

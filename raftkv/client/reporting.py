@@ -115,6 +115,10 @@ class Reporter:
         """Report a problem that no caller receives as an error, at most once a minute."""
         self._log(now, message, 1, is_warning=True, **fields)
 
+    def other_cluster(self, reason: str) -> None:
+        """Report that the client's addresses lead to several clusters."""
+        self._write("{reason}", is_warning=True, reason=reason)
+
     def callback_failed(self, what: str, error: Exception) -> None:
         """Report an exception of a function that the user's program has registered."""
         self._write("{what} failed", error=error, what=what)

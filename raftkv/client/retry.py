@@ -12,7 +12,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
 from random import Random
@@ -44,16 +44,24 @@ MAX_TIMEOUT_SECONDS: Final = 600.0
 _RECORDED_RESULTS: Final = (PreconditionFailed, LeaseNotFound, LockHeld, LockNotHeld, Compacted, FutureRevision)
 _RETRIED_STATUSES: Final = frozenset({502, 503, 504})  # from a proxy whose node is unavailable
 AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it failed
+_UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
+NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
 
 
 class Route:
     """The addresses of a cluster, in the order in which to try them.
+
+    An address that a node advertises may lead elsewhere from the client's machine. So the given addresses define the
+    cluster, and each connection to another one has to show the same history first; see :meth:`history_to_verify`.
 
     :param addresses: those that the user gave; at least one.
     :param follow_leader: whether to use a leader's address that a server returns and that is not in ``addresses``. Set
         it to ``False`` if clients cannot reach the advertised addresses.
     :param may_be_empty: for a subclass that finds addresses itself.
     :ivar source_problem: why it has found none, or no newer ones.
+    :ivar history: the identity of the cluster's history; empty until a given address has reported one.
+    :ivar replacements: how often another history has replaced it.
+    :ivar warn: called with a message if the given addresses report several histories.
     """
 
     refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
@@ -68,6 +76,48 @@ class Route:
         self._leader: str | None = None
         self._leader_term = 0
         self._avoided_until: dict[str, float] = {}
+        self.history = ""
+        self.replacements = 0
+        self.warn: Callable[[str], None] = lambda _: None
+        self._history_source = ""  # the address that has introduced it
+        self._seen_histories: set[str] = set()
+        self._is_compared = False
+        self._advertised: frozenset[str] = frozenset()  # those of `addresses` that were not given
+        self._proven: set[str] = set()  # addresses that have responded
+
+    def is_given(self, address: str) -> bool:
+        """Return whether an address comes from the user, or from the user's source of addresses."""
+        return address in self.addresses and address not in self._advertised
+
+    def history_to_verify(self, address: str) -> str:
+        """Return the history that the server at an address has to show before it gets a request; empty for any."""
+        return "" if self.is_given(address) else self.history
+
+    def add_advertised(self, addresses: Iterable[str]) -> None:
+        """Also use the advertised addresses of members, if they can be verified."""
+        if self.history:
+            added = tuple(address for address in dict.fromkeys(addresses) if address not in self.addresses)
+            self._advertised |= frozenset(added)
+            self.addresses += added
+
+    def take_uncompared(self) -> Sequence[str]:
+        """Return the given addresses whose history the client should pass to :meth:`compare`; only once."""
+        if self._is_compared or not self.history:
+            return ()
+        self._is_compared = True
+        return [address for address in self.addresses if address != self._history_source and self.is_given(address)]
+
+    def compare(self, address: str, history: str) -> None:
+        """Warn if a given address reports another history than all before."""
+        if not history or history in self._seen_histories:
+            return
+        self._seen_histories.add(history)
+        if self.history:
+            other = "before" if address == self._history_source else self._history_source
+            self.warn(
+                f"{address} leads to another cluster (history {history}) than {other} "
+                f"({self.history}); unless the cluster was restored or recovered, correct the client's addresses"
+            )
 
     @property
     def leader(self) -> str | None:
@@ -77,7 +127,8 @@ class Route:
     @property
     def preferred(self) -> str:
         """The address that the next call uses: the leader's, if it is known."""
-        return self._leader or self.addresses[self._current]
+        leader = self._leader
+        return leader if leader and leader not in self._avoided_until else self.addresses[self._current]
 
     def find_addresses(self, now: float) -> bool:
         """Return whether there are addresses, which the other methods need. If not, call it again a moment later."""
@@ -98,7 +149,7 @@ class Route:
         candidates, until = self.candidates(now, prefer_leader=prefer_leader), backoff_until or {}
         return next((address for address in candidates if until.get(address, now) <= now), candidates[0])
 
-    def heard(self, address: str, *, leader: str | None, term: int) -> None:
+    def heard(self, address: str, *, leader: str | None, term: int, history: str = "") -> None:
         """Note the leader that a response contains.
 
         A partitioned node can report an old leader, so the highest term wins. But a response from the current leader's
@@ -107,19 +158,40 @@ class Route:
         :param address: the node that responded.
         :param leader: the leader's address that it returned; ``None`` if it does not know a leader.
         :param term: the node's term; 0 if unknown.
+        :param history: the node's; empty if it reports none.
         """
+        if history and history != self.history and not self._adopt(address, history, has_leader=leader is not None):
+            if address == self._leader:
+                self._leader, self._leader_term = None, 0
+            return
         self._avoided_until.pop(address, None)
+        self._proven.add(address)
         if term < self._leader_term and address != self._leader:
             return
-        if leader is not None and not self._follow_leader and leader not in self.addresses:
+        if leader is not None and not (self._follow_leader and history) and leader not in self.addresses:
             leader = None
         self._leader = leader
         self._leader_term = term
 
+    def _adopt(self, address: str, history: str, *, has_leader: bool) -> bool:
+        """Continue with another history if this address may introduce it; return whether it may."""
+        if not self.is_given(address):
+            return False
+        self.compare(address, history)
+        if self.history:
+            if not has_leader and address != self._history_source:
+                return False  # such as a node that a recovery has left behind
+            self.replacements += 1
+            self._leader, self._leader_term, self._current = None, 0, self.addresses.index(address)
+            self._proven.clear()
+        self.history, self._history_source = history, address
+        return True
+
     def failed(self, address: str, now: float) -> None:
         """Note that an address failed. Others are tried first for a while."""
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
-        self._avoided_until[address] = now + AVOIDED_SECONDS
+        is_plausible = self.is_given(address) or address in self._proven
+        self._avoided_until[address] = now + (AVOIDED_SECONDS if is_plausible else _UNPROVEN_SECONDS)
         if address == self._leader:
             self._leader = None
             self._leader_term = 0

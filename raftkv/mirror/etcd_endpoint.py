@@ -31,6 +31,7 @@ from raftkv.tls import ClientTls, pending_alert
 
 TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call
 
+_PROBE_SECONDS: Final = 2.0
 _BY_NAME: Final = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
 #: etcd sends some of these with the code UNKNOWN.
 _TEMPORARY_TEXTS: Final = ("too many requests", "context canceled", "deadline exceeded", "stopped", "proposal dropped")
@@ -119,6 +120,17 @@ class _GatewayChannel:
         self._url = url
         self._tls = tls
         self._connection = self._new_connection()
+
+    def history(self) -> str:
+        """Return the history of a raftkv node that is ready; empty for any other server, or none."""
+        with contextlib.closing(self._new_connection()) as connection:
+            connection.timeout = _PROBE_SECONDS
+            try:
+                connection.request("GET", "/health/ready")
+                with connection.getresponse() as response:
+                    return response.headers.get("X-Raft-History", "") if response.status == http.client.OK else ""
+            except (OSError, http.client.HTTPException):
+                return ""
 
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
         with self._errors(self._connection):
@@ -261,6 +273,7 @@ class RemoteEndpoint:
 
     def connect(self, key: bytes) -> None:
         """Find a node that answers, and its protocol, by reading a key."""
+        self._compare_urls()
         failures = []
         for _ in range(len(self._urls)):
             try:
@@ -291,6 +304,13 @@ class RemoteEndpoint:
     def close(self) -> None:
         """Close the connection."""
         self._channel.close()
+
+    def _compare_urls(self) -> None:
+        """Refuse addresses of several raftkv clusters, since the failure of a node would move the mirror to another."""
+        if len(self._urls) > 1:
+            by_history = {history: url for url in self._urls if (history := _GatewayChannel(url, self._tls).history())}
+            if len(by_history) > 1:
+                raise EndpointError(INVALID_ARGUMENT, f"{' and '.join(by_history.values())} lead to different clusters")
 
     def _connect_first(self, key: bytes) -> None:
         request = {"key": key, "count_only": True}

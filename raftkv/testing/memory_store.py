@@ -69,6 +69,7 @@ class MemoryStore:
         :param options: its keywords.
         """
         runtime = type("MemoryRuntime", (_MemoryExchanges, flavour._runtime_class), {"store": self})
+        options["follow_leader"] = False  # all addresses lead to the store
         return type("KVClient", (flavour,), {"_runtime_class": runtime})("http://localhost", **options)
 
     def advance(self, seconds: float) -> None:

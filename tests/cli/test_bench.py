@@ -273,11 +273,6 @@ class OutputTests(SynchronousTestCase):
         self.assertTrue(drawn.isascii())
         self.assertIn("####", drawn)
 
-    def test_urls(self) -> None:
-        """The given addresses are used first, and then those of the members, without duplicates."""
-        plan = self.plan()
-        self.assertEqual(plan.urls(target_of(cluster()))[:2], ("http://n9:1", "http://n1:1"))
-
     def test_cleaning_command(self) -> None:
         """The printed command for cleaning up works in a shell, with the same addresses."""
         said = replace(self.plan(), load=replace(self.plan().load, prefix="it's $HOME/")).cleaning_command()

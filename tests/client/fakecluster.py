@@ -82,7 +82,11 @@ class FakeCluster:
     """See the module.
 
     :ivar before: functions by the line of a request, which run before it is served. An error is its response.
-    :ivar seen: all requests, in the order in which they came.
+    :ivar seen: all requests but health checks, in the order in which they came.
+    :ivar probes: the health checks.
+    :ivar history: that the responses name; empty for none, as with release 0.2.0.
+    :ivar leader: the URL that they name as the leader's; empty for none.
+    :ivar unready: the nodes whose health check fails.
     :ivar streamed: the bodies of all streams, as far as they were sent.
     """
 
@@ -92,6 +96,10 @@ class FakeCluster:
         self._seconds = 0.0
         self.replace_store()
         self.seen: list[Seen] = []
+        self.probes: list[Seen] = []
+        self.history = self.leader = ""
+        self.unready: set[int] = set()
+        self._silent: set[socket.socket | int] = set()
         self.streams = 0
         self.streamed = bytearray()
         self._planned: deque[Planned] = deque()
@@ -157,6 +165,17 @@ class FakeCluster:
             for connection in self._streaming:
                 cut(connection)
 
+    def break_connections(self) -> None:
+        """Cut all connections."""
+        with self.changed:
+            for connection in self._open:
+                cut(connection)
+
+    def silence(self, node: int | None = None) -> None:
+        """Let a node send no more responses; without one, the connections that are open now."""
+        with self.changed:
+            self._silent |= self._open if node is None else {node}
+
     def close(self) -> None:
         """Stop all nodes; returns once nothing is left."""
         with self.changed:
@@ -212,15 +231,14 @@ class FakeCluster:
     def _answer(self, node: int, http: h11.Connection, connection: socket.socket, request: Request) -> bool:
         """Answer a request; return whether the connection is to be used again."""
         with self.changed:
-            self.seen.append(Seen(node, request))
-            trouble = self._trouble_for(request.line)
+            is_probe = request.target.startswith("/health/")
+            (self.probes if is_probe else self.seen).append(Seen(node, request))
+            trouble = ("no leader" if node in self.unready else None) if is_probe else self._trouble_for(request.line)
             self.changed.notify_all()
             if trouble == "lose request":
                 return False
-            if trouble == "hang":
-                while not self._is_closed and not gone(connection):
-                    self.changed.wait(LOOK_SECONDS)
-                return False
+            if trouble == "hang" or self._silent & {node, connection}:
+                return self._hang(connection)
             try:
                 if trouble in ("no leader", "no leader for long"):
                     refusal = NoLeader()
@@ -239,10 +257,24 @@ class FakeCluster:
                         self._stream(http, connection, head, response, trouble)
                         return False
                     body = b"".join(response)
-        data = http.send(passed_on(head, ("Content-Length", str(len(body)))))
+            if self._silent & {node, connection}:
+                return self._hang(connection)
+        data = http.send(self._passed_on(head, ("Content-Length", str(len(body)))))
         data += http.send(h11.Data(data=body)) + http.send(h11.EndOfMessage())
         connection.sendall(data[: len(data) - len(body) // 2 - 1] if trouble == "cut answer" else data)
         return trouble != "cut answer"
+
+    def _hang(self, connection: socket.socket) -> bool:
+        while not self._is_closed and not gone(connection):
+            self.changed.wait(LOOK_SECONDS)
+        return False
+
+    def _passed_on(self, head: Any, framing: tuple[str, str]) -> h11.Response:
+        """Return the head of a response for the client."""
+        own = (b"x-raft-leader", b"x-raft-history", b"content-length", b"transfer-encoding", b"connection")
+        named = (("X-Raft-Leader", self.leader.removeprefix("http://")), ("X-Raft-History", self.history))
+        headers = [framing, *(each for each in named if each[1]), *(h for h in head.headers if h[0] not in own)]
+        return h11.Response(status_code=head.status_code, headers=headers)
 
     def _trouble_for(self, line: str) -> Trouble | None:
         if self._planned and line.startswith(self._planned[0].line):
@@ -281,7 +313,7 @@ class FakeCluster:
     def _stream(
         self, http: h11.Connection, connection: socket.socket, head: Any, pieces: Iterator[bytes], trouble: str | None
     ) -> None:
-        connection.sendall(http.send(passed_on(head, ("Transfer-Encoding", "chunked"))))
+        connection.sendall(http.send(self._passed_on(head, ("Transfer-Encoding", "chunked"))))
         self._streaming.add(connection)
         self.streams += 1
         self.changed.notify_all()
@@ -304,12 +336,6 @@ class _StoreEnd(StringTransport):
     def write(self, data: bytes) -> None:
         super().write(data)
         self._changed.notify_all()
-
-
-def passed_on(head: Any, framing: tuple[str, str]) -> h11.Response:
-    """Return the head of a response for the client. It names no leader, since the store has no address."""
-    own = (b"x-raft-leader", b"content-length", b"transfer-encoding", b"connection")
-    return h11.Response(status_code=head.status_code, headers=[framing, *(h for h in head.headers if h[0] not in own)])
 
 
 def troubled(pieces: Iterator[bytes], trouble: str | None) -> Iterator[bytes]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from twisted.web.client import ResponseDone
@@ -110,12 +110,17 @@ class Sent:
 
 
 class FakeTreq:
-    """A treq client that only records."""
+    """A treq client that only records. It answers health checks itself, with the status in ``health`` or 200."""
 
     def __init__(self) -> None:
         self.sent: list[Sent] = []
+        self.health: dict[str, int] = {}  # by address
+        self.health_checks = 0
 
     def request(self, method: str, url: str, *, headers: Any, data: bytes | None, **options: Any) -> Deferred[Any]:
+        if "/health/" in url:
+            self.health_checks += 1
+            return succeed(FakeResponse(self.health.get(url.partition("/health/")[0], 200), {}, b"{}"))
         sent = Sent(method, url, {name: values[0] for name, values in headers.items()}, data, options)
 
         def cancelled(_: Deferred[Any]) -> None:

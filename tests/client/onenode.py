@@ -28,6 +28,7 @@ class OneNode(FakeNode):
         self.refusals: list[errors.RaftKVError] = []
         self.leader_rpc_addr = "127.0.0.1:8081"
         self.leads = False
+        self.history = ""
         self.after_write: Callable[[], None] | None = None
         self.hold = False
         self.held_commands = 0
@@ -78,6 +79,7 @@ class OneNode(FakeNode):
             leader_http_addr="127.0.0.1:8080",
             leader_rpc_addr=self.leader_rpc_addr,
             is_leader=self.leads,
+            history_id=self.history,
         )
 
     def status(self) -> dict[str, Any]:

@@ -148,7 +148,13 @@ class RpcNetwork:
             reads={} if address in self.old else reads,
             settings=RpcSettings(),
             identity=Identity(
-                cluster_id="c0", node_id="node1", incarnation="i", raft_addr="h:1", rpc_addr=address, http_addr="h:3"
+                cluster_id="c0",
+                node_id="node1",
+                incarnation="i",
+                raft_addr="h:1",
+                rpc_addr=address,
+                http_addr="h:3",
+                history_id=node.history,
             ),
             clock=self.clock,
             warnings=RateLimitedLog(self._log, clock=self.clock),

@@ -434,13 +434,11 @@ class LeaderTests(ClientTestCase):
         self.assertEqual(self.get(consistency="stale"), A)
 
     def test_unlisted_leader(self) -> None:
-        """A leader whose address the user did not give is followed too, unless that is switched off."""
+        """An address that was not given is not used with the user's treq, whose connections cannot be verified."""
+        self.addresses = A
+        self.client = self.make()
         self.get()
-        self.answer("d:8080")
-        self.assertEqual(self.get(), "http://d:8080")
-        self.client = self.make(follow_leader=False)
-        self.get()
-        self.answer("d:8080")
+        self.treq.last.answer(200, record("k", "v"), X_Raft_Leader="d:8080", X_Raft_Term="1", X_Raft_History="h")
         self.assertEqual(self.get(), A)
 
     def test_leader_lost(self) -> None:

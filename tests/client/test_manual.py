@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import ast
-import inspect
 import re
 from pathlib import Path
 from typing import Any
@@ -59,21 +57,13 @@ class ManualTests(SynchronousTestCase):
         for block in re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
             # After the print, or below a loop on separate lines.
             shown.extend(re.findall(r"(?:print\(.*\)  |^)# (.*)$", block, re.MULTILINE))
-            code = compile(block, str(PAGE), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-            self.run_code(code, on_clock="native" in block)
-            if "react(" in block:
+            exec(compile(block, str(PAGE), "exec"), self.scope)
+            if "NativeClient" in block:
+                running = Deferred.fromCoroutine(self.scope.pop("main")(self.clock))
+                self.clock.pump([0] * 50)
+                self.successResultOf(running)
+            elif "react(" in block:
                 self.driver.run(lambda: self.scope.pop("main")(self.driver.reactor))
             self.assertEqual(self.printed, shown)
         self.assertGreater(len(shown), 30)
         self.assertEqual(self.clock.getDelayedCalls(), [])
-
-    def run_code(self, code: Any, *, on_clock: bool) -> None:
-        result = eval(code, self.scope)
-        if not inspect.iscoroutine(result):
-            return
-        if on_clock:
-            running = Deferred.fromCoroutine(result)
-            self.clock.pump([0] * 50)
-            self.successResultOf(running)
-        else:
-            self.driver.run(lambda: result)

@@ -268,7 +268,7 @@ class KVClient(CallsHandle):
             attempt_timeout=attempt_timeout,
             connect_timeout=connect_timeout,
             max_connections=max_connections,
-            follow_leader=follow_leader,
+            follow_leader=follow_leader and treq_client is None,  # only our own pool verifies its connections
             credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             entropy=entropy,

@@ -17,7 +17,7 @@ from raftkv.client.addresses import parse_rpc_address_or_none
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, NotReached
-from raftkv.client.retry import Refusals, RetryPolicy, Route, worth_retrying
+from raftkv.client.retry import NOT_VERIFIED, Refusals, RetryPolicy, Route, worth_retrying
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.connecting import ProtocolFactory
@@ -85,6 +85,7 @@ class LeaderConnector:
         self._connecting: RpcClientProtocol | None = (
             None  # connected; the handshake or the question for the leader is pending
         )
+        self._comparisons: list[Deferred[IProtocol]] = []
         self._retired: set[RpcClientProtocol] = set()  # replaced, with pending responses
         self._alive: dict[RpcClientProtocol, Deferred[None]] = {}
         self._timer: IDelayedCall | None = None  # for the next attempt
@@ -126,6 +127,8 @@ class LeaderConnector:
         self.connection = None
         if self._attempt is not None:
             self._attempt.cancel()
+        while self._comparisons:
+            self._comparisons.pop().cancel()
         for connection in list(self._alive):
             connection.close()
         return gatherResults(list(self._alive.values())).addCallback(lambda _: None)
@@ -146,20 +149,36 @@ class LeaderConnector:
         attempt.addCallbacks(self._connected, self._not_connected, callbackArgs=(address,), errbackArgs=(address,))
 
     def _build(self, address: str) -> RpcClientProtocol:
-        connection = RpcClientProtocol(
+        self._connecting = self._protocol(lambda connection: self._handshake_done(connection, address))
+        return self._connecting
+
+    def _protocol(self, ready: Callable[[RpcClientProtocol], None]) -> RpcClientProtocol:
+        return RpcClientProtocol(
             identity=replace(client_identity(), feature_level=TENANCY_LEVEL),  # it can decode binary keys
             purpose=Purpose.CLIENT,
-            ready=lambda connection: self._handshake_done(connection, address),
+            ready=ready,
             clock=self._reactor,
             warnings=self._warnings,
             request_timeout_seconds=self._policy.attempt_timeout_seconds,
             limits=self._limits,
         )
-        self._connecting = connection
-        return connection
+
+    def _compare(self, address: str) -> None:
+        """Ask a given address for its cluster. A node that is down is compared when it is used."""
+
+        def greeted(connection: RpcClientProtocol) -> None:
+            self._route.compare(address, _history_of(connection))
+            connection.close()
+
+        attempt = self._connect(address).connect(ProtocolFactory(lambda: self._protocol(greeted)))
+        self._comparisons.append(attempt)
+        attempt.addCallbacks(self._track, lambda _: None, callbackArgs=(address,))
 
     def _connected(self, protocol: IProtocol, address: str) -> None:
         self._attempt = None
+        self._track(protocol, address)
+
+    def _track(self, protocol: IProtocol, address: str) -> None:
         if not isinstance(protocol, RpcClientProtocol):
             raise TypeError(f"expected the endpoint to connect our protocol, got {protocol!r}")
         self._alive[protocol] = Deferred()
@@ -179,6 +198,9 @@ class LeaderConnector:
         self._hops = 0
         if self.connection is not None:
             return  # the current connection stays in use
+        if not self._route.is_given(address):
+            self._connect_next()  # a given node forwards the requests
+            return
         if REFUSED in reason:
             refusal = self._refusal = f"{address}: {reason[reason.index(REFUSED) :]}"
             if self._refusals.is_final(address, self._now()):
@@ -199,6 +221,10 @@ class LeaderConnector:
     # -- a connection's life ---------------------------------------------------------------------------------------
 
     def _handshake_done(self, connection: RpcClientProtocol, address: str) -> None:
+        if self._route.history_to_verify(address) not in ("", _history_of(connection)):
+            connection.refusal = NOT_VERIFIED
+            connection.close()
+            return
         if connection.peer_hello is not None:
             self.cluster_id = connection.peer_hello.identity.cluster_id
         if self._credentials == NO_CREDENTIALS:
@@ -270,7 +296,10 @@ class LeaderConnector:
             return False  # use the node, although it does not report a leader
         leader, term, leads = answer.get("rpc_addr"), answer.get("term"), answer.get("is_leader")
         named = address if leads is True else parse_rpc_address_or_none(leader)
-        self._route.heard(address, leader=named, term=term if isinstance(term, int) else 0)
+        history = str(answer.get("history_id") or "")  # the hello has none if it was sent before the first election
+        self._route.heard(address, leader=named, term=term if isinstance(term, int) else 0, history=history)
+        for other in self._route.take_uncompared():
+            self._compare(other)
         return self._route.choose(self._now(), prefer_leader=True) == self._route.leader != address
 
     def _lost(self, connection: RpcClientProtocol, address: str) -> None:
@@ -310,3 +339,8 @@ class LeaderConnector:
     def _schedule_leader_check(self) -> None:
         if self._leader_check_timer is None:
             self._leader_check_timer = self._reactor.callLater(LEADER_CHECK_SECONDS, self._check_leader)
+
+
+def _history_of(connection: RpcClientProtocol) -> str:
+    """Return the history in the hello of a node; empty if it has none."""
+    return "" if connection.peer_hello is None else connection.peer_hello.identity.history_id or ""

@@ -3,8 +3,8 @@
 - Readers always see a whole revision.
 - If the next changes do not exist any more, because they were compacted or the cluster was restored, the range is read
   again. Readers see the previous copy until it is complete.
-- After each new stream of the watch, the ID of the cluster is compared. Two clusters that were restored from the same
-  backup can have different data at the same revision.
+- The range is also read again when the client meets another history: two clusters can have different data at the same
+  revision. For nodes that report no history, the ID of the cluster is compared after each new stream of the watch.
 - An outage does not end the cache. The copy becomes older meanwhile, which the user can limit.
 """
 
@@ -56,6 +56,7 @@ class _Copy:
 
     :ivar changes: odd while a revision is being applied. A lock would be slower, and an exception of a signal handler
         could leave it locked.
+    :ivar replacements: of the route, before the range was read.
     :ivar watch: returns the changes after ``revision``.
     :ivar read_at: when the range was requested, on the clock of the runtime.
     :ivar streams: how many streams of the watch are known to be of this cluster.
@@ -64,6 +65,7 @@ class _Copy:
     records: dict[str, Record]
     revision: int
     cluster_id: str
+    replacements: int
     watch: WatchProgram
     read_at: float
     streams: int = 0
@@ -303,6 +305,7 @@ class CacheProgram:
         """Read the whole range at one revision, and begin to watch it after that."""
         read_at = self._engine.runtime.now()
         cluster_id = await self._cluster_id(stop)
+        replacements = self._engine.core.route.replacements
         records: dict[str, Record] = {}
         token: str | None = None
         while True:
@@ -326,9 +329,14 @@ class CacheProgram:
             patience_seconds=math.inf,
             is_resumed=True,
         )
-        before, self._copy = (
-            self._copy,
-            _Copy(records=records, revision=page.revision, cluster_id=cluster_id, watch=watch, read_at=read_at),
+        before = self._copy
+        self._copy = _Copy(
+            records=records,
+            revision=page.revision,
+            cluster_id=cluster_id,
+            replacements=replacements,
+            watch=watch,
+            read_at=read_at,
         )
         if before is not None:
             before.watch.close()
@@ -345,6 +353,8 @@ class CacheProgram:
                 if await self._cluster_id(stop) != copy.cluster_id:
                     raise _ClusterReplaced
                 copy.streams = copy.watch.streams
+            if copy.replacements != self._engine.core.route.replacements:
+                raise _ClusterReplaced
             await self._apply(copy)
             await copy.watch.step()
 

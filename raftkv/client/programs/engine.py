@@ -9,7 +9,7 @@ import math
 import os
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -20,11 +20,12 @@ from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
+from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, check_timeout
-from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, Stream
+from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, Stream, spawn
 from raftkv.errors import RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
@@ -79,7 +80,7 @@ class Engine:
         self._write = write
         self.reporter = Reporter(write)
         # _here() checks these at the start of each operation. The rest uses them directly, to save a system call.
-        self._parts = _Parts(make_core(entropy=entropy), make_runtime(), max_running)
+        self._parts = _Parts(make_core(entropy=entropy), make_runtime(), max_running, self.reporter)
 
     def __reduce__(self) -> tuple[Callable[..., Engine], tuple[object, ...]]:
         make = partial(Engine, max_running=self._max_running, write=self._write)
@@ -156,11 +157,7 @@ class Engine:
 
         :raises RuntimeError: no thread could be started for it; the coroutine was closed.
         """
-        try:
-            self._parts.runtime.spawn(program)
-        except RuntimeError:
-            program.close()
-            raise
+        spawn(self._parts.runtime, program)
 
     async def close(self) -> None:
         """Cancel pending calls and close all connections. Closing twice is allowed."""
@@ -252,7 +249,7 @@ class Engine:
                     # But not if a sequence number is in use: it would stay so forever.
                     is_idle = parts.process is this_process() and parts.core.is_idle
                     core = parts.core if is_idle else self._make_core(entropy=os.urandom)
-                    self._parts = _Parts(core, self._make_runtime(), self._max_running)
+                    self._parts = _Parts(core, self._make_runtime(), self._max_running, self.reporter)
         return parts
 
     async def _carry_out(self, call: HTTPCall[Any], *, ends: bool = True, stop: Flag | None = None) -> Any:
@@ -271,14 +268,26 @@ class Engine:
             if turn is not None and not turn.is_set:
                 raise call.too_late()
             parts.running[stop] = None
-            return await self._attempts(call, stop)
+            return await (self._long_attempts if call.waits_long else self._attempts)(call, stop)
         finally:
             parts.running.pop(stop, None)
             if ends:
                 call.end()
             parts.admission.leave(call)
 
-    async def _attempts(self, call: HTTPCall[Any], stop: Flag) -> Any:
+    async def _long_attempts(self, call: HTTPCall[Any], stop: Flag) -> Any:
+        wait = LongWait(self._parts.runtime, self._parts.node_checks)
+        try:
+            result = await self._attempts(call, stop, wait)
+        except GeneratorExit:
+            raise  # the event loop has ended
+        except BaseException:
+            await wait.close()
+            raise
+        await wait.close()
+        return result
+
+    async def _attempts(self, call: HTTPCall[Any], stop: Flag, wait: LongWait | None = None) -> Any:
         while not self._parts.core.route.addresses:
             try:
                 await self.rest(self._await_addresses(call), stop)
@@ -294,7 +303,7 @@ class Engine:
                 raise send.error
             verdict: Finished[Any] | RetryAfter | GiveUp | None
             try:
-                answer = await runtime.exchange(send, stop)
+                answer = await (wait.exchange(call.address, send, stop) if wait else runtime.exchange(send, stop))
             except Stopped:
                 verdict = None
             except ExchangeFailed as broken:
@@ -304,6 +313,7 @@ class Engine:
             if isinstance(verdict, Finished):
                 if (node := parts.core.route.preferred) != self.reporter.node:
                     self.reporter.moved(runtime.now(), node)
+                self._compare_addresses()
                 return verdict.value
             if verdict is None:
                 raise call.abandoned(under_way=True)
@@ -312,6 +322,20 @@ class Engine:
             self.reporter.retried(runtime.now(), verdict.reason)
             if verdict.delay_seconds > 0 and await runtime.wait(stop, verdict.delay_seconds):
                 raise call.abandoned(under_way=False)
+
+    def _compare_addresses(self) -> None:
+        """Ask the other given addresses for their cluster, once and in the background."""
+        for address in self._parts.core.route.take_uncompared():
+            with suppress(RuntimeError):  # without a thread, the address is compared when a call uses it
+                self.spawn(self._compare(address))
+
+    async def _compare(self, address: str) -> None:
+        core = self._parts.core
+        with suppress(ExchangeFailed, Stopped):  # a node that is down is compared when a call uses it
+            probe = core.probe(address, "/health/live", core.policy.attempt_timeout_seconds)
+            response = await self._parts.runtime.open(probe, self.closing)
+            response.close()
+            core.route.compare(address, response.headers.get("x-raft-history", ""))
 
     def _await_addresses(self, call: HTTPCall[Any]) -> RetryAfter | GiveUp:
         """Return how a call proceeds before the first result of ``discover``."""
@@ -391,6 +415,7 @@ class Engine:
                 self.reporter.failed(self._parts.runtime.now(), "a watch", CertificateRefused(retry.reason))
             return retry
         call.heard(stream.headers)
+        self._compare_addresses()
         kind = stream.headers.get("content-type", "").partition(";")[0].strip().lower()
         if stream.status == 200 and kind == "text/event-stream":
             return stream
@@ -421,11 +446,13 @@ class _Parts:
     :ivar over: set when :meth:`Engine.close` stops waiting.
     """
 
-    def __init__(self, core: Core, runtime: Runtime, max_running: int) -> None:
+    def __init__(self, core: Core, runtime: Runtime, max_running: int, reporter: Reporter) -> None:
+        core.route.warn = reporter.other_cluster
         self.process = this_process()
         self.core = core
         self.runtime = runtime
         self.admission = _Admission(max_running)
+        self.node_checks = NodeChecks(core, runtime)
         self.update_queues = UpdateQueues()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}

@@ -11,21 +11,22 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import isawaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.client.process import Process, this_process
 from raftkv.client.runtime import Flag, Runtime
 
-T = TypeVar("T")
+Value = str | bytes
+Change = Callable[[str | None], Value | Awaitable[Value]]  #: the function of an update
 
 #: True within the function of an update. An update that waited there could block the one that it waits for.
 IS_NESTED: Final = ContextVar("raftkv_is_nested", default=False)
 
 
-def call_marked(function: Callable[[str | None], T | Awaitable[T]], text: str | None) -> T | Awaitable[T]:
+def call_marked(function: Change, text: str | None) -> Value | Awaitable[Value]:
     """Call the function of an update with :data:`IS_NESTED` set."""
 
-    async def await_marked(result: Awaitable[T]) -> T:
+    async def await_marked(result: Awaitable[Value]) -> Value:
         IS_NESTED.set(True)  # the runtime gives this coroutine a context of its own
         return await result
 

@@ -70,6 +70,7 @@ def node_calls(node: INode) -> dict[str, Call]:
             "http_addr": known.leader_http_addr,
             "rpc_addr": known.leader_rpc_addr,
             "is_leader": known.is_leader,
+            "history_id": known.history_id,
         }
 
     return {"leader": leader, "cluster": lambda _: node.local_cluster(), "status": lambda _: node.status()}

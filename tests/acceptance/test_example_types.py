@@ -1,0 +1,50 @@
+"""Checks the types in the manual's examples, with the default settings that a reader has."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.functional.processes import ROOT, environment
+
+_BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+_SKETCHES = ("architecture.md",)  # pages whose code is not meant to run
+_FRAMEWORKS = ("celery-types", "django-stubs", "fastapi")
+
+
+def code_of(page: str) -> str:
+    """Return the Python blocks of a page, each on the lines that it has there."""
+    parts = _BLOCK.split(page)
+    return "".join(part if place % 2 else "\n" * (part.count("\n") + 1) for place, part in enumerate(parts))
+
+
+class ExampleTypeTests(SynchronousTestCase):
+    """The files of ``docs/examples``, and one file for each page."""
+
+    def test_checkers(self) -> None:
+        """Neither mypy nor pyright reports an error."""
+        folder = Path(self.mktemp()).resolve()
+        examples = shutil.copytree(ROOT / "docs" / "examples", folder / "examples")
+        for page in (ROOT / "README.md", *(ROOT / "docs").glob("*.md")):
+            if page.name not in _SKETCHES and (code := code_of(page.read_text())).strip():
+                (examples / f"page_{page.stem.replace('-', '_')}.py").write_text(code)
+        self.assertIn("client.transaction(", (examples / "page_python_client.py").read_text())
+        packages = str(folder / "packages")
+        pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", packages]
+        subprocess.run([*pip, *_FRAMEWORKS], check=True)
+        subprocess.run(["npm", "install", "--silent", "--prefix", folder, "pyright@1.1"], check=True)
+        findings = ""
+        for command in (
+            [sys.executable, "-m", "mypy", "--config-file=", "--check-untyped-defs", "."],
+            [folder / "node_modules/.bin/pyright", "--pythonpath", sys.executable, "."],
+        ):
+            variables = environment(first_path=packages)
+            done = subprocess.run(command, cwd=examples, env=variables, capture_output=True, text=True, check=False)
+            findings += done.stdout + done.stderr if done.returncode else ""
+        if findings:
+            self.fail(findings)
