@@ -62,7 +62,7 @@ export function UserFields({ field }) {
         label="Certificates of other CAs"
         placeholder="such as dns:ci.example"
         value=${typed}
-        set=${(text) => (setTyped(text), certificates.set(text.split(/,?\s+/).filter(Boolean)))}
+        set=${(text) => (setTyped(text), certificates.set(text.trim().split(/,?\s+(?=(?:dns|uri|cn):)/).filter(Boolean)))}
       />
       <${Check} label="Disabled" ...${field("disabled")} />
     `}
