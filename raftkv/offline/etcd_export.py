@@ -19,7 +19,7 @@ from raftkv.kvstore import Restorer
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import History
 from raftkv.kvstore.leases import Leases
-from raftkv.kvstore.namespaces import DEFAULT, NAMESPACE_MARK, number_of
+from raftkv.kvstore.namespaces import DEFAULT, number_of
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.offline.bolt_file import write_bolt_file
@@ -61,7 +61,7 @@ class _Changes:
         rows = []
         with storage_errors("write", TEMPORARY_FILE):
             for revision, fields in changes:
-                if fields["key"] < NAMESPACE_MARK:
+                if number_of(fields["key"]) == DEFAULT.number:
                     length = self._file.write(STORED["KeyValue"].encode(fields))
                     rows.append((revision, self._size_bytes, length, are_deletions))
                     self._size_bytes += length
@@ -155,7 +155,7 @@ class EtcdExport:
                 yield f"namespace {namespace.name!r} (keys: {self._changes.key_counts[namespace.number]:,})"
             elif namespace != DEFAULT or DEFAULT.number in self.accounts.share_table.rows:
                 yield f"quotas of the namespace {namespace.name!r}"
-        for lock in self._store.locks(limit=self._store.ticket_count, end=NAMESPACE_MARK):
+        for lock in self._store.locks(limit=self._store.ticket_count, end=DEFAULT.range(b"", b"")[1]):
             yield f"lock {quoted(lock.name)}"
 
     def write(self, file: IO[bytes], accounts: EtcdAccounts) -> str:
