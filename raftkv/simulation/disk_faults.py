@@ -27,7 +27,7 @@ KEEPS_ALL: Final = 1024
 
 _PLACES: Final = ("", "log/", "snapshots/", "hardstate")
 
-_LOOK_SECONDS: Final = 0.05
+_LOOK_SECONDS: Final = 0.5  # only for the statistics, and a status is expensive
 _RESERVED_SEGMENTS: Final = 4
 _SETTLED_SECONDS: Final = 1.5  #: until a node has checked the space on its disk, and finished its earlier writes
 _BURSTS: Final = 6
