@@ -6,6 +6,7 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.caller_rights import CallerRights
 from raftkv.kvstore import lease_rights
 from raftkv.server.requests.write_authorization import WriteAuthorization
 from raftkv.simulation.simulation import run_seed
@@ -35,3 +36,8 @@ class AccountSimulationTests(SynchronousTestCase):
         """If owning a lease is enough, the log has a renewal or revocation without the right to a key."""
         self.patch(lease_rights, "_holdings_refusal", lambda *arguments: None)
         assert_caught(self, partial(run_seed, features=["accounts"]), "lease used without the right", start=1)
+
+    def test_reads_without_rights(self) -> None:
+        """A node that serves ranges without checking the rights of a token is detected."""
+        self.patch(CallerRights, "require_range", lambda rights, *arguments: rights.existing_namespace())
+        assert_caught(self, partial(run_seed, features=["accounts", "ports"]), "read without the right", start=1)

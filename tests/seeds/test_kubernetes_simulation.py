@@ -6,7 +6,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.etcd import client_compaction, kv_translation, watch_service
+from raftkv.etcd import client_compaction, kv_translation, lock_service, watch_service
 from raftkv.etcd.etcd_calls import EtcdCall
 from raftkv.kvstore import commands
 from raftkv.server.watching import event_delivery
@@ -127,3 +127,8 @@ class PlantedBugTests(SynchronousTestCase):
         """The leader compacts although a client does."""
         self.patch(client_compaction, "is_expected", lambda store, now_ms: False)
         self.assert_caught("early compaction")
+
+    def test_lock_without_waiting(self) -> None:
+        """A contender for a lock overlooks the earlier ones."""
+        self.plant(lock_service, "_contender", lambda find, call, name, **bounds: find(call, b"other", **bounds))
+        self.assert_caught("lock exclusion")

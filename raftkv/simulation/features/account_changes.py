@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from raftkv.access.credentials import new_token
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store, account_commands, commands
@@ -26,13 +27,17 @@ from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.etcd_logins import LoginWorkload
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.features.lease_users import LeaseWorkload
+from raftkv.simulation.features.port_clients import Ports
 from raftkv.simulation.features.tenant_shares import TenantWorkload
+from raftkv.simulation.ports.http_requests import error_of
+from raftkv.simulation.ports.node_connections import NodeConnections
 from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
 
 _USERS: Final = ("u1", "u2")  # each has the role with its name
 _ETCD_USERS: Final = ("u1", "system:U2")  # raise the feature level to 5
 _NAMESPACES: Final = ("default", "a", "b")
+_READS: Final = ("kv/own/1", "kv?prefix=own/", "kv?prefix=own/&count_only=true", "locks/own/lock", "locks?prefix=own/")
 _MAX_KEYS: Final = 3
 _TENANT_SHARE: Final = 0.5  # of the runs; in the others, the cluster stays below feature level 4
 _CONTROL: Final = Caller(CONTROL_USER)
@@ -82,6 +87,7 @@ class AccountWorkload(ClusterObserver):
 
     :ivar counts: number of changes, and of writes by outcome.
     :ivar users: their names.
+    :ivar ports: if the run has them, the users also read over HTTP.
     """
 
     def __init__(self, cluster: CheckedCluster, rng: random.Random) -> None:
@@ -89,6 +95,8 @@ class AccountWorkload(ClusterObserver):
         self._cluster = cluster
         self._rng = rng
         self.users = _USERS
+        self.ports: Ports | None = None
+        self._secrets: dict[str, str] = {}  # by the id of their token
         self._model = RightsModel()
         self._index = 0
         self._is_over = False
@@ -132,7 +140,9 @@ class AccountWorkload(ClusterObserver):
             account_commands.remove_namespace(namespace, force=True): 0.5,
         }
         if user is not None:
-            weights[account_commands.add_token(rng.randbytes(32), user.number, note=name)] = 4
+            secret, secret_hash = new_token(rng.randbytes)
+            self._secrets[token_id(secret_hash)] = secret
+            weights[account_commands.add_token(secret_hash, user.number, note=name)] = 4
         if self._callers:
             weights[account_commands.revoke_token(rng.choice(self._callers[-3:]).token)] = 1
         (command,) = rng.choices(list(weights), list(weights.values()))
@@ -141,6 +151,7 @@ class AccountWorkload(ClusterObserver):
             if command[0] == commands.ADD_TOKEN and result[0] == OK:
                 self._callers.append(Caller(command[2], token_id(command[1])))
             self._write()  # a new right must work at once, at any node
+            self._read_at_any_node()
 
         self._send(command, _CONTROL, changed)
 
@@ -173,6 +184,29 @@ class AccountWorkload(ClusterObserver):
             self.counts["writes_over_quota"] += result[0] == commands.QUOTA_EXCEEDED
 
         self._send(command, caller, answered)
+
+    def _read_at_any_node(self) -> None:
+        if self.ports is None or not self._callers or self._rng.random() < 0.5:
+            return
+        life = self._cluster.nodes[self._rng.choice(self._cluster.names)].life
+        if life is not None and life.replica is not None:
+            node = self.ports.connections(life.replica, life.clock)
+            life.clock.run(lambda: node.start(self._read(node), lambda error: None))
+
+    async def _read(self, node: NodeConnections) -> None:
+        """Read with a token, and compare the response with the rights that it had meanwhile."""
+        rng, first_state = self._rng, len(self._model.allowed) - 1
+        token, namespace = rng.choice(self._callers[-3:]).token, rng.choice(_NAMESPACES)
+        route = f"GET /ns/{namespace}/v1/{rng.choice(_READS)}"
+        status, document = await node.http().request(route, [f"Authorization: Bearer {self._secrets[token]}"])
+        is_served = status == 200 or document["error"]["code"] == "key_not_found"
+        if not is_served and status not in (401, 403, 404):
+            raise error_of(status, document, route)
+        self.counts["reads_authorized" if is_served else "reads_refused"] += 1
+        if all(((token, namespace) in state) != is_served for state in self._model.allowed[first_state:]):
+            if is_served:
+                raise Violation("read without the right", f"token {token} got {document} for {route}")
+            raise Violation("refused with the right", f"token {token} got {document} for {route}")
 
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
         """Check each new entry against the model, and the usage of the namespaces after it."""
@@ -251,6 +285,8 @@ class Accounts(Feature):
 
     def prepare(self) -> None:
         self.cluster.starts_empty = False
+        if isinstance(ports := self.simulation.features.get("ports"), Ports):
+            self._accounts.ports = ports
         self.simulation.workload.has_foreign_leases = True
         self.simulation.corruption.end()
         if self._tenants is not None:

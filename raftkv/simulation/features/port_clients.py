@@ -106,10 +106,10 @@ class Ports(Feature):
             )
 
         replica = compose(config, replace(environment, forwarder=forwarder))
-        self._connections(replica, clock).ports.rpc.startService()
+        self.connections(replica, clock).ports.rpc.startService()
         return replica
 
-    def _connections(self, node: object, clock: NodeClock) -> NodeConnections:
+    def connections(self, node: object, clock: NodeClock) -> NodeConnections:
         """Return the connections to a process; the first call builds its ports."""
         known = self._nodes.get(clock.name)
         if known is None or known.clock is not clock:
@@ -131,7 +131,7 @@ class Ports(Feature):
         if not request.is_progress_regular:  # HTTP has that only with a long interval
             return None
         self.counts["watches_through_http"] += 1
-        return HttpWatch(self._connections(process.node, process.clock), request, receiver)
+        return HttpWatch(self.connections(process.node, process.clock), request, receiver)
 
     def send_for_holder(
         self, process: ProcessConnections, command: Command, answer: Callable[[Any], None]
@@ -139,7 +139,7 @@ class Ports(Feature):
         """Send a command of a client that waits for its locks, and return a function that ends such a wait."""
         _, request = _first_request(_WRITES, ["http"] if innermost(command)[0] == LOCK else self._draw_ports(), command)
         assert request is not None  # for mypy: the RPC port takes any command
-        node = self._connections(process.node, process.clock)
+        node = self.connections(process.node, process.clock)
         return node.start(request(node), answer).cancel
 
     def _send(
@@ -148,7 +148,7 @@ class Ports(Feature):
         """See :attr:`raftkv.simulation.client_requests.Sender.send_to_port`."""
         if operation.client not in self._clients or (operation.query and not self.cluster.starts_empty):
             return False
-        node = self._connections(process.node, process.clock)
+        node = self.connections(process.node, process.clock)
         group, ports = self._groups.get(node) or ([], self._draw_ports())
         if operation.is_read:
             reading = (_query_of(operation), operation.consistency, operation.max_stale_seconds)

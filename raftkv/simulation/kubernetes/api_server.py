@@ -26,7 +26,7 @@ _PODS, _EVENTS, _NODES = _RESOURCES = (b"/registry/pods/", b"/registry/events/",
 _OBJECTS: Final = 5  # of each resource
 _DEADLINE_SECONDS: Final = 0.7
 _COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
-_NO_LEASE: Final = "etcdserver: requested lease not found"
+NO_LEASE: Final = "etcdserver: requested lease not found"
 
 
 @dataclass(kw_only=True)
@@ -51,8 +51,8 @@ class ControlPlane:
     numbers: count[int] = field(default_factory=count)
 
 
-class ApiServer:
-    """One client. It spreads its calls over all nodes, and checks each response."""
+class EtcdClient:
+    """One client, which spreads its calls over all nodes."""
 
     def __init__(self, plane: ControlPlane, rng: Random) -> None:
         self._plane = plane
@@ -61,6 +61,55 @@ class ApiServer:
         self._reference = plane.cluster.replay.reference
         self._counts = plane.counts
         self._connections: dict[str, ClientConnection | None] = {}
+
+    def run(self, work: Coroutine[Any, Any, Any]) -> None:
+        """Start a coroutine, whose error ends the run."""
+        Deferred.fromCoroutine(work).addErrback(lambda failure: self._clock.callLater(0, failure.raiseException))
+
+    def _connection(self, node: str = "") -> ClientConnection | None:
+        node = node or self._rng.choice(self._plane.cluster.names)
+        if (known := self._connections.get(node)) is None or known.is_closed:
+            self._connections[node] = self._plane.connect(node)
+        return self._connections[node]
+
+    async def _call(self, method: str, request: dict[str, Any], node: str = "", allowed: Sequence[str] = ()) -> Any:
+        """Return the response, or ``None`` after an error that a fault explains.
+
+        :param method: its path, in which ``/etcdserverpb.`` can be left out.
+        :param allowed: the texts of other errors, which are returned.
+        """
+        if (connection := self._connection(node)) is None:
+            return await self._sleep(0.02)
+        responses: list[Any] = []
+        ended: Deferred[EtcdError | None] = Deferred()
+        at_least = self._reference.revision
+        call = connection.open(
+            METHODS.get(method) or METHODS[f"/etcdserverpb.{method}"], responses.append, ended.callback
+        )
+        call.send(**request)
+        self._clock.callLater(_DEADLINE_SECONDS, call.cancel)
+        error = await ended
+        self._plane.cluster.trace.note(f"{method} {error.message if error else responses[0].header.revision}")
+        if error is None:
+            if method in ("KV/Range", "KV/Txn"):
+                guarantees.check_current(self._reference, responses[0].header.revision, at_least=at_least)
+            return responses[0]
+        if error.message in allowed:
+            return error.message
+        if error.code != UNAVAILABLE:
+            raise Violation("wrong answer", f"{method} {request} fails with {error.code}, {error.message}")
+        self._counts["unavailable"] += 1
+        return await self._sleep(0.02)
+
+    def _sleep(self, seconds: float) -> Deferred[None]:
+        return deferLater(self._clock, seconds)
+
+
+class ApiServer(EtcdClient):
+    """One server; it checks each response."""
+
+    def __init__(self, plane: ControlPlane, rng: Random) -> None:
+        super().__init__(plane, rng)
         self._cache: dict[bytes, int] = {}  # the mod revision of each object, as far as this server knows
         self._lease = 0
         self._stream = WatchStream(plane.cluster, plane.counts, self._connection, self._note_events)
@@ -71,10 +120,6 @@ class ApiServer:
         for prefix in _RESOURCES:
             self.run(self._list_and_watch(prefix))
         self._step()
-
-    def run(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Start a coroutine, whose error ends the run."""
-        Deferred.fromCoroutine(work).addErrback(lambda failure: self._clock.callLater(0, failure.raiseException))
 
     @property
     def is_up_to_date(self) -> bool:
@@ -95,43 +140,6 @@ class ApiServer:
         for action in rng.choices(actions, (12, 2, 1, 2), k=rng.randint(1, 3)):
             self.run(action())
 
-    # -- calls -------------------------------------------------------------------------------------------------------
-
-    def _connection(self, node: str = "") -> ClientConnection | None:
-        node = node or self._rng.choice(self._plane.cluster.names)
-        if (known := self._connections.get(node)) is None or known.is_closed:
-            self._connections[node] = self._plane.connect(node)
-        return self._connections[node]
-
-    async def _call(self, method: str, request: dict[str, Any], node: str = "", allowed: str = "") -> Any:
-        """Return the response, or ``None`` after an error that a fault explains.
-
-        :param allowed: the text of another error, which is returned.
-        """
-        if (connection := self._connection(node)) is None:
-            return await self._sleep(0.02)
-        responses: list[Any] = []
-        ended: Deferred[EtcdError | None] = Deferred()
-        at_least = self._reference.revision
-        call = connection.open(METHODS[f"/etcdserverpb.{method}"], responses.append, ended.callback)
-        call.send(**request)
-        self._clock.callLater(_DEADLINE_SECONDS, call.cancel)
-        error = await ended
-        self._plane.cluster.trace.note(f"{method} {error.message if error else responses[0].header.revision}")
-        if error is None:
-            if method in ("KV/Range", "KV/Txn"):
-                guarantees.check_current(self._reference, responses[0].header.revision, at_least=at_least)
-            return responses[0]
-        if error.message == allowed:
-            return allowed
-        if error.code != UNAVAILABLE:
-            raise Violation("wrong answer", f"{method} {request} fails with {error.code}, {error.message}")
-        self._counts["unavailable"] += 1
-        return await self._sleep(0.02)
-
-    def _sleep(self, seconds: float) -> Deferred[None]:
-        return deferLater(self._clock, seconds)
-
     # -- reads -------------------------------------------------------------------------------------------------------
 
     def _any_key(self) -> bytes:
@@ -144,7 +152,7 @@ class ApiServer:
     async def _range(self, key: bytes, end: bytes | None, limit: int, revision: int, node: str = "") -> Any:
         request = {"key": key, "range_end": end, "limit": limit, "revision": revision}
         was_compacted = 0 < revision < self._reference.compact_revision
-        response = await self._call("KV/Range", request, node, _COMPACTED)
+        response = await self._call("KV/Range", request, node, [_COMPACTED])
         if response == _COMPACTED:
             self._counts["compacted_pages"] += 1
             if not 0 < revision < self._reference.compact_revision:
@@ -198,8 +206,8 @@ class ApiServer:
             write = {"request_put": {"key": key, "value": swap.value, "lease": lease}}
         compare = {"key": key, "target": CompareTarget.MOD, "mod_revision": known}
         request = {"compare": [compare], "success": [write], "failure": [{"request_range": {"key": key}}]}
-        response = await self._call("KV/Txn", request, node, _NO_LEASE)
-        if response == _NO_LEASE:
+        response = await self._call("KV/Txn", request, node, [NO_LEASE])
+        if response == NO_LEASE:
             self._lease = 0
         elif response is not None:
             self._counts["swaps" if response.succeeded else "conflicts"] += 1

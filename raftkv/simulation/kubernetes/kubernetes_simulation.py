@@ -20,6 +20,7 @@ from raftkv.simulation.checkers import Violation
 from raftkv.simulation.faults import Faults, FaultSettings, draw_network
 from raftkv.simulation.final_checks import LoggedFailures, describe_event
 from raftkv.simulation.kubernetes.api_server import ApiServer, ControlPlane
+from raftkv.simulation.kubernetes.contenders import Contender
 from raftkv.simulation.kubernetes.guarantees import CompactionRule, check_swaps
 from raftkv.simulation.liveness import LIVENESS_SECONDS
 from raftkv.simulation.log_replay import AppliedWrites
@@ -103,6 +104,8 @@ class KubernetesSimulation(ClusterObserver):
         if rng.random() < 0.03:
             first.run(first.delete_many(rng.uniform(0, 3)))
         is_quiet_later = rng.random() < 0.03
+        for _ in range(2 if self.plane.uses_leases else 0):
+            first.run(Contender(self.plane, Random(rng.getrandbits(64))).contend())
         self.faults.start()
         cluster.clock.run_until(self._fault_seconds)
         self.faults.end_all()
