@@ -114,6 +114,7 @@ class EntryExecution:
         self.cluster_time_ms = 0  # the largest one of all entries, so it never decreases
         self.applied_index = 0
         self.feature_level = 0
+        self.lowered_at: dict[int, int] = {}  # not part of the state: by level, the last entry that has lowered it
         self.alarms: tuple[tuple[int, int], ...] = ()  # sorted
         self.accounts = Accounts()
         self.authors = RevisionAuthors()
@@ -494,6 +495,8 @@ class EntryExecution:
             self._drop_accounts()
         if level < TENANCY_LEVEL <= self.feature_level:
             self._leases_and_locks.locks.drop_labels()  # clients add them by default, so they must not prevent this
+        if level < self.feature_level:
+            self.lowered_at[self.feature_level] = self.applied_index + 1
         self.feature_level = level
         return (OK, level)
 

@@ -122,6 +122,10 @@ class Store:
         """Use the tables of a large store from so many keys on; the simulator calls it between entries."""
         self._records.make_room(first_table_keys)
 
+    def former_level(self, after_index: int) -> int:
+        """Return the highest feature level that an entry after an index has lowered; 0 if this store applied none."""
+        return max((level for level, index in self._state.lowered_at.items() if index > after_index), default=0)
+
     def take_changed_tickets(self) -> list[int]:
         """Return the tickets that acquired their lock or ended since the last call. There may be only one caller."""
         locks = self._leases_and_locks.locks

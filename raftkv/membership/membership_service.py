@@ -57,6 +57,7 @@ class Membership:
 
     :param describe: returns the JSON object of ``GET /v1/cluster`` as this node knows it.
     :param required_level: returns the feature level in use.
+    :param former_level: returns the highest level that an entry after an index has lowered.
     :param is_level_known: returns whether this leader knows that no unapplied entry raises that level.
     :param is_new_cluster: returns whether the cluster is new; a node that joins is notified of it.
     :param seconds: the monotonic clock for time-outs.
@@ -77,6 +78,7 @@ class Membership:
         forwarder: IForwarder,
         describe: Callable[[], dict[str, Any]],
         required_level: Callable[[], int],
+        former_level: Callable[[int], int],
         is_level_known: Callable[[], bool],
         is_new_cluster: Callable[[], bool],
         seconds: Callable[[], float],
@@ -92,6 +94,7 @@ class Membership:
         self._forwarder = forwarder
         self._describe = describe
         self._required_level = required_level
+        self._former_level = former_level
         self._is_level_known = is_level_known
         self._is_new_cluster = is_new_cluster
         self._seconds = seconds
@@ -252,13 +255,22 @@ class Membership:
         :param document: of a node that joins; without a level from an early release.
         """
         level, required_level = document.get("feature_level", 0), self._required_level()
+        # A new node receives the whole log if it is still there, and otherwise the snapshot with the entries after it.
+        former_level = self._former_level(self._node.snapshot_index if self._node.first_index > 1 else 0)
         if type(level) is not int or level < required_level:
             refusal = Conflict(
                 f"its program supports feature level {str(level)[:20]}, but the cluster uses level {required_level}; "
                 "expected a later release"
             )
-            self._log.warn("{peer} cannot join: {reason}", peer=document.get("id"), reason=refusal)
-            raise refusal
+        elif level < former_level:
+            refusal = Conflict(
+                f"its program supports feature level {level}, but the log still has entries of level {former_level}; "
+                f"run 'raftkv feature-level {required_level}' until it succeeds"
+            )
+        else:
+            return
+        self._log.warn("{peer} cannot join: {reason}", peer=document.get("id"), reason=refusal)
+        raise refusal
 
     # -- nodes that join -----------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from raftkv.kvstore.commands import (
     transaction,
 )
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
+from raftkv.membership.joining import join_request
 from raftkv.server.requests.level_changes import LevelChanges
 from raftkv.server.requests.write_batches import PendingWrite
 from tests.kvstore.helpers import apply
@@ -148,6 +149,25 @@ class LowerTests(LevelTestCase):
         self.restart("n3", 0)
         self.assertEqual(self.result("n3", put(b"k", b"v"))[0], OK)
         self.assertIsInstance(self.result("n1", grant(10_000, 78)), LevelNotSupported)
+
+    def test_join_after_lowering(self) -> None:
+        """An older program can join only when the leader would send it nothing of the former level."""
+        leader, answers = self.cluster.leader(), list[Any]()
+        replica = self.replica(leader)
+        request = join_request(self.cluster.config("n1"), "ab" * 16, feature_level=0)
+        request |= {"id": "n4", "raft_addr": "n4:8082", "rpc_addr": "n4:8081", "http_addr": "n4:8080"}
+
+        def ask(call: Any) -> Any:
+            self.run_in(leader, lambda: call().addBoth(answers.append))
+            self.run_for(2)
+            return answers.pop()
+
+        self.result(leader, set_alarm(1, 1, active=False))
+        ask(replica.backups.compact)
+        self.assertEqual(self.lower(leader, 0), {"feature_level": 0})
+        self.assertIn("raftkv feature-level", str(ask(lambda: replica.calls()["join"](request))))
+        ask(replica.backups.compact)
+        self.assertGreater(ask(lambda: replica.calls()["join"](request))["configuration_index"], 0)
 
 
 class MixedTests(LevelTestCase):
