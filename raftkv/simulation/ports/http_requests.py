@@ -180,7 +180,7 @@ def _route(command: Command, headers: list[str], short: bool) -> tuple[str, byte
         case (commands.PUT, _, key, value) if short:
             return "POST /set", value_fields(key, "key") | value_fields(value)
         case (commands.PUT, _, key, bytes(value), *options):
-            expect, lease, ttl_ms = (*options, *(ANY, 0, 0)[len(options) :])
+            expect, lease, ttl_ms = options + [ANY, 0, 0][len(options) :]
             if lease != commands.KEEP_LEASE:
                 headers += _condition(expect)
                 return target(f"PUT /v1/kv/{quote(key)}", lease=lease, **_ttl(ttl_ms)), value

@@ -87,6 +87,8 @@ class _Socket(FileDescriptor):
     What the client sends at one instant arrives in one read.
     """
 
+    producer: Any
+
     def __init__(self, protocol: Any, clock: NodeClock) -> None:
         super().__init__(clock)  # type: ignore[arg-type]  # the methods that would use it are replaced below
         self.connected = 1
