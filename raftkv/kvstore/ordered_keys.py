@@ -42,9 +42,10 @@ class OrderedKeys:
     ``separators[i] <= key < separators[i + 1]``; the first separator is ``b""``. A separator need not be in its block.
     """
 
-    __slots__ = ("_blocks", "_changes", "_removals", "_separators", "_shared")
+    __slots__ = ("_blocks", "_changes", "_removals", "_separators", "_shared", "block_keys")
 
     def __init__(self) -> None:
+        self.block_keys = BLOCK_KEYS  # at least 4; it may change at any time
         self._blocks: list[list[bytes]] = [[]]
         self._separators: list[bytes] = [b""]
         self._changes: list[list[bytes]] = [[]]  # for each block: the keys that were added or removed
@@ -242,20 +243,20 @@ class OrderedKeys:
             changes.sort()
             block += changes
             block.sort()
-        if len(block) >= 2 * BLOCK_KEYS:
+        if len(block) >= 2 * self.block_keys:
             self._split(i, block)
-        elif len(block) < BLOCK_KEYS // 4 and len(self._blocks) > 1:
+        elif len(block) < self.block_keys // 4 and len(self._blocks) > 1:
             self._join(i, block)
 
     def _split(self, i: int, block: list[bytes]) -> None:
-        while len(block) >= 2 * BLOCK_KEYS:
+        while len(block) >= 2 * self.block_keys:
             at = len(block) - self._new_block_keys()
             self._insert_behind(i, block[at:], block[at])
             del block[at:]
 
     def _new_block_keys(self) -> int:
         """Return a varying size. With evenly spread keys, equal blocks would all merge and split at the same time."""
-        return BLOCK_KEYS // 2 + len(self._blocks) * _SIZE_STRIDE % BLOCK_KEYS
+        return self.block_keys // 2 + len(self._blocks) * _SIZE_STRIDE % self.block_keys
 
     def _insert_behind(self, i: int, block: list[bytes], separator: bytes) -> None:
         self._blocks.insert(i + 1, block)
@@ -264,7 +265,7 @@ class OrderedKeys:
 
     def _join(self, i: int, block: list[bytes]) -> None:
         left = i - 1 if i > 0 else 0
-        if block and len(self._blocks[left]) + len(self._blocks[left + 1]) > BLOCK_KEYS:
+        if block and len(self._blocks[left]) + len(self._blocks[left + 1]) > self.block_keys:
             return
         self._own(left).extend(self._blocks[left + 1])
         self._changes[left] += self._changes[left + 1]

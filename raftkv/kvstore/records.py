@@ -480,6 +480,12 @@ class Records:
         if type(self._by_key) is RecordTable and len(self._by_key) >= (first_table_keys or FIRST_TABLE_KEYS):
             self._by_key = ShardedRecordTable(self._by_key)
 
+    def scale_down(self, *, first_table_keys: int, block_keys: int) -> None:
+        """Use these sizes in place of ``FIRST_TABLE_KEYS`` and ``BLOCK_KEYS``, unless an engine has the records."""
+        self.make_room(first_table_keys)
+        if type(self._keys) is OrderedKeys:
+            self._keys.block_keys = block_keys
+
     def tidy(self, limit: int) -> bool:
         """Free the memory of about ``limit`` compacted revisions; return whether more are left."""
         return self.history.tidy(limit, self.tombstones.forget)

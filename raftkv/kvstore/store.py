@@ -118,9 +118,9 @@ class Store:
         self._state.check_next(index)
         self._state.applied_index = index
 
-    def make_room(self, first_table_keys: int) -> None:
-        """Use the tables of a large store from so many keys on; the simulator calls it between entries."""
-        self._records.make_room(first_table_keys)
+    def scale_down(self, *, first_table_keys: int, block_keys: int) -> None:
+        """Give a few keys the many tables and blocks of a large store; the simulator calls it after each entry."""
+        self._records.scale_down(first_table_keys=first_table_keys, block_keys=block_keys)
 
     def former_level(self, after_index: int) -> int:
         """Return the highest feature level that an entry after an index has lowered; 0 if this store applied none."""

@@ -6,6 +6,7 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.record_tables import ShardedRecordTable
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.reading.range_reads import RangeReads
@@ -17,11 +18,16 @@ from tests.seeds.seed_search import assert_caught
 run_with_ports = partial(run_seed, features=["ports"], reduction=Reduction(seconds=12.0))
 
 
+def is_large(seed: int) -> bool:
+    """Return whether the stores of a seed have the structures of large ones."""
+    return Simulation(seed).cluster.settings.first_table_keys > 0
+
+
 class PlantedBugTests(SynchronousTestCase):
     def test_stale_plain_read(self) -> None:
         """Reads on a kept connection skip the barrier."""
         self.patch(plain_keys, "_QUERIES", {**plain_keys._QUERIES, b"": "stale"})
-        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=0)
+        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=3)
 
     def test_swapped_results_of_puts(self) -> None:
         """Two combined puts get each other's revision."""
@@ -29,7 +35,7 @@ class PlantedBugTests(SynchronousTestCase):
         self.patch(
             plain_keys.PlainPuts, "_written", lambda own, puts, outcome: written(own, puts[1::-1] + puts[2:], outcome)
         )
-        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=3)
 
     def test_swapped_forwarded_writes(self) -> None:
         """A follower forwards its writes in another order than that in which it expects their results."""
@@ -37,7 +43,7 @@ class PlantedBugTests(SynchronousTestCase):
         self.patch(
             RpcForwarder, "write", lambda own, to, sent, *rest, **more: write(own, to, sent[::-1], *rest, **more)
         )
-        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=12)
 
     def test_ignored_token(self) -> None:
         """The second page of a range begins at its start again."""
@@ -56,6 +62,9 @@ class PlantedBugTests(SynchronousTestCase):
         self.patch(
             ShardedRecordTable, "pop", lambda table, key, default: table._first.get(key) or pop(table, key, None)
         )
-        assert_caught(
-            self, run_seed, "wrong result", suits=lambda seed: Simulation(seed).cluster.settings.first_table_keys
-        )
+        assert_caught(self, run_seed, "wrong result", start=5, suits=is_large)
+
+    def test_split_block(self) -> None:
+        """A large store loses the keys that it moves to a new block."""
+        self.patch(OrderedKeys, "_insert_behind", lambda *arguments: None)
+        assert_caught(self, run_seed, "wrong result", "wrong read", start=5, suits=is_large)

@@ -28,7 +28,7 @@ class ClusterSettings:
     :ivar history_max_age_seconds: age up to which past revisions can be read; 0 for no limit.
     :ivar disk_reserve_bytes: space that each node keeps in reserve on its disk.
     :ivar digest_interval: number of entries between two comparisons of state digests.
-    :ivar first_table_keys: from so many keys on, a store uses the tables of a large one; 0 for the real number.
+    :ivar first_table_keys: from so many keys on, a store has many tables, and its blocks are tiny; 0 for real sizes.
     :ivar step_keys: keys that a long command reads or deletes in one step.
     :ivar step_seconds: duration of such a step.
     :ivar raft_bounds: limits of the Raft core that differ from the defaults.

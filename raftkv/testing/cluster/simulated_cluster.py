@@ -139,7 +139,9 @@ class SimulatedCluster:
             observer.node_started(name, replica.driver.node, life.storage.recovered)
         replica.state_machine.on_applied(partial(self._entry_applied, name))
         if keys := self.settings.first_table_keys:
-            replica.state_machine.on_applied(lambda entry, results: replica.state_machine.store.make_room(keys))
+            replica.state_machine.on_applied(
+                lambda entry, results: replica.state_machine.store.scale_down(first_table_keys=keys, block_keys=4)
+            )
         replica.state_machine.on_paused(partial(self._entry_paused, name))
         replica.state_machine.on_restored(partial(self._snapshot_restored, name))
         life.process.key_value = life.process.node = replica
