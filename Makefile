@@ -15,7 +15,7 @@ SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional long components acceptance simulate rehearsal mutants bench docs lint format upgrade clean distclean
+.PHONY: help cluster test unit functional long components acceptance conformance simulate rehearsal mutants bench docs lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -69,6 +69,10 @@ acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, othe
 	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
 		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
 	@$(BIN)/python tests/run.py -j 1 --acceptance
+
+conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")
+	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
+	@$(BIN)/python -m tests.conformance $(FLAGS)
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
 	@$(BIN)/python -m raftkv.testing --seeds $(SEEDS) --jobs 0 $(FLAGS)

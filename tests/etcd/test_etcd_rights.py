@@ -65,6 +65,22 @@ class RightsTests(EtcdTestCase):
         self.assertEqual(self.replica(self.node).state().digest(), digest)
         self.assertTrue(self.call("MemberList").members[0].clientURLs[0].startswith("https://"))
 
+    def test_watch_without_leader(self) -> None:
+        """The node's own accounts decide on a new watch, but only for ``auth.maxStaleness``."""
+        self.use("app")
+        own, foreign = ({"create_request": {"key": key}} for key in (b"app/k", b"k"))
+        stream = self.open("Watch", own)
+        for name in {*self.cluster.nodes} - {self.node}:
+            self.cluster.crash(name, power_loss=False)
+        self.run_for(5)
+        stream.request(**own)
+        stream.request(**foreign)
+        self.run_for(60)
+        stream.request(**own)
+        self.run_for(10)
+        self.assertEqual([each.cancel_reason.rpartition(" = ")[2] for each in stream.responses], ["", "", DENIED])
+        self.assertEqual(stream.ends, [])
+
     def test_rights_to_ranges(self) -> None:
         """B67, B68, B73, B75: no option or nesting reaches keys and leases beyond the rights of a user."""
         self.use("Bearer app")

@@ -12,6 +12,7 @@ from raftkv.raft import replication
 from raftkv.raft.leadership import LeaderState
 from raftkv.server.requests.read_barriers import Reads, StateAge
 from raftkv.simulation import simulation
+from raftkv.simulation.faults import FaultSettings
 from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.watchers import WatcherSettings
 from raftkv.simulation.workload import WorkloadSettings
@@ -88,6 +89,8 @@ class BrokenRuleTests(LeaseTestCase):
             reads._covering_context = None
 
         self.patch(Reads, "__init__", create_trusting)
+        restarts = FaultSettings(pause_seconds=2.0, mean_seconds=0.5, weights={"crash_all": 1.0})
+        self.patch(simulation, "draw_faults", lambda rng: restarts)
         self.choose(bound=DRIFT, lease_share=0.0)
         assert_caught(self, run_seed, "older than reported")
 

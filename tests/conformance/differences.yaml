@@ -1,0 +1,46 @@
+# The tests that etcd passes and raftkv does not. A reason begins with its kind:
+#   Rights         passing would weaken a right
+#   Released       passing would change what a release does
+#   Internals      the test needs etcd's internals
+#   Unimplemented  the test needs a call that docs/etcd.md names as unimplemented
+
+- reason: "Rights: only its creator and administrators may attach keys to a lease, which the creator can delete with it."
+  tests:
+    - etcd/server/TestV3AuthWithLeaseAttach
+
+- reason: "Rights: AuthEnable is refused while members accept plain text, since any client could pose as a member."
+  tests:
+    - etcd/server/TestV3AuthWatchErrorAndWatchId0
+
+- reason: "Rights: a member's certificate must have a member's name, and this one has only an IP address."
+  tests:
+    - etcd/server/TestTLSReloadCopyIPOnly
+
+- reason: "Released: an alarm that a client activates is only listed, and stops no writes."
+  tests:
+    - etcd/server/TestV3AlarmDeactivate
+
+- reason: "Released: the format of the log limits the depth of transactions, and the test nests 128."
+  tests:
+    - etcd/server/TestV3TxnNestedPath
+
+- reason: "Released: lease ids are positive; in the log, -1 means the present lease of a key."
+  tests:
+    - etcd/server/TestV3LeaseNegativeID
+
+- reason: "Released: leases are listed by id, not by their end."
+  tests:
+    - etcd/server/TestV3LeaseLeases
+    - etcd/lease/TestLeaseLeases
+
+- reason: "Released: a follower passes MoveLeader on to the leader instead of refusing it."
+  tests:
+    - etcd/server/TestMoveLeaderError
+
+- reason: "Released: a value has at most 4 MiB, so that it fits into the messages between nodes."
+  tests:
+    - etcd/clientv3/TestKVLargeRequests
+
+- reason: "Released: an event at the compact revision has its prev_kv; the test expects the error that etcd's lack of it causes."
+  tests:
+    - kubernetes/etcd3/TestWatchFromZero
