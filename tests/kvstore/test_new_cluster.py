@@ -65,6 +65,18 @@ class DeposedHoldersTests(SynchronousTestCase):
         self.assertEqual(status, OK)
         self.assertGreater(min(token, lease), MARGIN)
 
+    def test_election(self) -> None:
+        """The next leader creates the election's key anew, since observers take its create_revision for the token."""
+        for end, at_ms in ((expire(9), 1000), (unlock(b"e"), 0)):
+            store, campaign = Store(), lock(b"e", ttl_ms=1000, wait_ms=9000, key=b"e", value=b"v")
+            apply(store, campaign)
+            store.begin_anew(MARGIN)
+            store.depose_holders(is_contender)
+            store = restore(snapshot(store))
+            apply(store, campaign)
+            apply(store, end, at_ms=at_ms)
+            self.assertEqual(store.get(b"e")[1], store.lock(b"e").token)
+
     def test_keys(self) -> None:
         """The keys of all leases keep their revisions, and end after a whole time to live."""
         apply(self.store, expire(9), at_ms=18_999)
