@@ -9,6 +9,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+HISTORY_ADVICE: Final = (
+    "if only an address is wrong, correct it. Otherwise choose the history to keep; raftkv doctor with the addresses "
+    "of all nodes lists them. If a history has lost its majority, run raftkv recover on its node with the longest "
+    "log. Save each other history with raftkv export, stop its nodes, empty their data directories, and start them "
+    "with the RPC address of a kept node in raft.join"
+)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alarm:
@@ -93,9 +100,15 @@ ALARMS: Final = (
     Alarm(
         name="other_history",
         meaning="a member has another history, or a node of another cluster has its address; they refuse each other",
-        advice="stop all nodes, run raftkv recover on the one with the data to keep, empty the other data directories, "
-        "and let these nodes join it; if only an address is wrong, correct that",
+        advice=HISTORY_ADVICE,
         page="disaster-recovery.md#two-histories",
+    ),
+    Alarm(
+        name="runs_alone",
+        meaning="the node's settings name other nodes, but its data makes it the only member of its cluster",
+        advice="start the other nodes with empty data directories and the same raft.peers or discovery.source; if they "
+        "have data, run raftkv doctor with the addresses of all nodes. To stay alone, remove them from the settings",
+        page="membership.md#from-one-node-to-three",
     ),
     Alarm(
         name="archive_failed",

@@ -25,6 +25,8 @@ def brief(value: object) -> str:
     return repr(value)
 
 
+TO_DO: Final = ". To continue: "  #: between the reason why a node waits for its cluster, and the advice
+LOST_MAJORITY_ADVICE: Final = "if the disks of a majority are lost, run raftkv recover on a node that has its data"
 OTHER_HISTORY: Final = "have different histories"  #: in the reason why two members refuse each other
 
 

@@ -55,6 +55,7 @@ class Identity:
     :ivar history_id: in a hello: the id of its history; empty while unknown, ``None`` from a program without such ids.
     :ivar incarnations: in a hello: the data directories that it knows to belong to its history, also its own.
     :ivar history: of a member's own identity: supplies these two, which change while it runs.
+    :ivar peers_id: of a member's own identity: the cluster id that an empty node derives from the same ``raft.peers``.
     """
 
     cluster_id: str
@@ -67,6 +68,7 @@ class Identity:
     history_id: str | None = None
     incarnations: tuple[str, ...] = ()
     history: IHistoryIdentity | None = field(default=None, compare=False, repr=False)
+    peers_id: str = field(default="", compare=False, repr=False)
 
 
 class IHistoryIdentity(Interface):
@@ -91,11 +93,13 @@ class FoundingReport:
 
     :ivar seen: the cluster id of the complete set of founders that it sees; else empty.
     :ivar promised: the cluster id of the set that it has promised in this attempt; else empty.
+    :ivar abstains: whether it knows of data elsewhere, so that others must not count it as a founder.
     """
 
     attempt: int = 0
     seen: str = ""
     promised: str = ""
+    abstains: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,12 +109,14 @@ class Standing:
     :ivar identity: the identity of the responding node, or its future one.
     :ivar holds: whether it may have data that the other node has lost: it has been in some term, so it may have voted
         and have a log. ``None`` from a founding member that has not been in a term and has not been connected to this
-        incarnation: the cluster may have started without it, or never.
+        incarnation: the cluster may have started without it, or never. Also from an empty node that abstains.
+    :ivar knows_address: ``False`` if it knows the name of the other node, but not at this address.
     """
 
     identity: Identity
     holds: bool | None
     founding: FoundingReport = FoundingReport()
+    knows_address: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

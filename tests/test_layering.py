@@ -94,7 +94,7 @@ class LayeringTests(SynchronousTestCase):
             *("errors", "interfaces", "config", "raft", "kvstore", "reading"),
             *("transport", "access"),
         },
-        "membership": {"discovery", "errors", "interfaces", "raft", "protocols", "config"},
+        "membership": {"alarms", "discovery", "errors", "interfaces", "raft", "protocols", "config"},
         "offline": {
             "file_kinds",
             "private_files",
@@ -110,6 +110,7 @@ class LayeringTests(SynchronousTestCase):
             "snapshot",
         },
         "server": {
+            "alarms",
             "key_text",
             *("discovery", "tls"),
             *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),

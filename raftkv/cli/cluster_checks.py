@@ -6,18 +6,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftkv.alarms import ALARMS
-from raftkv.errors import OTHER_HISTORY
+from raftkv.alarms import ALARMS, HISTORY_ADVICE
+from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, TO_DO
 from raftkv.persistence.key_file import needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
 
-LOST_MAJORITY_ADVICE: Final = "if the disks of a majority are lost, run raftkv recover on a node that has its data"
-
-_HISTORY_ADVICE: Final = (
-    "the cluster was founded again after disks were lost. Stop all nodes, run raftkv recover on one with the history "
-    "to keep, empty the other data directories, and let these nodes join it with raft.join"
-)
 _GIB: Final = 1024**3
 _MAX_CLOCK_DIFFERENCE_SECONDS: Final = 2.0  # the statuses may arrive up to a second apart
 _SLOW_LOG_WRITE_SECONDS: Final = 0.1
@@ -56,6 +50,16 @@ def problem(check: str, message: str, advice: str) -> Finding:
     return Finding(check=check, result="problem", message=message, advice=advice)
 
 
+def waiting_node(name: str, reason: str) -> Finding:
+    """Return the problem of a node without data, from the reason in its ``/health/ready``."""
+    reason, _, advice = reason.partition(TO_DO)
+    advice = advice or (
+        "start the other nodes. For a new cluster, give all nodes the same raft.peers, or the same discovery settings; "
+        f"for a running one, put the RPC address of a member into raft.join; {LOST_MAJORITY_ADVICE}"
+    )
+    return problem("cluster", f"{name} has not found its cluster: {reason}", advice)
+
+
 def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str, Any] | None]) -> Iterator[Finding]:
     """Yield the results of all checks.
 
@@ -71,7 +75,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     elif not silent:
         yield ok("members", f"{'the only node answers' if len(answers) == 1 else f'all {len(answers)} nodes answer'}")
     if histories := _histories(answers):
-        yield problem("histories", histories, _HISTORY_ADVICE)
+        yield problem("histories", histories, HISTORY_ADVICE)
     if cluster.get("leader") is None:
         advice = f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"
         yield problem("leader", "there is none, so writes fail", "choose one history" if histories else advice)

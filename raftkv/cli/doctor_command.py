@@ -11,8 +11,9 @@ import click
 
 from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, Finding, check_cluster, problem
+from raftkv.cli.cluster_checks import Finding, check_cluster, problem, waiting_node
 from raftkv.cli.failures import Failure
+from raftkv.cli.given_nodes import compare_given_nodes
 
 _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
@@ -24,7 +25,8 @@ def doctor(calls: ClusterCalls, config: str | None) -> None:
     """Look for problems of the cluster, and print what to do about each.
 
     Checks the members, the leader, versions, ports between the nodes, alarms, clocks, the speed and space of the disks,
-    and open files. The exit status is 1 if there is a problem; warnings do not count.
+    and open files. With several addresses, it also checks that they lead to one cluster. The exit status is 1 if there
+    is a problem; warnings do not count.
     """
     findings = [*(_machine(calls, config) if config is not None else ()), *_cluster(calls, is_alone=config is None)]
     is_healthy = all(finding.result != "problem" for finding in findings)
@@ -63,20 +65,22 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
 
     :param is_alone: whether this is the only check, so that its error is the command's.
     """
+    given = compare_given_nodes(calls)
+    yield from given
     try:
         cluster = _get(calls, "/v1/cluster")
         statuses = _statuses(calls)
     except Failure as error:
-        if is_alone:
+        if is_alone and not given:
             raise
         yield problem("cluster", error.message, "start the node")
         return
-    if not statuses:
+    if statuses:
+        reported = {finding.check for finding in given}
+        yield from (finding for finding in check_cluster(cluster, statuses) if finding.check not in reported)
+    elif not given:
         reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")
-        advice = f"start the other nodes; {LOST_MAJORITY_ADVICE}"
-        yield problem("cluster", f"the node has not found its cluster: {reason}", advice)
-        return
-    yield from check_cluster(cluster, statuses)
+        yield waiting_node("the node", reason)
 
 
 def _statuses(calls: ClusterCalls) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import json
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from typing import Any
 
 import click
@@ -13,6 +14,7 @@ import click
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.failures import Failure, failure_of
+from raftkv.cli.given_nodes import compare_given_nodes
 from raftkv.cli.member_statuses import NodeStatus, member_statuses
 from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member
@@ -29,18 +31,21 @@ _yes = click.option("--yes", is_flag=True, help="Do not ask at a terminal if few
 def status(calls: ClusterCalls) -> None:
     """Show the members, the leader, and the progress of each member.
 
-    The exit status is 1 if there is no leader.
+    The exit status is 1 if there is no leader, or if the addresses lead to different clusters.
     """
+    problems = compare_given_nodes(calls)
+    for each in problems:
+        calls.note(f"{each.message}\n-> {each.advice}")
     cluster, nodes = member_statuses(calls)
     if calls.as_json:
-        value = {**cluster.raw, "nodes": nodes}
+        value = {**cluster.raw, "nodes": nodes, **({"problems": [*map(asdict, problems)]} if problems else {})}
         click.echo(json.dumps(value, indent=2, sort_keys=True))
     else:
         leader = f"{cluster.leader} leads in term {cluster.term}" if cluster.leader else "no leader is known"
         click.echo(f"cluster {cluster.cluster_id}: {leader}")
         if nodes:  # empty while the node waits for others to found a cluster
             _print_nodes(cluster, nodes)
-    if cluster.leader is None:
+    if cluster.leader is None or any(each.check == "histories" for each in problems):
         raise SystemExit(1)
 
 

@@ -23,7 +23,7 @@ from twisted.internet.task import deferLater
 
 from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
 from raftkv.membership.discovery_services import QUERY_SECONDS, NodeFinder, NodeSurvey
-from raftkv.membership.founding import ClusterSearch, Found, Rejoin, Wait
+from raftkv.membership.founding import ClusterSearch, Found, Rejoin, Wait, by_history, join_one
 from raftkv.raft.configuration import Configuration, Member
 
 _ROUND_SECONDS: Final = 0.1  # after the report of this node has changed, since those of the others are about to
@@ -71,15 +71,15 @@ class FoundingAgreement:
     def decide(self, survey: NodeSurvey) -> Found | Rejoin | Wait:
         """Make the next step."""
         self.report = replace(self.report, seen="")
-        clusters: dict[str, list[Identity]] = {}
+        members = []
         for address, answer in sorted(survey.answers.items()):
             if self.founders and answer.identity.cluster_id == cluster_id_of(self.founders):
                 return self._found()  # that node has seen all promises, and may need the vote of this one
             if answer.identity.cluster_id and address in survey.listed:
-                clusters.setdefault(answer.identity.cluster_id, []).append(answer.identity)
-        if clusters:
+                members.append(answer.identity)
+        if clusters := by_history(members):
             self._has_seen_cluster |= len(clusters) == 1  # then this node asks to join it
-            return _join_one(clusters)
+            return join_one(clusters, "discovery.source")
         if self._has_seen_cluster or not self._expect:
             why = "one has existed" if self._expect else "discovery.expect is not set"
             found = survey.problem or f"no member answers at {_described(survey.listed, survey)}"
@@ -169,15 +169,6 @@ class FoundingAgreement:
             for each in self.founders
         }
         return Found(configuration=Configuration(members=members, voters=frozenset(members)))
-
-
-def _join_one(clusters: Mapping[str, list[Identity]]) -> Rejoin | Wait:
-    if len(clusters) > 1:
-        found = ", ".join(f"{node.node_id} at {node.raft_addr} to {name}" for name, (node, *_) in clusters.items())
-        return Wait(reason=f"the nodes of discovery.source belong to different clusters: {found}")
-    [members] = clusters.values()
-    addresses = {member.node_id: member.rpc_addr for member in members}
-    return Rejoin(peers=tuple(addresses), addresses=tuple(addresses.values()))
 
 
 def _described(addresses: Iterable[str], survey: NodeSurvey) -> str:

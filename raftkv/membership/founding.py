@@ -3,13 +3,15 @@
 An empty data directory does not prove that a node is new: it may have voted and acknowledged entries, and lost its disk
 (B24). So the node asks the others in ``raft.peers``. If any of them has data (a term, a vote or a log), the cluster
 exists, and this node joins it as a learner. Otherwise it founds the cluster together with a majority of nodes without
-data, or with all of them, and records the incarnations of all that it has met.
+data, or with all of them, and records the incarnations of all that it has met. A node that refuses to answer may have
+data, so it prevents the founding.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 
 from twisted.application.service import Service
 from twisted.internet import defer
@@ -19,11 +21,14 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.errors import RaftKVError
-from raftkv.interfaces import Identity, Joined, Standing
+from raftkv.alarms import HISTORY_ADVICE
+from raftkv.errors import TO_DO, RaftKVError
+from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
+from raftkv.protocols.raft_port.state_probe import ProbeRefused
 from raftkv.raft.configuration import Configuration, Member
 
-_UNSURE = "it is founding the cluster, and has not met this node"
+_UNSURE = "it is founding the cluster without this node, or waits for a node with data"
+_STRANGER = "it has data, and does not know this node at this address"
 _ROUND_SECONDS = 0.2  #: first interval between two rounds of requests
 _LONGEST_ROUND_SECONDS = 2.0
 _ANSWER_SECONDS = 2.0  #: time for a response to count in its round
@@ -52,9 +57,32 @@ class Wait:
     """No decision is possible yet.
 
     :ivar reason: the missing responses, as a text for operators.
+    :ivar advice: what the operator has to change; empty if it is enough to start the other nodes.
     """
 
     reason: str
+    advice: str = ""
+
+
+def by_history(nodes: Iterable[Identity]) -> list[list[Identity]]:
+    """Group members, the largest group first. One that does not know its history counts for any with its cluster id."""
+    groups: dict[tuple[str, str | None], list[Identity]] = {}
+    for node in sorted(nodes, key=lambda each: not each.history_id):
+        key = (node.cluster_id, node.history_id)
+        if not node.history_id:
+            key = next((each for each in groups if each[0] == node.cluster_id), key)
+        groups.setdefault(key, []).append(node)
+    return sorted(groups.values(), key=len, reverse=True)
+
+
+def join_one(clusters: list[list[Identity]], setting: str) -> Rejoin | Wait:
+    """Join the only cluster that a setting leads to. Among several, the operator has to choose."""
+    if len(clusters) > 1:
+        sides = (", ".join(f"{node.node_id} at {node.raft_addr}" for node in nodes) for nodes in clusters)
+        reason = f"the nodes of {setting} belong to different clusters: one is on {'; another on '.join(sides)}"
+        return Wait(reason=reason, advice=HISTORY_ADVICE)
+    addresses = {node.node_id: node.rpc_addr for node in clusters[0]}
+    return Rejoin(peers=tuple(addresses), addresses=tuple(filter(None, addresses.values())))
 
 
 def decide(
@@ -65,6 +93,7 @@ def decide(
     silent: Mapping[str, str],
     patient: bool,
     needs_all: bool = False,
+    obstacles: Mapping[str, str] = MappingProxyType({}),
 ) -> Found | Rejoin | Wait:
     """Decide how a node without data starts.
 
@@ -73,17 +102,16 @@ def decide(
     :param silent: why the other nodes have not responded.
     :param patient: whether to wait for the other nodes even if a majority has no data.
     :param needs_all: whether a majority is never enough.
+    :param obstacles: the nodes whose latest response, in any round, was a refusal or reported data; with its text.
     """
-    holders = sorted(name for name, standing in answers.items() if standing.holds)
-    clusters = {answers[name].identity.cluster_id for name in holders}
-    if own.cluster_id in clusters:
-        holders = [name for name in holders if answers[name].identity.cluster_id == own.cluster_id]
-    elif len(clusters) > 1:
-        found = ", ".join(f"{name} at {peers[name]} to {answers[name].identity.cluster_id}" for name in holders)
-        return Wait(reason=f"the nodes of raft.peers belong to different clusters: {found}")
-    if holders:
-        addresses = (answers[name].identity.rpc_addr for name in holders)
-        return Rejoin(peers=tuple(holders), addresses=tuple(filter(None, addresses)))
+    clusters = by_history(standing.identity for _, standing in sorted(answers.items()) if standing.holds)
+    if clusters and 2 * len(clusters[0]) > len(peers):
+        return join_one(clusters[:1], "raft.peers")  # even at a new address: a majority is not one mistyped line
+    # The name alone says little, since most clusters have a "node1".
+    if inviting := [nodes for nodes in clusters if any(answers[node.node_id].knows_address for node in nodes)]:
+        return join_one(inviting, "raft.peers")
+    if obstacles := {**obstacles, **{node.node_id: _STRANGER for nodes in clusters for node in nodes}}:
+        return _wait_for_operator(own, peers, obstacles)
     # A node that is founding the cluster itself, and has not met this one, counts neither for founding nor for joining:
     # alone, it may never get a leader.
     unsure = {
@@ -107,6 +135,16 @@ def decide(
         name: Member(id=name, incarnation=incarnations.get(name, ""), raft_addr=peers[name]) for name in sorted(peers)
     }
     return Found(configuration=Configuration(members=members, voters=frozenset(peers)))
+
+
+def _wait_for_operator(own: Identity, peers: Mapping[str, str], obstacles: Mapping[str, str]) -> Wait:
+    found = ", ".join(f"{name} at {peers[name]} ({why})" for name, why in sorted(obstacles.items()))
+    return Wait(
+        reason=f"no cluster is founded, since there may be one on {found}",
+        advice=f"restart {' and '.join(sorted(obstacles))} with the same raft.peers as {own.node_id}, which keeps "
+        f"running meanwhile; or replace raft.peers of {own.node_id} by raft.join with the RPC address of a node with "
+        f"the data. If an address in raft.peers is wrong, correct it and restart {own.node_id}",
+    )
 
 
 async def ask_all(
@@ -140,6 +178,7 @@ class ClusterSearch(Service):
     :param founded: called once if the cluster is new.
     :param rejoin: called once instead if it exists; :attr:`addresses` are nodes that know it.
     :ivar reason: the reason for waiting, as a text for operators.
+    :ivar needs_operator: whether that reason names a change to make.
     :ivar addresses: RPC addresses of nodes that know the cluster. They are updated, since the first ones to respond may
         go away.
     """
@@ -155,6 +194,7 @@ class ClusterSearch(Service):
         failed: Callable[[Exception], None],
     ) -> None:
         self.reason = "asking the other nodes whether the cluster has begun"
+        self.needs_operator = False
         self._own = own
         self._founded = founded
         self._rejoin = rejoin
@@ -187,8 +227,12 @@ class ClusterSearch(Service):
         """
         if not self.running:
             return True  # a cancelled probe counts as unanswered, so its round ends normally
+        self.needs_operator = False
         if isinstance(decision, Rejoin):
             self._know(decision)
+        elif isinstance(decision, Wait) and decision.advice:
+            self.needs_operator = True
+            self._wait_for(f"{decision.reason}{TO_DO}{decision.advice}")
         elif self.addresses:
             pass  # the nodes that know the cluster are away now, but it still exists
         elif isinstance(decision, Found):
@@ -259,6 +303,27 @@ class Founding(ClusterSearch):
         self._clock = clock
         self._patience_seconds = patience_seconds
         self._needs_all = needs_all
+        # These outlast a silence, since the operator restarts such a node to change its settings.
+        self._obstacles: dict[str, str] = {}
+
+    def report(self) -> FoundingReport:
+        """Return the response to the probes of other nodes."""
+        return FoundingReport(abstains=bool(self._obstacles or self.addresses))
+
+    def _probe(self, name: str) -> Deferred[Standing]:
+        def note(outcome: Standing | Failure) -> Standing | Failure:
+            if isinstance(outcome, Failure):
+                if outcome.check(ProbeRefused):
+                    self._obstacles[name] = outcome.getErrorMessage()
+            elif outcome.holds:
+                self._obstacles[name] = "it has data, but has stopped answering"
+            else:
+                self._obstacles.pop(name, None)
+            return outcome
+
+        asked = self._ask(name, self._peers[name])
+        asked.addBoth(note)
+        return asked
 
     async def _decide(self) -> None:
         node_id = self._own.node_id
@@ -270,12 +335,16 @@ class Founding(ClusterSearch):
         began = self._clock.seconds()
         pause_seconds = _ROUND_SECONDS
         while True:
-            answers, silent = await ask_all(
-                self._peers.keys() - {node_id}, lambda name: self._ask(name, self._peers[name]), self._clock
-            )
+            answers, silent = await ask_all(self._peers.keys() - {node_id}, self._probe, self._clock)
             patient = self._clock.seconds() - began < self._patience_seconds
             decision = decide(
-                self._own, self._peers, answers, silent=silent, patient=patient, needs_all=self._needs_all
+                self._own,
+                self._peers,
+                answers,
+                silent=silent,
+                patient=patient,
+                needs_all=self._needs_all,
+                obstacles=self._obstacles,
             )
             if self._carry_out(decision, self._own.cluster_id):
                 return

@@ -16,12 +16,17 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
-from raftkv.errors import BadRequest, Conflict, NotFound, RaftKVError
+from raftkv.errors import LOST_MAJORITY_ADVICE, TO_DO, BadRequest, Conflict, NotFound, RaftKVError
 from raftkv.interfaces import IForwarder, Joined
 from raftkv.raft.configuration import Configuration
 
 _FIRST_WAIT_SECONDS = 0.25
 _LONGEST_WAIT_SECONDS = 4.0
+_ASKING = "asking to join the cluster"
+_ADVICE = (
+    f"if this lasts, check the address, and start a majority of the members; {LOST_MAJORITY_ADVICE}. "
+    "For a new cluster, give all nodes the same raft.peers"
+)
 
 
 class JoinRefused(Exception):
@@ -87,6 +92,7 @@ class Joining(Service):
         refused: Callable[[Exception], None],
     ) -> None:
         self.reason = f"asking {', '.join(addresses())} to join the cluster"
+        self._has_advised = False
         self._request = request
         self._addresses = addresses
         self._forwarder = forwarder
@@ -134,11 +140,14 @@ class Joining(Service):
         except (BadRequest, Conflict, NotFound) as error:
             raise JoinRefused(f"{self._request['id']} cannot join: {address} refused: {error}") from None
         except (RaftKVError, ValueError) as error:
-            self.reason = f"asking to join the cluster: {address}: {error}"
+            # Nodes that name only each other would quote each other's reasons without an end.
+            why = str(error).partition(f": {_ASKING}")[0].partition(TO_DO)[0]
+            self.reason = f"{_ASKING}: {address}: {why}{TO_DO}{_ADVICE}"
             self._log.warn(
                 "{node_id} cannot join yet, and will try again: {address}: {reason}",
                 node_id=self._request["id"],
                 address=address,
-                reason=error,
+                reason=why if self._has_advised else f"{why}{TO_DO}{_ADVICE}",
             )
+            self._has_advised = True
             return None

@@ -143,7 +143,8 @@ class Bootstrap:
         self._make_repair = make_repair
         self._fatal = fatal
         self._waiting = OrderedServices()  # the services of the present state, until the node runs
-        self._asking: ClusterSearch | Joining | None = None
+        self._search: ClusterSearch | None = None
+        self._joining: Joining | None = None
 
     def run_node(self) -> None:
         """Add the services of a node that knows its cluster; if its log is damaged, those of the repair first."""
@@ -165,7 +166,7 @@ class Bootstrap:
 
         def joining(addresses: Callable[[], Sequence[str]]) -> Services:
             client = environment.make_client()
-            self._asking = Joining(
+            self._joining = Joining(
                 request=join_request(config, identity.incarnation, feature_level=identity.feature_level),
                 addresses=addresses,
                 forwarder=client,
@@ -173,7 +174,7 @@ class Bootstrap:
                 joined=found,
                 refused=self._fatal,
             )
-            return [StopStep(client.stop), self._asking]
+            return [StopStep(client.stop), self._joining]
 
         def rejoin() -> None:
             add_parts(self._waiting, joining(lambda: search.addresses))  # the search goes on, and updates them
@@ -181,7 +182,7 @@ class Bootstrap:
         ports = environment.client_ports(
             UnavailableNode(
                 identity=identity,
-                reason=lambda: self._asking.reason if self._asking else "the node is about to begin",
+                reason=self._reason,
                 seconds=clock.seconds,
                 may_have_accounts=bool(config.auth_initial),
             )
@@ -202,7 +203,6 @@ class Bootstrap:
                 failed=self._fatal,
             )
         else:
-            raft_port = environment.raft_port(lambda: None)
             search = Founding(
                 own=identity,
                 peers=config.initial_peers(),
@@ -214,8 +214,14 @@ class Bootstrap:
                 rejoin=rejoin,
                 failed=self._fatal,
             )
-        self._asking = search
+            raft_port = environment.raft_port(search.report)
+        self._search = search
         self._wait_with([*ports, *raft_port, search])
+
+    def _reason(self) -> str:
+        search = self._search
+        asking = search if search is not None and search.needs_operator else self._joining or search
+        return asking.reason if asking else "the node is about to begin"
 
     def _begin(self, environment: SearchEnvironment, joined: Joined) -> None:
         """Write to disk how the node starts, before anything else happens."""

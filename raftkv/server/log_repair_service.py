@@ -331,7 +331,7 @@ def assemble_repair(
         snapshot=newest,
         settings=environment.log_settings,
     )
-    known = [initial_configuration(config, joined)]
+    known = [initial_configuration(config, joined, meta)]
     known += [newest.configuration] if newest is not None else []
     known += [Configuration.decode(entry.payload) for entry in repair.configurations()]
     others = {name for configuration in known for name in configuration.members} - {config.node_id}

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from twisted.logger import Logger
 
+from raftkv.alarms import ALARMS
 from raftkv.config import NodeConfig, cluster_id_of_peers
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import Identity, IDisk, Joined, Recovered
@@ -29,6 +30,8 @@ from raftkv.persistence.data_directory import (
 from raftkv.persistence.file_access import read_note, write_note
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.configuration import Configuration, Member
+from raftkv.raft.node import RaftNode
+from raftkv.raft.ready import SoftState
 
 _log = Logger()
 
@@ -84,6 +87,7 @@ def identity_of(
         http_addr=config.http_advertised_addr,
         feature_level=feature_level,
         history=history,
+        peers_id=cluster_id_of_peers(config.initial_peers()),
     )
 
 
@@ -146,19 +150,12 @@ def check_members(config: NodeConfig, joined: Joined | None, meta: Meta, recover
     :raises raftkv.errors.ConfigurationError: the log names no members, and the directory was created for other peers.
     """
     knows = recovered.snapshot is not None or bool(recovered.configurations)
-    if config.join or config.discovers_cluster:
-        if joined is None and not knows:
-            setting = "raft.join" if config.join else "discovery.source"
-            raise ConfigurationError(
-                f"{setting}: the data directory was created with raft.peers, and lists no members; expected raft.peers"
-            )
-        return
-    if config.is_alone or meta.former_cluster_id or (joined is not None and not joined.is_founder):
+    if config.is_alone or not config.peers or meta.former_cluster_id or joined is None or not joined.is_founder:
         return
     configured = cluster_id_of_peers(config.initial_peers())
     if configured == meta.cluster_id:
         return
-    founders = joined.configuration.members if joined is not None and joined.configuration is not None else {}
+    founders = joined.configuration.members if joined.configuration is not None else {}
     if not knows and founders.keys() != config.peers.keys():
         check_meta(meta, root=root, node_id=config.node_id, cluster_id=configured)
     _log.info(
@@ -168,13 +165,40 @@ def check_members(config: NodeConfig, joined: Joined | None, meta: Meta, recover
     )
 
 
-def initial_configuration(config: NodeConfig, joined: Joined | None = None) -> Configuration:
+class SoleMemberAlarm:
+    """Raises ``runs_alone`` if a node starts as the only member, although its settings name other nodes."""
+
+    def __init__(self, config: NodeConfig, node: RaftNode) -> None:
+        self._node = node
+        self._is_raised = not config.is_alone and config.discovery_expect != 1
+        self.tick()
+        if self._is_raised:
+            [alarm] = (each for each in ALARMS if each.name == "runs_alone")
+            reason = f"{alarm.meaning}; {alarm.advice}"
+            _log.warn("{node_id}: {reason}", node_id=config.node_id, reason=reason, alarm=alarm.name)
+
+    def soft_state_changed(self, state: SoftState) -> None:
+        """Nothing to do."""
+
+    def tick(self) -> None:
+        """End the alarm if there is another member."""
+        self._is_raised = self._is_raised and self._node.configuration.members.keys() == {self._node.node_id}
+
+    def alarms(self) -> list[str]:
+        """Return the active alarms."""
+        return ["runs_alone"] if self._is_raised else []
+
+
+def initial_configuration(config: NodeConfig, joined: Joined | None = None, meta: Meta | None = None) -> Configuration:
     """Return the configuration at index 0: the same on each founder of a cluster, and the cluster's for a node that
     joined.
     """
     if joined is not None and joined.configuration is not None:
         return joined.configuration
     peers = config.initial_peers()
+    if meta is not None and meta.cluster_id != cluster_id_of_peers(peers):
+        # The node began alone. Nodes that raft.peers has gained since have to join.
+        peers = {config.node_id: peers.get(config.node_id, config.raft_advertised_addr)}
     return Configuration(
         members={name: Member(id=name, raft_addr=peers[name]) for name in sorted(peers)}, voters=frozenset(peers)
     )

@@ -94,7 +94,7 @@ class AgreementTests(SynchronousTestCase):
         twin = Standing(identity=replace(self.nodes["b"].own, incarnation="other"), holds=False)
         self.assertIn("two nodes have the raft.nodeID b", self.rounds("a", "abc", e=twin).reason)
         self.assertIn(
-            "to one, f at f:1 to two", self.rounds("a", "a", e=member("e", "one"), f=member("f", "two")).reason
+            "e at e:1; another on f at f:1", self.rounds("a", "a", e=member("e", "one"), f=member("f", "two")).reason
         )
 
     def test_unused_ip_version(self) -> None:

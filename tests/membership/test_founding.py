@@ -79,10 +79,11 @@ class DecideTests(SynchronousTestCase):
             return Standing(identity=dataclasses.replace(identity(name), cluster_id=cluster_id), holds=holds)
 
         self.assertEqual(self.decide(of("c2", "b")), Rejoin(peers=("b",), addresses=("b:2",)))
-        self.assertEqual(self.decide(of("c2", "b"), of("c1", "c")), Rejoin(peers=("c",), addresses=("c:2",)))
+        stranger = dataclasses.replace(of("c2", "b"), knows_address=False)
+        self.assertEqual(self.decide(stranger, of("c1", "c")), Rejoin(peers=("c",), addresses=("c:2",)))
         decision = self.decide(of("c2", "b"), of("c3", "c"))
         assert isinstance(decision, Wait)
-        self.assertIn("different clusters: b at b:1 to c2, c at c:1 to c3", decision.reason)
+        self.assertIn("different clusters: one is on b at b:1; another on c at c:1", decision.reason)
         self.assertIsInstance(self.decide(of("c2", "b", holds=False)), Wait)
 
     def test_founder_that_cannot_tell(self) -> None:
@@ -90,7 +91,7 @@ class DecideTests(SynchronousTestCase):
         unsure = dataclasses.replace(standing("c"), holds=None)
         decision = self.decide(unsure, patient=False)
         assert isinstance(decision, Wait)
-        self.assertIn("c at c:1 (it is founding the cluster, and has not met this node)", decision.reason)
+        self.assertIn("c at c:1 (it is founding the cluster without this node", decision.reason)
         decision = self.decide(standing("b"), unsure, patient=False)
         assert isinstance(decision, Found)
         self.assertEqual(decision.configuration.members["c"].incarnation, "")

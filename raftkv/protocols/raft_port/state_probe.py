@@ -26,8 +26,12 @@ from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 
-STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised])
+STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised]), or (STANDING, holds, knows_address) of a member
 _MAX_CONNECTIONS: Final = 256
+
+
+class ProbeRefused(Unreachable):
+    """A server runs at the address, but one side has refused the handshake."""
 
 
 def is_discovery_probe(hello: Hello) -> bool:
@@ -35,12 +39,8 @@ def is_discovery_probe(hello: Hello) -> bool:
     return hello.purpose is Purpose.PROBE and not hello.identity.cluster_id
 
 
-def send_state(connection: HandshakeProtocol, *, holds: bool | None, founding: FoundingReport | None = None) -> None:
-    """Respond to a state probe, and close.
-
-    :param holds: see :class:`~raftkv.interfaces.Standing`.
-    """
-    more = () if founding is None else (founding.attempt, founding.seen, founding.promised)
+def send_state(connection: HandshakeProtocol, holds: bool | None, *more: object) -> None:
+    """Respond to a state probe with the fields of a :class:`~raftkv.interfaces.Standing`, and close."""
     connection.send_message((STANDING, holds, *more))
     connection.close()
 
@@ -72,7 +72,7 @@ class StateProbe(HandshakeProtocol):
         )
         self._peer = peer
         self._done = done
-        self._reason = "the connection was lost"
+        self._error = Unreachable("the connection was lost")
 
     def check_peer(self, hello: Hello) -> None:
         """Refuse another node than the member."""
@@ -89,7 +89,7 @@ class StateProbe(HandshakeProtocol):
 
     def refused(self, reason: str) -> None:
         """Store the reason for the error."""
-        self._reason = reason
+        self._error = ProbeRefused(reason)
 
     def handle_message(self, message: Any) -> None:
         """Handle the response."""
@@ -99,13 +99,14 @@ class StateProbe(HandshakeProtocol):
         founding = FoundingReport()
         if types[2:5] == (int, str, str):
             founding = FoundingReport(attempt=message[2], seen=message[3], promised=message[4])
-        self._end(Standing(identity=self.peer_hello.identity, holds=message[1], founding=founding))
+        identity, knows_address = self.peer_hello.identity, types[2:3] != (bool,) or message[2]
+        self._end(Standing(identity=identity, holds=message[1], founding=founding, knows_address=knows_address))
         self.close()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Report an error if there was no response; called by Twisted."""
         super().connectionLost(reason)
-        self._end(Unreachable(self._reason))
+        self._end(self._error)
 
     def _end(self, result: Standing | Unreachable) -> None:
         done, self._done = self._done, lambda _: None
@@ -165,7 +166,8 @@ class EmptyNodeProtocol(HandshakeProtocol):
 
     def handshake_done(self, hello: Hello) -> None:
         """Respond."""
-        send_state(self, holds=False, founding=self.founding)
+        report = self.founding or FoundingReport()
+        send_state(self, None if report.abstains else False, report.attempt, report.seen, report.promised)
 
     def handle_message(self, message: Any) -> None:
         """Refuse any further message."""

@@ -1,0 +1,96 @@
+"""Asks each address that ``status`` or ``doctor`` was given, and checks that all belong to one cluster."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass
+from http.client import HTTPException
+from typing import Any, Final
+
+from raftkv.alarms import HISTORY_ADVICE
+from raftkv.cli.client_calls import ClusterCalls
+from raftkv.cli.cluster_checks import Finding, problem, waiting_node
+from raftkv.cli.first_node import NoNodeAnswers, connect
+
+_ANSWER_SECONDS: Final = 3.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GivenNode:
+    """The node at one address.
+
+    :ivar status: ``/v1/status``; only ``node_id`` and ``history_id`` if the node does not accept our credentials.
+    :ivar reason: why it is not ready.
+    """
+
+    url: str
+    status: Mapping[str, Any]
+    reason: str = ""
+
+    def __str__(self) -> str:
+        status, name = self.status, f"{self.status['node_id']} at {self.url}"
+        if "role" not in status:
+            return f"{name} (no access)"
+        return f"{name} ({status['role']}, {status['last_index']} log entries, {status['keys']} keys applied)"
+
+
+def compare_given_nodes(calls: ClusterCalls) -> list[Finding]:
+    """Return the problems among the given addresses. If there are any, ``calls`` keeps only those of one cluster."""
+    if len(calls.urls) == 1:
+        return []
+    with ThreadPoolExecutor(len(calls.urls)) as threads:
+        nodes = [node for node in threads.map(lambda url: _ask(calls, url), calls.urls) if node is not None]
+    findings = list(check_given_nodes(nodes))
+    if findings and (clusters := _clusters(nodes)):
+        calls.urls = tuple(node.url for node in clusters[0])
+    return findings
+
+
+def check_given_nodes(nodes: Sequence[GivenNode]) -> Iterator[Finding]:
+    """Yield a problem if the nodes belong to several clusters, and one for each node that waits for its cluster."""
+    if len(clusters := _clusters(nodes)) > 1:
+        sides = "; another on ".join(", ".join(map(str, cluster)) for cluster in clusters)
+        yield problem("histories", f"the addresses lead to {len(clusters)} clusters: one is on {sides}", HISTORY_ADVICE)
+    for node in nodes:
+        if node.status.get("role") == "joining":
+            yield waiting_node(f"{node.status['node_id']} at {node.url}", node.reason)
+
+
+def _clusters(nodes: Sequence[GivenNode]) -> list[list[GivenNode]]:
+    """Group the nodes with data. Those that do not accept our credentials come last."""
+    clusters: list[list[GivenNode]] = []
+    for node in sorted(nodes, key=lambda each: "role" not in each.status):
+        if not (node.status.get("cluster_id") or node.status.get("history_id")):
+            continue
+        for cluster in clusters:
+            if not any(_differ(node.status, other.status) for other in cluster):
+                cluster.append(node)
+                break
+        else:
+            clusters.append([node])
+    return clusters
+
+
+def _differ(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    return any(one.get(name) and other.get(name) and one[name] != other[name] for name in ("cluster_id", "history_id"))
+
+
+def _ask(calls: ClusterCalls, url: str) -> GivenNode | None:
+    """Return ``None`` if no node answers; the checks of the members report that."""
+    try:
+        node = connect([url], calls.settings, patience_seconds=0)
+        with closing(node.http_connection(min(calls.timeout_seconds, _ANSWER_SECONDS))) as connection:
+            connection.request("GET", "/health/ready")
+            ready = connection.getresponse()
+            if not (node_id := ready.getheader("X-Raft-Node")):
+                return None
+            reason = json.load(ready).get("error", {}).get("message", "")
+            connection.request("GET", "/v1/status", headers=dict(calls.settings.headers))
+            response = connection.getresponse()
+            public = {"node_id": node_id, "history_id": ready.getheader("X-Raft-History")}
+            return GivenNode(url=url, status=json.load(response) if response.status == 200 else public, reason=reason)
+    except (NoNodeAnswers, OSError, HTTPException, ValueError):
+        return None

@@ -1,0 +1,1 @@
+"""Starts of simulated nodes with any data directories and settings, as operators combine them by mistake."""
