@@ -145,7 +145,13 @@ class DiscoveringCluster(CheckedCluster):
             voters == {(self._address_of(name), node.incarnation) for name, node in self.nodes.items()}
             and all(node.raft is not None and node.raft.configuration == configuration for node in self.nodes.values())
             and not configuration.is_joint
+            and self._has_one_history()
         )
+
+    def _has_one_history(self) -> bool:
+        lives = (node.life for node in self.nodes.values())
+        ids = {life.replica.leadership().history_id if life and life.replica else "" for life in lives}
+        return len(ids) == 1 and "" not in ids
 
     # -- the nodes ---------------------------------------------------------------------------------------------------
 

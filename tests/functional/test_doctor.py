@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
-from tests.functional.processes import STEADY, FunctionalTestCase
+from tests.functional.processes import STEADY, free_port
 
 
-class DoctorTests(FunctionalTestCase):
+class DoctorTests(ClosedNodeTestCase):
     """The command."""
 
     def doctor(self, *arguments: str) -> tuple[int, dict[str, Any]]:
@@ -54,3 +55,18 @@ class DoctorTests(FunctionalTestCase):
         status, found = self.doctor("-a", node.url)
         self.assertEqual(status, 1)
         self.assertIn("the node has not found its cluster: ", found["cluster"]["message"])
+
+    def test_addresses_of_two_clusters(self) -> None:
+        """``doctor`` and ``status`` report addresses of different clusters, also if one of these is closed."""
+        closed, first = self.make_node("n2", tls=True), self.make_node("n1", tls=True)
+        for node in self.nodes:
+            node.start()
+        self.wait_ready(*self.nodes)
+        self.close_cluster()
+        options = ("--ca", str(self.certs.authority_path), "-a", f"{closed.url},127.0.0.1:{free_port()},{first.url}")
+        status, found = self.doctor(*options)
+        self.assertEqual((status, found["leader"]["result"]), (1, "ok"))
+        self.assertRegex(found["histories"]["message"], r"2 clusters: one is on n1 .*leader.* n2 .*\(no access\)")
+        done = run_here(self.folder, "status", *options)
+        self.assertEqual(done.returncode, 1)
+        self.assertIn("raftkv export", str(done.stderr))

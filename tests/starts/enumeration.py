@@ -15,6 +15,7 @@ from tests.starts.machines import LOG, NAMES, Machines, config_of
 #: "foreign" is of a cluster at other addresses, "twin" of one that was founded from the same files as "current".
 DIRECTORIES = ("empty", "current", "lagging", "alone", "recovered", "restored", "foreign", "twin")
 SETTINGS = ("peers", "join", "discovery", "none")
+_NEXT_SECONDS = 1.5  # in which a single node elects itself
 _LATE_SECONDS = 4.0  # longer than empty nodes wait for a silent peer
 
 
@@ -85,13 +86,16 @@ def start(case: Case) -> tuple[Machines, set[str]]:
             machines.disks[name] = disk.copy()
             # Two lagging disks beside a current one are old copies, since a write reaches a majority.
             keys |= set() if kind == "current" and case.directories.count("lagging") == 2 else held
-    machines.start(*(configs[name] for name in NAMES if name != case.late))
+    second, first = (name for name in NAMES if name != case.late)
+    machines.start(configs[first])
+    machines.run(_NEXT_SECONDS)
+    machines.start(configs[second])
     machines.run(_LATE_SECONDS)
     machines.start(configs[case.late])
     machines.run(6, machines.is_one_cluster)
 
     ready = [name for name in NAMES if machines.are_ready(name)]
-    if case.settings[1] != "none" and any(kinds[name] != "empty" for name in NAMES if name != case.late):
+    if case.settings[1] != "none" and any(kinds[name] != "empty" for name in (first, second)):
         assert all(map(machines.keys, ready)), f"an empty cluster was founded beside a node with data: {machines}"
     leaders = [name for name in ready if machines.node(name).status()["role"] == "leader"]
     if len(leaders) > 1 and not any(config.is_alone for config in configs.values()):

@@ -20,6 +20,7 @@ from raftkv.raft.messages import Message
 from raftkv.server.environment import Environment
 from raftkv.server.node_identity import has_begun
 from raftkv.simulation.checked_cluster import CheckedCluster
+from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.testing.clock import NodeClock
@@ -196,3 +197,9 @@ class Moves(Feature):
         simulation.corruption.end()
         self._changes.start()
         self.cluster.clock.callLater(simulation.fault_seconds, self._changes.end)
+
+    def check(self) -> None:
+        lives = (self.cluster.nodes[name].life for name in self.cluster.committed_configuration().voters)
+        ids = {life.replica.leadership().history_id for life in lives if life and life.replica}
+        if len(ids) > 1 or "" in ids:
+            raise Violation("two clusters", f"the voters have the history ids {sorted(ids)}")
