@@ -53,7 +53,8 @@ class Identity:
     :ivar raft_addr: where other nodes reach its Raft port; likewise ``rpc_addr`` and ``http_addr``.
     :ivar feature_level: the highest feature level that its program supports.
     :ivar history_id: in a hello: the id of its history; empty while unknown, ``None`` from a program without such ids.
-    :ivar incarnations: in a hello: the data directories that it knows to belong to its history, also its own.
+    :ivar founders: in a hello: the incarnations that it knows to belong to its history: its own, and those of the
+        members at its first start and at present.
     :ivar history: of a member's own identity: supplies these two, which change while it runs.
     :ivar peers_id: of a member's own identity: the cluster id that an empty node derives from the same ``raft.peers``.
     """
@@ -66,7 +67,7 @@ class Identity:
     http_addr: str
     feature_level: int = 0
     history_id: str | None = None
-    incarnations: tuple[str, ...] = ()
+    founders: tuple[str, ...] = ()
     history: IHistoryIdentity | None = field(default=None, compare=False, repr=False)
     peers_id: str = field(default="", compare=False, repr=False)
 
@@ -75,7 +76,7 @@ class IHistoryIdentity(Interface):
     """Distinguishes the history of a member from other histories with the same cluster id."""
 
     def describe(identity: Identity) -> Identity:
-        """Return the member's identity with the present ``history_id`` and ``incarnations``, for a hello."""
+        """Return the member's identity with the present ``history_id`` and ``founders``, for a hello."""
 
     def is_other(peer: Identity) -> bool:
         """Return whether the hello of a node shows that it has another history."""

@@ -46,23 +46,23 @@ class HistoryIdentity:
         self._listeners: list[Callable[[], None]] = []
 
     def describe(self, identity: Identity) -> Identity:
-        return replace(identity, history_id=self.history_id, incarnations=tuple(sorted(self._incarnations)))
+        return replace(identity, history_id=self.history_id, founders=tuple(sorted(self._incarnations)))
 
     def is_other(self, peer: Identity) -> bool:
         if self._is_proven(peer):
             return False
         if self.history_id and peer.history_id:
             return self.history_id != peer.history_id
-        if not peer.incarnations or not self._incarnations.isdisjoint(peer.incarnations) or not self.has_log():
+        if not peer.founders or not self._incarnations.isdisjoint(peer.founders) or not self.has_log():
             return False
         # A restored node knows only its own data directory at first, and that alone says nothing.
         member = self._members.get(peer.node_id)
         has_taken_name = member is not None and bool(member.incarnation)
-        return has_taken_name or (len(self._incarnations) > 1 and len(peer.incarnations) > 1)
+        return has_taken_name or (len(self._incarnations) > 1 and len(peer.founders) > 1)
 
     def _is_proven(self, peer: Identity) -> bool:
         """One direction is no proof: a cluster may have recorded an empty node, which then began in another one."""
-        return peer.incarnation in self._incarnations and self.incarnation in peer.incarnations
+        return peer.incarnation in self._incarnations and self.incarnation in peer.founders
 
     def update(self, members: Mapping[str, Member], peers: Iterable[Identity]) -> None:
         self._members, self._peers = members, list(peers)

@@ -21,7 +21,7 @@ def hello(incarnations: str, history_id: str | None = "") -> Identity:
     """Each letter is a data directory, and the first is the sender's. ``B`` is a second one of the node ``b``."""
     own = incarnations[0]
     return replace(
-        client_identity(), node_id=own.lower(), incarnation=own, incarnations=tuple(incarnations), history_id=history_id
+        client_identity(), node_id=own.lower(), incarnation=own, founders=tuple(incarnations), history_id=history_id
     )
 
 
@@ -39,7 +39,7 @@ class ComparisonTests(SynchronousTestCase):
 
     def test_absent_id(self) -> None:
         """Older programs, restored nodes and members that were added meanwhile are accepted without an id."""
-        for peer in (replace(hello("B", None), incarnations=()), hello("bc", None), hello("x"), hello("xa")):
+        for peer in (replace(hello("B", None), founders=()), hello("bc", None), hello("x"), hello("xa")):
             self.assertFalse(node_a("1").is_other(peer), peer)
         self.assertFalse(node_a("").is_other(hello("xa", "1")))
 
