@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -31,6 +31,7 @@ from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, open_rea
 
 _SNAPSHOT_NAME: Final = re.compile(r"\d{20}-\d{20}\.snapshot", re.ASCII)
 
+_CLOCK_TOLERANCE_MS: Final = 2000  # the clocks of two leaders always differ a little
 _LOST_AND_FOUND: Final = "lost+found"  # exists at the root of a file system, and may not be readable
 
 Progress = Callable[[str, int, int], None]  #: called with the current step, its progress and its total
@@ -291,6 +292,16 @@ def rebuild_state(
         else RebuiltState(store=Store(), cluster_id=log.cluster_id, term=0)
     )
     _refuse_later(rebuilt, log, target)
+    doubtful = None if target.time_ms is None else _doubtful_ends(rebuilt, log, target.time_ms, progress)
+    if doubtful is not None:
+        revisions = []
+        for index in doubtful:
+            _replay(rebuilt, log, ReplayTarget(), progress, last_index=index)
+            revisions.append(rebuilt.store.revision)
+        raise ConfigurationError(
+            "the leader's clock has jumped around the requested time, so the state of that time may be revision "
+            f"{revisions[0]} or {revisions[1]}, or one in between; choose one with --to-revision"
+        )
     _replay(rebuilt, log, target, progress)
     if target.revision is not None and rebuilt.store.revision != target.revision:
         raise ConfigurationError(
@@ -390,12 +401,46 @@ def _refuse_later(rebuilt: RebuiltState, log: ArchivedLog, target: ReplayTarget)
             raise ConfigurationError(f"{rebuilt.base} is from a later time; use an older one")
 
 
-def _replay(rebuilt: RebuiltState, log: ArchivedLog, target: ReplayTarget, progress: Progress) -> None:
+def _doubtful_ends(rebuilt: RebuiltState, log: ArchivedLog, time_ms: int, progress: Progress) -> tuple[int, int] | None:
+    """Return the first and the last index at which the log may have ended at a time; ``None`` if that is clear.
+
+    If the times of the entries go back, either the earlier or the later ones are wrong, and nothing shows which.
+    """
+    first = last = rebuilt.store.applied_index
+    latest_ms = stop_ms = 0  # of the entries before the first one that is too late, and of that one
+    is_back = False
+    with suppress(CorruptData):  # the replay reports it if it needs these entries
+        for place, offset, entry in log.entries_after(first, rebuilt.term):
+            if entry.index % 1024 == 0:
+                progress("checking the times in the archive", entry.index, log.last_index)
+            if entry.kind is not EntryKind.COMMANDS:
+                continue
+            made_ms = _time_of(entry, place.path, offset)
+            if not stop_ms and made_ms <= time_ms:
+                last, latest_ms = entry.index, max(latest_ms, made_ms)
+                if made_ms >= latest_ms - _CLOCK_TOLERANCE_MS:
+                    first = last
+            elif not stop_ms:
+                stop_ms = made_ms
+            elif made_ms < stop_ms - _CLOCK_TOLERANCE_MS:
+                if made_ms <= time_ms:
+                    last = entry.index
+                elif not is_back:
+                    last = entry.index - 1
+                is_back = True
+    return None if first == last else (first, last)
+
+
+def _replay(
+    rebuilt: RebuiltState, log: ArchivedLog, target: ReplayTarget, progress: Progress, last_index: int | None = None
+) -> None:
     store = rebuilt.store
     is_time_confirmed = target.time_ms is None or not rebuilt.base
     if target.revision is not None and store.revision >= target.revision:
         return
     for place, offset, entry in log.entries_after(store.applied_index, rebuilt.term):
+        if last_index is not None and entry.index > last_index:
+            break
         if entry.kind is EntryKind.COMMANDS:
             made_ms = _time_of(entry, place.path, offset)
             if target.time_ms is not None and made_ms > target.time_ms:

@@ -90,7 +90,7 @@ class SnapshotCommandTestCase(SynchronousTestCase):
 
 def payload(index: int) -> bytes:
     """Return what entry ``index`` holds, made at second ``index`` of 2026-11-23."""
-    return pack_batch(index * 1000, 1_795_392_000_000 + index * 1000, [put(b"k%d" % index, b"v")])
+    return pack_batch(abs(index) * 1000, 1_795_392_000_000 + index * 1000, [put(b"k%d" % index, b"v")])
 
 
 class StatusTests(SnapshotCommandTestCase):
@@ -202,6 +202,36 @@ class RestoreTests(SnapshotCommandTestCase):
             (self.folder / "data").rename(self.folder / f"data of {options}")
         done = self.run_command("restore", str(self.file), "--config", self.config("n1"), "--archive", archive)
         self.assertIn("2 entries replayed, the last of 2026-11-23T00:00:05.000Z", done.output)
+
+    def test_wrong_clock(self) -> None:
+        """A time is refused if the leader's clock has jumped around it; small differences and other times are not."""
+        for number, (seconds, expected) in enumerate(
+            (
+                ((4, 7205, 6, 7, 20), "revision 4 or 7"),
+                ((4, 7205, 20), "revision 4 or 5"),
+                ((4, -7195, -7180, 30), "revision 4 or 6"),
+                ((4, -7195, 6, 20), "as of revision 6"),
+                ((4, 20, 7221, 22), "as of revision 4"),
+                ((4, 11, 10, 20), "as of revision 4"),
+            )
+        ):
+            archive = self.folder / f"archive{number}"
+            archive.mkdir()
+            writer = ArchiveFolder(LocalDisk(archive), cluster_id=OLD, node_id="old").begin(
+                first_index=4, previous_term=2
+            )
+            writer.write(
+                [
+                    Entry(index=i, term=2, kind=EntryKind.COMMANDS, payload=payload(at))
+                    for i, at in enumerate(seconds, 4)
+                ]
+            )
+            writer.commit()
+            options = ("--config", self.config("n1"), "--archive", str(archive), "--to-time", "2026-11-23T00:00:10Z")
+            done = self.run_command("restore", str(self.file), *options)
+            self.assertIn(expected, done.output)
+            self.assertEqual(done.exit_code, int(" or " in expected))
+            shutil.rmtree(self.folder / "data", ignore_errors=True)
 
     def test_refused(self) -> None:
         """Errors are one line, and leave no directory that could start."""
