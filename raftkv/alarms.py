@@ -80,6 +80,18 @@ ALARMS: Final = (
         page="storage-engines.md#failures",
     ),
     Alarm(
+        name="snapshot_wrong",
+        meaning="within five minutes, a snapshot or the state in memory has contradicted itself; the node replaces it",
+        advice="check the memory of the machine that wrote the snapshot",
+        page="disaster-recovery.md#wrong-snapshots",
+    ),
+    Alarm(
+        name="clock_skew",
+        meaning="within five minutes, the node's wall clock and the leader's have differed by more than 30 seconds",
+        advice="synchronize the clocks; a node whose clock is ahead refuses tokens before their end",
+        page="monitoring.md#clocks",
+    ),
+    Alarm(
         name="log_incomplete",
         meaning="the node lost log entries and does not vote until it has caught up",
         advice="start the other nodes, if any are down; otherwise nothing",

@@ -493,6 +493,9 @@ class IKeyValue(Interface):
     def is_replaying_accounts() -> bool:
         """Return whether the node has started with data of feature level 2 that it has not applied yet."""
 
+    def report_token_uses(last_uses: Callable[[], Mapping[str, float]]) -> None:
+        """Let the leader ask ``last_uses`` when each token was last used here: Unix time in milliseconds, by id."""
+
     def on_accounts_changed(listener: Callable[[], None]) -> None:
         """Call ``listener`` after an entry or a snapshot has changed the accounts, before watches get its events."""
 

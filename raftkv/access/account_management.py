@@ -209,7 +209,7 @@ class AccountManagement:
         return _token_document(secret, secret_hash, expires_ms)
 
     def tokens(self, access: Access, user: str) -> Document:
-        """List tokens without their secrets.
+        """List the tokens that have not expired, without their secrets.
 
         :param user: empty for the client's; for an administrator, for all users.
         """
@@ -226,6 +226,7 @@ class AccountManagement:
                 "login": token.is_login,
             }
             for token in accounts.tokens(None if owner is None else owner.number)
+            if not token.has_expired(round(self._local.wall_seconds() * 1000))
         ]
         return {"tokens": listed}
 

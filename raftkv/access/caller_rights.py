@@ -107,8 +107,7 @@ class CallerRights:
             now_ms = self._local.wall_seconds() * 1000
             if found.expires_ms <= now_ms:
                 return None
-            if self.has_etcd_login:
-                self._local.renewals.note_use(self.caller.token, now_ms)
+            self._local.renewals.note_use(self.caller.token, now_ms)
         return found
 
     # -- decisions ---------------------------------------------------------------------------------------------------

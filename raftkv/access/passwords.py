@@ -6,11 +6,12 @@ import hmac
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from argon2 import PasswordHasher
 from argon2.exceptions import InvalidHashError, VerificationError
-from twisted.internet.defer import Deferred, DeferredLock, fail, succeed
+from twisted.internet.defer import Deferred, DeferredLock, fail, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS, MIN_PASSWORD_CHARACTERS
@@ -116,7 +117,7 @@ class PasswordChecks:
         self._turn = DeferredLock()
         self._correct_until: dict[bytes, float] = {}
         self._failures: dict[tuple[str, str], _Failures] = {}
-        self._pending: dict[LoginAttempt, list[Deferred[bool]]] = {}
+        self._pending: dict[bytes, list[tuple[LoginAttempt, Deferred[bool]]]] = {}
 
     def hash(self, password: str, min_characters: int) -> Deferred[str]:
         """Fire with the result of :func:`hash_password`."""
@@ -138,10 +139,11 @@ class PasswordChecks:
         """Fire with whether a password is correct, or fail with :exc:`Overloaded`.
 
         Equal attempts share one place in the queue, as those of a pool of connections that has just started.
+        Those from other addresses share only a success: each failure has to count for its own address.
         """
         result: Deferred[bool] = Deferred()
-        waiting = self._pending.setdefault(attempt, [])
-        waiting.append(result)
+        waiting = self._pending.setdefault(self._digest(attempt), [])
+        waiting.append((attempt, result))
         if len(waiting) == 1:
             self._queue(lambda: self._verify(attempt)).addBoth(self._report, attempt)
         return result
@@ -165,8 +167,13 @@ class PasswordChecks:
         return is_correct
 
     def _report(self, outcome: bool | Failure, attempt: LoginAttempt) -> None:
-        for result in self._pending.pop(attempt):
-            result.callback(outcome)
+        for other, result in self._pending.pop(self._digest(attempt)):
+            if other == attempt:
+                result.callback(outcome)
+            elif outcome is True:
+                maybeDeferred(self.is_remembered, other).chainDeferred(result)
+            else:
+                self._queue(partial(self._verify, other)).chainDeferred(result)
 
     def _digest(self, attempt: LoginAttempt) -> bytes:
         # With the exact name: else the count of repeats under other spellings would show whether a user exists.

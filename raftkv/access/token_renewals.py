@@ -6,7 +6,7 @@ token's end; see :func:`raftkv.kvstore.account_commands.renew_token`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -79,10 +79,15 @@ class TokenRenewals:
             self._timer = None
 
     def note_use(self, token: str, wall_ms: float) -> None:
-        """Note that a valid token of an etcd login was used."""
+        """Note that a valid token with an end was used."""
         self._used_ms[token] = wall_ms
         if self._timer is None and self._is_running:
             self._look_later()
+
+    def last_uses(self) -> Mapping[str, float]:
+        """Return the Unix time in milliseconds at which each token was last used here. An open stream is a use."""
+        self._check_streams()
+        return self._used_ms
 
     @property
     def _round_seconds(self) -> float:
@@ -106,7 +111,9 @@ class TokenRenewals:
             if token is None:
                 del self._used_ms[id_of_token]
                 continue
-            end_ms = end_of_etcd_login(config, login_ms=token.etcd_login_ms, used_ms=used_ms)
+            if token.expires_ms <= now_ms or not (login_ms := token.etcd_login_ms):
+                continue
+            end_ms = end_of_etcd_login(config, login_ms=login_ms, used_ms=used_ms)
             is_due = 0 < (token.expires_ms - now_ms) * _DUE_SHARE <= end_ms - token.expires_ms
             if is_due and (user := accounts.user_by_number(token.user)) is not None:
                 self._renew(token, user, end_ms)

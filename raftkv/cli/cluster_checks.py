@@ -198,7 +198,8 @@ def clocks(times: Mapping[str, float]) -> Finding:
     return problem(
         "clocks",
         f"{last} is {difference_seconds:.1f} s ahead of {first}",
-        "synchronize the clocks, for instance with chrony: logs and points in time of backups cannot be compared",
+        "synchronize the clocks, for instance with chrony: a node that is ahead refuses tokens before their end, "
+        "and logs and points in time of backups cannot be compared",
     )
 
 

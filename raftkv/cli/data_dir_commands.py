@@ -53,8 +53,8 @@ def check(data_dir: str, keys_path: str | None, as_json: bool) -> None:
 
     The exit status is 0 without damage, 1 with damage, and 2 if the log cannot be checked.
     """
-    with _looking_at(data_dir) as disk:
-        findings = inspect(disk, keyring_of(keys_path))
+    with _looking_at(data_dir) as disk, progress_stages(in_bytes=False) as progress:
+        findings = inspect(disk, keyring_of(keys_path), progress)
     click.echo(json.dumps(facts(findings), indent=2, sort_keys=True) if as_json else _as_text(findings))
     if not findings.is_sound:
         raise SystemExit(1)

@@ -11,7 +11,7 @@ the node renames it. So a job that was cancelled, or that outlives its node, has
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain, islice, takewhile
@@ -38,7 +38,7 @@ from raftkv.kvstore.commit_chunks import (
     mapping_chunks,
 )
 from raftkv.kvstore.overlay import EmptyBase
-from raftkv.kvstore.snapshot_chunks import RECORDS
+from raftkv.kvstore.snapshot_chunks import RECORDS, LaterFormat
 from raftkv.persistence.data_directory import COMMIT_FOLDER, ENGINE_FOLDER, SNAPSHOT_FOLDER
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX
 from raftkv.snapshot.snapshot_directory import snapshot_name
@@ -72,17 +72,30 @@ def read_commit(disk: IDisk, info: SnapshotInfo) -> EngineCommit:
     return EngineCommit(info=info, table=msgpack.unpackb(chunk)[1])
 
 
+@contextmanager
+def _as_damage(engine: StorageEngine, file: str) -> Iterator[None]:
+    """Report content that contradicts itself as damage of a file, although its checksums are valid."""
+    try:
+        yield
+    except LaterFormat:
+        raise
+    except SnapshotError as error:
+        raise CorruptData(f"{engine.disk.root}/{file}", 0, str(error)) from error
+
+
 def open_store(commit: EngineCommit, engine: StorageEngine, *, for_long: bool = False) -> tuple[Store, TableBase]:
     """Return the state of a commit, and its base. No record is read."""
     restorer, blocks = CommitRestorer(engine.large_value_bytes), []
     past = _past_of(engine, f"{COMMIT_FOLDER}/{commit.info.name}")
-    for chunk in past.scan():
-        if chunk_kind(chunk) in (BLOCKS, TABLE):
-            blocks.append(chunk)
-        else:
-            restorer.feed(chunk)
-    base = restorer.overlay.base = TableBase(engine.open(commit.table, for_long=for_long), _read_blocks(blocks), past)
-    return restorer.finish(), base
+    with _as_damage(engine, f"{COMMIT_FOLDER}/{commit.info.name}"):
+        for chunk in past.scan():
+            if chunk_kind(chunk) in (BLOCKS, TABLE):
+                blocks.append(chunk)
+            else:
+                restorer.feed(chunk)
+        table = engine.open(commit.table, for_long=for_long)
+        base = restorer.overlay.base = TableBase(table, _read_blocks(blocks), past)
+        return restorer.finish(), base
 
 
 def open_base(name: str, chunks: list[bytes], engine: StorageEngine) -> TableBase:
@@ -173,7 +186,8 @@ def _values_of(commit: EngineCommit, engine: StorageEngine) -> Callable[[bytes, 
 def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) -> SnapshotInfo:
     """Write a table and a commit with the state of a snapshot."""
     reader = open_reader(SnapshotReader, engine.disk, f"{SNAPSHOT_FOLDER}/{snapshot.name}")
-    store, blocks, leased = load_into_table(name, engine, reader)
+    with _as_damage(engine, f"{SNAPSHOT_FOLDER}/{snapshot.name}"):
+        store, blocks, leased = load_into_table(name, engine, reader)
     view = CommitView(store)
     return _write_commit_file(engine, name, _head_of(snapshot), view, view.overlay.base.value, blocks, leased)[0]
 
@@ -223,17 +237,19 @@ def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> S
     """Write a snapshot with the state of a commit, and compare all records with its digest."""
     store, _ = open_store(commit, engine, for_long=True)
     writer = _writer(engine.disk, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
-    try:
+    with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
         for chunk in store.capture():
             writer.write(chunk)
-    except SnapshotError as error:
-        raise CorruptData(f"{engine.disk.root}/{ENGINE_FOLDER}/{commit.table}", 0, str(error)) from error
     return writer.commit()
 
 
 def check_table(commit: EngineCommit, engine: StorageEngine) -> int:
-    """Read all records of a commit, and return their number. It is a job, since damage may kill the reader."""
-    return sum(1 for _ in engine.open(commit.table).items(b"", None))
+    """Compare all records of a commit with its digest; return their number. A job, since damage may kill the reader."""
+    store, _ = open_store(commit, engine)
+    with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
+        for _chunk in store.capture():
+            pass
+    return store.key_count
 
 
 def _head_of(info: SnapshotInfo) -> SnapshotHead:

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore.callers import (
@@ -270,6 +270,10 @@ class Accounts:
         """Return the tokens of one user or of all, the oldest first."""
         found = self.token_table.rows if user is None else self._tokens_by_user.get(user, {})
         return sorted(found.values(), key=lambda token: (token.created_ms, token.id))
+
+    def unordered_tokens(self, user: int) -> Collection[Token]:
+        """Return the tokens of a user, without a copy."""
+        return self._tokens_by_user.get(user, {}).values()
 
     def token_count(self, user: int) -> int:
         """Return the number of tokens of a user."""

@@ -37,7 +37,7 @@ from raftkv.kvstore.revision_slots import (
     value_bytes,
     without_value,
 )
-from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, CHUNK_RECORDS, SnapshotError
+from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, CHUNK_RECORDS
 from raftkv.kvstore.store import Store
 from raftkv.kvstore.store_restorer import Restorer
 from raftkv.kvstore.work_steps import BYTES_AS_KEY
@@ -112,22 +112,16 @@ class OverlayRecords(Records):
         )
 
     def capture(self) -> Iterator[tuple[bytes, Record]]:
-        """Yield all records by key. No write may follow until the last one is read.
+        """Yield all records by key. No write may follow until the last one is read."""
+        return self._records_at(self.revision)
 
-        :raises SnapshotError: they do not match the digest.
-        """
-        return self._checked_records(self.revision)
-
-    def _checked_records(self, revision: int) -> Iterator[tuple[bytes, Record]]:
-        weight, get = 0, self.overlay.get
+    def _records_at(self, revision: int) -> Iterator[tuple[bytes, Record]]:
+        get = self.overlay.get
         for key in self.keys(b"", None, reverse=False):
             record = get(key)
             if record is None or self.revision != revision:
                 raise InvariantViolation("the records of an overlay changed during a snapshot")
-            weight += digest.token(key) * digest.weight(record)
             yield key, record
-        if (weight - self.weight) % digest.MODULUS:
-            raise SnapshotError("the records do not match the digest of the state")
 
     def end_capture(self) -> None:
         self.history.end_capture()

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
-from raftkv.errors import InvariantViolation
 from raftkv.kvstore.ordered_keys import OrderedKeys
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.read_results import Change
 from raftkv.kvstore.revision_slots import (
     Block,
@@ -42,6 +42,13 @@ SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes of log entries, for the
 KEPT_PREVIOUS_BYTES: Final = 4 * 1024 * 1024  #: if the compact revision has replaced more, it loses these values
 _COMMAND_BYTES: Final = 50  # approximate size of a command without its value
 _STRIDE: Final = 3  # a segment is flat: three elements for each revision
+
+
+class WrongHistory(BaseUnreadable):
+    """The postponed changes of a snapshot are malformed. As with an unreadable engine, the store must be replaced."""
+
+    def __str__(self) -> str:
+        return "this node's history does not fit its records"
 
 
 class History:
@@ -343,7 +350,7 @@ class History:
     def load_earlier(self) -> bool:
         """Do one step of loading the postponed changes; return whether more are left.
 
-        :raises InvariantViolation: they are malformed.
+        :raises WrongHistory: they are malformed.
         """
         if self._earlier is None:
             return False
@@ -354,7 +361,7 @@ class History:
         else:
             return True
         if earlier is None:
-            raise InvariantViolation("the history of the snapshot is missing, since it failed to load")
+            raise WrongHistory()  # an earlier step has failed
         self._earlier = None
         self._segments.extendleft(reversed(earlier._segments))
         self._sizes.extendleft(reversed(earlier._sizes))

@@ -35,7 +35,7 @@ import msgpack
 from raftkv.checksums import extend
 from raftkv.kvstore.accounts import LAST_CHANGE, Accounts
 from raftkv.kvstore.callers import Authorship
-from raftkv.kvstore.digest import DigestedTable, Record
+from raftkv.kvstore.digest import MODULUS, DigestedTable, Record, records_sum
 from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.history import Mark
@@ -78,6 +78,10 @@ def account_tables(accounts: Accounts, leases: Leases) -> list[tuple[DigestedTab
 
 class SnapshotError(ValueError):
     """The chunks are not a complete snapshot: they are damaged, truncated or of an unknown format."""
+
+
+class LaterFormat(SnapshotError):
+    """A later release has written the snapshot. That is no damage, so a node must not replace the file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,15 +142,13 @@ class SnapshotHeader:
             raise SnapshotError("a snapshot must begin with its header")
         length = {SNAPSHOT_VERSION: 12, LEVEL_SNAPSHOT_VERSION: 14}.get(chunk[1])
         if length is None:
-            raise SnapshotError(f"the snapshot has the unknown format version {chunk[1]!r}")
+            raise LaterFormat(f"the snapshot has the unknown format version {chunk[1]!r}")
         feature_level, alarms = chunk[12:] if length == 14 else (0, ())
         numbers = (*chunk[2:11], feature_level, *chain.from_iterable(alarms))
         if len(chunk) != length or not all(type(n) is int and n >= 0 for n in numbers) or type(chunk[11]) is not str:
             raise SnapshotError("the header of the snapshot is malformed")
         if feature_level > HIGHEST_LEVEL:
-            raise SnapshotError(
-                f"the snapshot has feature level {feature_level}, which needs a later version of raftkv"
-            )
+            raise LaterFormat(f"the snapshot has feature level {feature_level}, which needs a later version of raftkv")
         return cls(
             revision=chunk[2],
             applied_index=chunk[3],
@@ -166,7 +168,8 @@ class SnapshotHeader:
 class SnapshotView:
     """The state at one moment as chunks, which are created when they are read. It can be read once.
 
-    The store keeps the old data until the last chunk was read or :meth:`close` was called.
+    The store keeps the old data until the last chunk was read or :meth:`close` was called. Reading raises
+    :exc:`SnapshotError` if the records do not match the digest, as after a memory error.
 
     :ivar header: the content of the first chunk.
     """
@@ -176,6 +179,7 @@ class SnapshotView:
         *,
         header: SnapshotHeader,
         records: Iterator[tuple[bytes, Record]],
+        records_weight: int,
         history: Iterator[tuple[int, Slot | None]],
         leases: Iterator[PackedLease],
         tickets: Iterator[PackedTicket],
@@ -190,10 +194,12 @@ class SnapshotView:
         """Create the view; for :meth:`raftkv.kvstore.store.Store.capture`.
 
         :param records: all records in key order; the other iterators have their own order.
+        :param records_weight: their part of the digest.
         :param closed: called once, when nothing more will be read.
         """
         self.header = header
         self._records = records
+        self._records_weight = records_weight
         self._history = history
         self._leases = leases
         self._tickets = tickets
@@ -238,7 +244,7 @@ class SnapshotView:
         yield msgpack.packb((END, chunks, checksum))
 
     def _record_chunks(self) -> Iterator[bytes]:
-        pack = msgpack.Packer().pack
+        pack, weight = msgpack.Packer().pack, 0
         keys: list[bytes] = []
         records: list[Record] = []
         chunk_bytes = 0
@@ -247,8 +253,11 @@ class SnapshotView:
             records.append(record)
             chunk_bytes += len(key) + len(record[0])
             if chunk_bytes >= CHUNK_BYTES or len(keys) == CHUNK_RECORDS:
+                weight += records_sum(keys, records)
                 yield pack((RECORDS, 0, keys, records))
                 keys, records, chunk_bytes = [], [], 0
+        if (weight + records_sum(keys, records) - self._records_weight) % MODULUS:
+            raise SnapshotError("the records do not match the digest of the state")
         if keys:
             yield pack((RECORDS, 0, keys, records))
 

@@ -599,6 +599,7 @@ class Store:
         self._capture = SnapshotView(
             header=header,
             records=self._records.capture() if with_records else iter(()),
+            records_weight=self._records.weight if with_records else 0,
             history=self._records.capture_history() if with_records else iter(()),
             leases=leases_and_locks.leases.capture(),
             tickets=leases_and_locks.locks.capture(),

@@ -13,13 +13,12 @@ from typing import Any, Final
 import msgpack
 
 from raftkv.checksums import extend
-from raftkv.errors import InvariantViolation
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
-from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History, RevisionTimes
+from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History, RevisionTimes, WrongHistory
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.records import Records
@@ -88,7 +87,7 @@ class Restorer:
         """
         try:
             self._feed(self._unpack(chunk), chunk)
-        except SnapshotError:
+        except (SnapshotError, MemoryError):
             raise
         except Exception as error:
             # Malformed data can raise many kinds of exceptions here.
@@ -248,7 +247,7 @@ def _load_history(restorer: HistoryRestorer, chunks: deque[bytes], records: Reco
         return restorer.finish()
     except Exception as error:
         # Malformed data can raise many kinds of exceptions. A ValueError must not pass for an invalid command.
-        raise InvariantViolation(f"the history of the snapshot is malformed: {error!r}") from error
+        raise WrongHistory() from error
 
 
 def _unpacked(chunk: bytes) -> Any:

@@ -13,16 +13,20 @@ from operator import lt
 from typing import IO, Any, Final
 
 from raftkv.errors import CorruptData
+from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.offline.backup_stream import BackupStream
+from raftkv.persistence.data_directory import SNAPSHOT_FOLDER
 from raftkv.persistence.disk import forget_cached
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.private_files import private_file, sync_file
+from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest
 
 _KEPT_VALUE_BYTES: Final = 64  # of the history; a check needs only the length of a value
@@ -114,6 +118,14 @@ def _recent_records(place: StoredFile) -> type[Records]:
             super()._append(list(compress(keys, are_recent)), list(compress(records, are_recent)))
 
     return RecentRecords
+
+
+def check_snapshot(disk: IDisk, info: SnapshotInfo, keyring: Keyring, progress: Progress = lambda *_: None) -> None:
+    """Check the content of a snapshot in a data directory, as a node does when it loads it.
+
+    :raises raftkv.errors.CorruptData: it is damaged, or contradicts itself.
+    """
+    backup_facts(StoredFile(disk=disk, file=f"{SNAPSHOT_FOLDER}/{info.name}", keyring=keyring), progress)
 
 
 def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:

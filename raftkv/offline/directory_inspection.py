@@ -11,6 +11,8 @@ from raftkv.engine.commit_files import check_table, read_commit
 from raftkv.engine.engine_directory import load_engine
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
+from raftkv.offline.archive_replay import Progress
+from raftkv.offline.backup_file import check_snapshot
 from raftkv.persistence.data_directory import COMMIT_FOLDER, Meta, load_existing_meta
 from raftkv.persistence.file_access import read_whole
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
@@ -66,7 +68,7 @@ class DirectoryReport:
         return max((info.meta.index for info in self.snapshots), default=0)
 
 
-def inspect(disk: IDisk, keyring: Keyring = NO_KEYS) -> DirectoryReport:
+def inspect(disk: IDisk, keyring: Keyring = NO_KEYS, progress: Progress = lambda *_: None) -> DirectoryReport:
     """Read a data directory.
 
     :raises raftkv.errors.ConfigurationError: it is not a data directory, or needs another version or key.
@@ -80,7 +82,14 @@ def inspect(disk: IDisk, keyring: Keyring = NO_KEYS) -> DirectoryReport:
 
     hard_state = newest_slot(read_whole(disk, HARD_STATE_FILE)) if disk.exists(HARD_STATE_FILE) else None
     directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=note, keyring=keyring)
-    snapshots = [info for info in directory.list() if _checks_out(directory, info, note)]
+    snapshots = []
+    for info in directory.list():
+        try:
+            check_snapshot(disk, info, keyring, progress)
+        except CorruptData as error:
+            note(error)
+        else:
+            snapshots.append(info)
     commits = directory.beside(COMMIT_FOLDER)
     for info in commits.list():
         if _checks_out(commits, info, note):

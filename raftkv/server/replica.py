@@ -62,6 +62,7 @@ from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.quarantine import Quarantine
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
+from raftkv.server.state.token_cleanup import TokenCleanup
 from raftkv.server.watching import Watches
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
@@ -115,6 +116,7 @@ class NodeParts:
     removal: RemovalWatch
     quarantine: Quarantine
     resync: Resync
+    tokens: TokenCleanup
     participants: tuple[Participant, ...]
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
@@ -322,6 +324,9 @@ class Replica(Service):
         # A new leader may have replaced the end of the log by fewer entries.
         applied_index = self.state_machine.store.applied_index
         return applied_index < self._accounts_index and applied_index < self._node.last_index
+
+    def report_token_uses(self, last_uses: Callable[[], Mapping[str, float]]) -> None:
+        self._parts.tokens.local_uses = last_uses
 
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
         self.state_machine.on_accounts_changed(listener)
@@ -571,6 +576,7 @@ class Replica(Service):
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make: about members, states and the log."""
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
+        calls |= self._parts.tokens.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries
         # are valid.

@@ -123,6 +123,9 @@ class UnavailableNode:
     def is_replaying_accounts(self) -> bool:
         return self._may_have_accounts
 
+    def report_token_uses(self, last_uses: Callable[[], Mapping[str, float]]) -> None:
+        """Nothing to do: this node accepts no tokens."""
+
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
         """Nothing to do: this node has no state."""
 

@@ -122,9 +122,14 @@ class SnapshotDirectory:
             del found[0]
         return found
 
-    def newest(self) -> SnapshotInfo | None:
-        """Return the newest snapshot whose checksums are all valid."""
+    def newest(self, before: int = 0) -> SnapshotInfo | None:
+        """Return the newest snapshot whose checksums are all valid.
+
+        :param before: only one that ends before this index; 0 for any.
+        """
         for name in self._names():
+            if before and name >= snapshot_name(before, 0):
+                continue
             try:
                 with closing(self._open(name)) as reader:
                     reader.verify_unchanged()
@@ -273,6 +278,13 @@ class SnapshotDirectory:
         for name in self._names():
             if name < snapshot_name(index, 0) and name not in self._pinned:
                 discard(self._disk, f"{self._folder}/{name}")
+
+    def remove_at(self, index: int) -> None:
+        """Remove the snapshot that ends at an index, if there is one, because its content is wrong."""
+        for name in self._names():
+            if snapshot_name(index, 0) <= name < snapshot_name(index + 1, 0):
+                discard(self._disk, f"{self._folder}/{name}")
+                self._sync_folder()
 
     def keep_only(self, meta: SnapshotMeta) -> None:
         """Remove all other snapshots, because their state cannot be trusted.

@@ -9,7 +9,6 @@ import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.checksums import extend
-from raftkv.errors import InvariantViolation
 from raftkv.kvstore import Store, history, snapshot_chunks, store_restorer
 from raftkv.kvstore.commands import OK, Command, compact, delete, delete_range, get, pack_batch, put, transaction
 from raftkv.kvstore.snapshot_chunks import END, HISTORY
@@ -131,5 +130,5 @@ class PostponedHistoryTests(SynchronousTestCase):
         chunks = snapshot(self.store)[:-1]
         chunks.remove([chunk for chunk in chunks if msgpack.unpackb(chunk)[0] == HISTORY][3])
         store = start([*chunks, msgpack.packb((END, len(chunks), functools.reduce(extend, chunks, 0)))])
-        self.assertRaises(InvariantViolation, apply, store, transaction((), (get(b"key", revision=2),), ()))
-        self.assertRaises(InvariantViolation, store.changes, 30, 1)
+        self.assertRaises(history.WrongHistory, apply, store, transaction((), (get(b"key", revision=2),), ()))
+        self.assertRaises(history.WrongHistory, store.changes, 30, 1)

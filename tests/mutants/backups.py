@@ -31,7 +31,7 @@ MUTANTS = (
         name="partial-backup-counts",
         rule="The time of the last backup is that of a download to its end.",
         reference="our design",
-        edits=(Edit(BACKUPS, "if offset < reader.info.size_bytes <= offset + len(data):", "if True:"),),
+        edits=(Edit(BACKUPS, "if offset < reader.info.size_bytes <= offset + len(data) and", "if"),),
         hints=BACKUP_TESTS,
     ),
     Mutant(

@@ -14,14 +14,16 @@ MUTANTS = (
         name="use-of-a-token-forgotten",
         rule="The token of an etcd login lasts while it is used.",
         reference="our design",
-        edits=(Edit("raftkv/access/caller_rights.py", "if self.has_etcd_login:", "if False:"),),
+        edits=(
+            Edit("raftkv/access/caller_rights.py", "self._local.renewals.note_use(self.caller.token, now_ms)", "pass"),
+        ),
         hints=TESTS,
     ),
     Mutant(
         name="stream-is-no-use",
         rule="An open stream keeps its token alive.",
         reference="our design",
-        edits=(Edit("raftkv/access/token_renewals.py", "self._check_streams()", "pass"),),
+        edits=(Edit("raftkv/access/token_renewals.py", "clear()\n            self._check_streams()", "clear()"),),
         hints=TESTS,
     ),
     Mutant(

@@ -33,6 +33,7 @@ from raftkv.offline.archive_replay import ReplayTarget, rebuild_state
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from raftkv.server.node import assemble
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
+from raftkv.server.state import token_cleanup
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
 from tests.kvstore.accounts_test_case import (
@@ -244,11 +245,17 @@ class ClosedTests(ClusterTestCase):
         self.assertEqual(replica.state().ticket_count, 1)
 
     def test_cleanup(self) -> None:
-        """The leader removes expired tokens and the keys of removed namespaces."""
+        """The leader removes the keys of removed namespaces, and tokens that have been expired for a day."""
+        self.patch(token_cleanup, "_HOUR_SECONDS", 0.1)
+        for name in self.cluster.names:
+            self.cluster.crash(name, power_loss=False)
+        self.cluster.start_all()
+        self.stabilize()
         self.assertEqual(self.status("n1", put(b"k", b""), self.app._replace(namespace="a")), OK)
         self.assertEqual(self.status("n1", add_token(b"x" * 32, 1, expires_ms=1)), OK)
         self.status("n1", remove_namespace("a", force=True))
-        self.run_for(1)
+        self.assertEqual(len(self.replica("n1").state().accounts.tokens()), 2)
+        self.run_for(5)
         state = self.replica(self.follower).state()
         self.assertEqual((len(state), len(state.accounts.tokens())), (0, 1))
 

@@ -197,6 +197,9 @@ class FakeNode:
 
     # -- the node ----------------------------------------------------------------------------------------------------
 
+    def report_token_uses(self, last_uses: object) -> None:
+        """Do nothing: this node never has tokens."""
+
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
         """Do nothing: this node never has accounts."""
 

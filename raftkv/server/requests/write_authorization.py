@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore import Store
+from raftkv.kvstore import Store, account_changes
 from raftkv.kvstore.account_commands import revoke_token
 from raftkv.kvstore.accounts import Accounts, Token, User
 from raftkv.kvstore.authorization import refusal_of
@@ -35,6 +35,7 @@ from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import WRITE, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_rates import Counted, WriteRates
+from raftkv.server.state.token_cleanup import needs_eviction
 
 #: Commands after which other writes wait. A new token is not among them, since its client learns it only afterwards.
 _CHANGING_RIGHTS: Final = (ACCOUNT_CODES | {SET_FEATURE_LEVEL}) - {ADD_TOKEN, EXPIRE_TOKENS, FREE_NAMESPACE}
@@ -81,6 +82,8 @@ class WriteAuthorization:
         self._rates = WriteRates(seconds)
         self._callers: dict[Caller, _KnownCaller] = {}
         self._version: object = None  # of the accounts in the cache
+        self._new_tokens = 0  # at least the number of tokens that are authorized and not applied
+        self._last_token: Command | None = None  # one that may bring its user to the limit
 
     def decide(self, writes: list[PendingWrite]) -> Decisions:
         """Sort writes, and set the fields that say what to propose for each."""
@@ -105,6 +108,9 @@ class WriteAuthorization:
                 continue
             if write.feature_level and (token := _renewed_token(store.accounts, write, wall_ms)):
                 _authorize_renewal(write, token)
+            elif write.feature_level and not self._has_room_for_token(store.accounts, write.commands[0], wall_ms):
+                waiting.append(write)
+                continue
             else:
                 try:
                     self._authorize(store, write, wall_ms)
@@ -121,6 +127,18 @@ class WriteAuthorization:
                 is_settled = not self.changes_rights(write)
         return decisions
 
+    def _has_room_for_token(self, accounts: Accounts, command: Command, wall_ms: int) -> bool:
+        """Return false for a new token that must wait for an eviction; applying it would end the oldest logins."""
+        if command[0] != ADD_TOKEN:
+            return True
+        _, _, user, *_ = command
+        if needs_eviction(accounts, user, wall_ms):
+            return False
+        self._new_tokens += 1
+        if accounts.token_count(user) + self._new_tokens >= account_changes.MAX_TOKENS:
+            self._new_tokens, self._last_token = 0, command  # the next write waits, and then sees the exact number
+        return True
+
     def uncount(self, write: PendingWrite) -> None:
         """Let a write not count against any rate, since its commands will be authorized again."""
         for counted in write.counted:
@@ -130,6 +148,8 @@ class WriteAuthorization:
     def changes_rights(self, write: PendingWrite) -> bool:
         """Return whether other writes must wait until this one is applied."""
         if write.feature_level >= ACCOUNTS_LEVEL > self._store().feature_level:
+            return True
+        if write.commands and write.commands[0] is self._last_token:
             return True
         is_renewal = len(write.proposed) > len(write.commands)
         return not is_renewal and any(command[0] in _CHANGING_RIGHTS for command in write.proposed)

@@ -29,6 +29,7 @@ from raftkv.server.background_work import BackgroundWork
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment, EngineJobs
 from raftkv.server.snapshots.snapshotter import DISCARDED_AT_ONCE
 from raftkv.server.snapshots.state_store import Attempted, checked
+from raftkv.snapshot.snapshot_directory import snapshot_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import SnapshotHead
 
@@ -45,6 +46,7 @@ class EngineStateStore:
     :param fatal: called with an error after which the node must stop.
     :ivar snapshot: the newest snapshot file.
     :ivar damage: why the state is lost; ``None`` if it is not.
+    :ivar wrong_index: of the snapshot whose content is the damage; otherwise 0.
     """
 
     _log = Logger()
@@ -68,6 +70,7 @@ class EngineStateStore:
         self.states = saved.commits
         self.snapshot: SnapshotInfo | None = None
         self.damage: CorruptData | None = None
+        self.wrong_index = 0
         self.jobs = EngineJobs(
             environment, saved=saved, calls=calls, clock=clock, make_id=make_id, disk_failed=self.disk_failed
         )
@@ -241,7 +244,7 @@ class EngineStateStore:
     def find_fallback(self) -> Deferred[SnapshotInfo | None]:
         """Make no more commits until the state is replaced; fires with the newest valid snapshot."""
         self._lacks_commits = True
-        return self._calls.run(self._saved.snapshots.newest)
+        return self._calls.run(partial(self._saved.snapshots.newest, self.wrong_index))
 
     def keep_only(self, meta: SnapshotMeta) -> Deferred[None]:
         def remove() -> None:
@@ -285,18 +288,23 @@ class EngineStateStore:
         info = await self._calls.run(self._saved.commits.newest)
         check()
         if meta.index:
-            if info is None or info.meta.index != meta.index:
-                info = await self._ingest(meta, check, attempted)
+            if info is not None and info.meta.index != meta.index:
+                info = None
             try:
+                info = info or await self._ingest(meta, check, attempted)
                 commit, store, base = await self.jobs.open(info)
             except CorruptData as error:
                 check()
+                if info is None:
+                    if not error.path.endswith(snapshot_name(meta.index, meta.term)):
+                        raise  # the new table is damaged, and the next one would be too
+                    self.wrong_index = meta.index
                 self.damage, self._lacks_commits = error, False
                 self._on_damage(error)
                 raise CancelledError("the engine is damaged") from error
             check()
             self._use(commit, base)
-        self.damage, self._lacks_commits = None, False
+        self.damage, self._lacks_commits, self.wrong_index = None, False, 0
         self._note_snapshots()
         return checked(store, meta)
 

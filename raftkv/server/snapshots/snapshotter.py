@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock, ensureDeferred, fail
@@ -19,6 +20,8 @@ from twisted.python.failure import Failure
 from raftkv.errors import Conflict, Fenced, InvariantViolation, RaftKVError, ShuttingDown, SnapshotFailed
 from raftkv.interfaces import IStorage
 from raftkv.kvstore import Store
+from raftkv.kvstore.history import WrongHistory
+from raftkv.kvstore.snapshot_chunks import LaterFormat, SnapshotError
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
@@ -71,6 +74,16 @@ class SnapshotSettings:
         return min(_RETRY_SECONDS, self.interval_seconds)
 
 
+class WrongState(NamedTuple):
+    """A state that contradicts itself.
+
+    :ivar snapshot: the file with the fault; ``None`` if the state has changed in memory.
+    """
+
+    snapshot: SnapshotMeta | None
+    reason: str
+
+
 class Snapshotter(Service):
     """The snapshots of one node. With a storage engine, each of them is a commit.
 
@@ -84,6 +97,7 @@ class Snapshotter(Service):
     :ivar taken: number of snapshots since the start; ``failed`` is the number of failed attempts.
     :ivar has_failed: whether the last attempt failed.
     :ivar has_given_up: whether it takes no more snapshots, because the node stops.
+    :ivar wrong_state: found since the last load began; :mod:`raftkv.server.state.state_repair` replaces it.
     """
 
     _log = Logger()
@@ -108,6 +122,8 @@ class Snapshotter(Service):
         self.failed = 0
         self.has_failed = False
         self.has_given_up = False
+        self.wrong_state: WrongState | None = None
+        self._loaded_meta: SnapshotMeta | None = None
         self._state_bytes = 0  # of the newest snapshot, before compression
         self._covered_apply_seconds = 0.0  # time that it took to apply the entries in the newest snapshot
         self._meanwhile_seconds = 0.0  # and those that arrived while it was written
@@ -123,7 +139,7 @@ class Snapshotter(Service):
         self._clock = clock
         self._settings = settings
         self._fatal = fatal
-        self._is_trusted = is_trusted
+        self._is_trusted: Callable[[], bool] = lambda: self.wrong_state is None and is_trusted()
         self._may_forget = compaction_limit
         self._compacted_index = 0  # of the log on disk; the log in memory may follow later
         self._schedule = SnapshotSchedule(node=node, seconds=clock.seconds, interval_seconds=settings.interval_seconds)
@@ -394,7 +410,10 @@ class Snapshotter(Service):
         meta = SnapshotMeta(
             index=index, term=term, configuration=configuration, configuration_index=configuration_index
         )
-        view, revision = self.states.capture(store), store.revision
+        try:
+            view, revision = self.states.capture(store), store.revision
+        except WrongHistory:
+            return fail(self._not_taken(Failure()))
         apply_seconds = self._state_machine().apply_seconds
 
         def write(_: None) -> Deferred[SnapshotInfo]:
@@ -460,6 +479,10 @@ class Snapshotter(Service):
         return info
 
     def _not_taken(self, failure: Failure) -> Failure:
+        if failure.check(SnapshotError, WrongHistory):
+            source = self._loaded_meta if failure.check(WrongHistory) else None
+            self.wrong_state = self.wrong_state or WrongState(source, str(failure.value))
+            return Failure(Fenced())
         if failure.check(SnapshotFailed):
             self._next_take = self._clock.seconds() + self._settings.retry_seconds
         return self._did_not_take(failure)
@@ -704,11 +727,32 @@ class Snapshotter(Service):
         self.cancel()
         self._min_sent_index = self._covered_forgotten_bytes = 0
         is_first = self._state_machine().store.applied_index == 0
-        return self.states.load(meta, is_first=is_first, attempted=self._load_attempted).addCallback(self._loaded)
+        self.wrong_state, self._loaded_meta = None, meta
+        loading = self.states.load(meta, is_first=is_first, attempted=self._load_attempted)
+        return loading.addCallbacks(self._loaded, self._not_loaded)
 
     def _loaded(self, store: Store) -> Store:
-        self._background_work.add(store.load_history)
+        self._background_work.add(partial(self._load_history, store, self._loaded_meta))
         return store
+
+    def _load_history(self, store: Store, meta: SnapshotMeta | None) -> bool:
+        try:
+            return store.load_history()
+        except WrongHistory as error:
+            if meta is self._loaded_meta:
+                self.note_wrong_snapshot(error)
+            return False
+
+    def _not_loaded(self, failure: Failure) -> Deferred[Store]:
+        if not failure.check(SnapshotError) or failure.check(LaterFormat):
+            return fail(failure)
+        self.note_wrong_snapshot(failure.value)
+        return Deferred()  # the node has no state until the repair cancels this load
+
+    def note_wrong_snapshot(self, error: object) -> WrongState:
+        """Note that the snapshot of the last load is wrong; return :attr:`wrong_state`."""
+        self.wrong_state = self.wrong_state or WrongState(self._loaded_meta, str(error))
+        return self.wrong_state
 
     def _load_attempted(self, failure: Failure | None) -> None:
         if failure is None:

@@ -181,6 +181,9 @@ class FileStateStore:
             sink = StartRestorer() if is_first else Restorer()
             return restorer.restore(info, sink, ProgressLog(what, seconds=self._clock.seconds))
 
+        if not meta.index:  # the state is rebuilt from the whole log
+            self._newest = None
+            return succeed(Store())
         finding: Deferred[SnapshotInfo] = self._calls.run(partial(self._find, meta))
         return finding.addCallback(self._note_newest).addCallback(restore).addCallback(checked, meta)
 

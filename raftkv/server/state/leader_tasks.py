@@ -1,5 +1,4 @@
-"""Periodic cleanup that the leader proposes: idle sessions, expired leases and tokens, removed namespaces, and old
-revisions.
+"""Periodic cleanup that the leader proposes: idle sessions, expired leases, removed namespaces, and old revisions.
 
 The cleanup is a command in the log, so that all nodes remove the same data at the same index. Only the time of the
 proposal is decided here, by cluster time. Each node frees the memory of removed revisions by itself.
@@ -9,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from math import ceil
 from typing import Any, ClassVar
 
@@ -18,8 +18,9 @@ from raftkv.errors import RaftKVError
 from raftkv.etcd import client_compaction
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.account_commands import expire_tokens, free_namespace
+from raftkv.kvstore.account_commands import free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions
+from raftkv.kvstore.history import WrongHistory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 
@@ -61,6 +62,10 @@ class LeaderTask:
 
     def _propose(self, command: Command, done: Callable[[Result], None]) -> None:
         """Propose a command; ``done`` is called with its result."""
+        self._propose_all([command], done)
+
+    def _propose_all(self, commands: Sequence[Command], done: Callable[[Result], None]) -> None:
+        """Propose commands as one write; ``done`` is called with the first result."""
 
         def answered(outcome: Sequence[Result] | RaftKVError | Any) -> None:
             self._under_way = False
@@ -70,7 +75,7 @@ class LeaderTask:
                 done(outcome[0])
 
         self._under_way = True
-        self._submit([command], answered)
+        self._submit(commands, answered)
 
 
 class SessionExpiry(LeaderTask):
@@ -170,33 +175,14 @@ class LeaseExpiry(LeaderTask):
             self._propose(expire(_ENDED_AT_ONCE), self._expired)
 
 
-class AccountCleanup(LeaderTask):
-    """Removes expired tokens, and frees the data of removed namespaces in slices.
+class NamespaceCleanup(LeaderTask):
+    """Frees the data of removed namespaces in slices."""
 
-    :param wall_seconds: returns Unix time.
-    """
-
-    POSTPONED = "expired tokens and removed namespaces are freed later: {reason}"
-
-    def __init__(
-        self,
-        *,
-        node: RaftNode,
-        store: Callable[[], Store],
-        wall_seconds: Callable[[], float],
-        submit: Callable[..., None],
-    ) -> None:
-        super().__init__(node=node, store=store, submit=submit)
-        self._wall_seconds = wall_seconds
+    POSTPONED = "removed namespaces are freed later: {reason}"
 
     def tick(self) -> None:
         """Check for work."""
-        if not self._may_propose:
-            return
-        accounts = self._store().accounts
-        if 0 < accounts.next_expiry_ms() <= self._wall_seconds() * 1000:
-            self._propose(expire_tokens(_ENDED_AT_ONCE), lambda result: None)
-        elif accounts.removed_namespaces.rows:
+        if self._may_propose and self._store().accounts.removed_namespaces.rows:
             self._propose(free_namespace(_ENDED_AT_ONCE), lambda result: self.tick())
 
 
@@ -256,6 +242,10 @@ class Compaction(LeaderTask):
 
     def tick(self) -> None:
         """Free memory, and from time to time check whether revisions can be compacted."""
+        with suppress(WrongHistory):  # the snapshotter meets it too, and has the state replaced
+            self._look()
+
+    def _look(self) -> None:
         store = self._store()
         store.tidy(_TIDIED_AT_ONCE)
         self._ticks += 1

@@ -198,6 +198,8 @@ class Quarantine:
         self._ticks = 0
         self._tied_ticks = 0
         self._disputed_index = 0  # for which this leader has proposed another checkpoint
+        self._has_differed = self.is_fenced  # in this quarantine
+        self._is_rebuilt = False
         self._opening = False
         self._stopped = False
         self._opened: list[Callable[[], None]] = []
@@ -249,7 +251,7 @@ class Quarantine:
 
     def replaced(self, index: int) -> None:
         """The state was replaced by a snapshot: the digests of the former state do not apply to it."""
-        is_start, self._recovered_index = index == self._recovered_index, 0
+        is_start, self._recovered_index = 0 < index == self._recovered_index, 0
         self._notes.start_over()
         self._sent_index.clear()
         self.agreed_index = 0
@@ -340,6 +342,7 @@ class Quarantine:
             self._close(verdict.index)
 
     def _close(self, index: int) -> None:
+        self._has_differed = True
         if self.is_fenced:
             if self.was_replaced:
                 self.was_replaced = False
@@ -366,20 +369,28 @@ class Quarantine:
         self._stop_serving()
 
     def state_lost(self) -> None:
-        """Serve nothing until the state is replaced and compared, because its storage engine is damaged.
+        """Serve nothing until the state is replaced and compared, because its engine or its snapshot is damaged.
 
-        Nothing is stored: the commits are not wrong, and after a restart the engine detects the damage again.
+        Nothing is stored: after a restart, the node detects the damage again.
         """
         self.replaced(0)
         self._fenced_index = max(self._fenced_index, self._applied_index(), 1)
-        self.is_fenced, self.was_replaced = True, False
+        self.is_fenced, self.was_replaced, self._is_rebuilt = True, False, False
         self._stop_serving()
+
+    def state_rebuilt(self) -> None:
+        """A lost state was loaded from the node's own files. As after a restart, it is served without a comparison."""
+        self._is_rebuilt = True
 
     def _stop_serving(self) -> None:
         self._interrupt(Fenced)
         self._wake()
 
     def _open_if_due(self) -> None:
+        if self._is_rebuilt and not self._has_differed:
+            if self._applied_index() >= self._reached:
+                self._lift(self._applied_index(), "rebuilt")
+            return
         verdict = self._verdict
         is_due = verdict.agrees and verdict.index >= self._fenced_index and self._applied_index() >= self._reached
         if self.is_fenced and is_due and not self._opening:
@@ -391,12 +402,16 @@ class Quarantine:
         if not self._verdict.agrees:
             self._store(self._fenced_index).addErrback(self._not_stored)
             return
-        self.is_fenced = self.was_replaced = False
+        self._lift(self._verdict.index, "that of the majority")
+
+    def _lift(self, index: int, what: str) -> None:
+        self.is_fenced = self.was_replaced = self._has_differed = self._is_rebuilt = False
         self.repeated_differences = 0
         self._log.info(
-            "{node_id}: the state at index {index} is that of the majority; it serves again",
+            "{node_id}: the state at index {index} is {what}; it serves again",
             node_id=self._identity.node_id,
-            index=self._verdict.index,
+            index=index,
+            what=what,
         )
         for listener in self._opened:
             listener()

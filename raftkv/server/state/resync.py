@@ -24,6 +24,7 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.server.state.quarantine import Quarantine
+from raftkv.server.state.state_repair import StateRepair
 
 _PATIENCE: Final = 10  # election timeouts to wait for the snapshot, or for the comparison after it
 #: Name of the call by which a member requests the leader's state; part of the protocol between releases.
@@ -51,6 +52,7 @@ class Resync:
         identity: Identity,
         node: RaftNode,
         quarantine: Quarantine,
+        repair: StateRepair,
         directory: MemberDirectory,
         forwarder: IForwarder,
         snapshotter: Snapshotter,
@@ -66,6 +68,7 @@ class Resync:
         self._identity = identity
         self._node = node
         self._quarantine = quarantine
+        self._repair = repair
         self._directory = directory
         self._forwarder = forwarder
         self._snapshotter = snapshotter
@@ -104,7 +107,7 @@ class Resync:
             # The cause of the difference persists, so wait longer before each further attempt.
             self._differences = quarantine.repeated_differences
             self._wait_ticks = self._election_ticks * min(_PATIENCE * 2 ** (self._differences - 1), _MAX_BACKOFF)
-        if self._snapshotter.states.is_replacing:
+        if self._snapshotter.states.is_replacing or self._repair.is_rebuilding:
             self._wait_ticks = self._election_ticks
         if self._wait_ticks:
             self._wait_ticks -= 1
@@ -125,8 +128,10 @@ class Resync:
             # cluster.
             "compare": self._quarantine.was_replaced,
         }
-        if self._snapshotter.states.is_damaged:
+        if self._repair.is_lost:
             document["lost"] = True
+        if self._repair.wrong_index:
+            document["wrong"] = self._repair.wrong_index
         self._asking = True
         self._wait_ticks = self._election_ticks
         asked: Deferred[Any] = self._forwarder.call(address, SEND_STATE, document)
@@ -187,8 +192,9 @@ class Resync:
 
         :param document: ``member`` and ``incarnation`` of the caller; ``from``: the smallest index that its log can
             continue from; ``trusted``: the index that we last announced, and after which it accepts no snapshot;
-            ``compare``: whether it already has a state and waits for the comparison; ``lost``: whether its engine is
-            damaged. Then no digest contradicts ours, and it gets our snapshot like a follower that lags behind.
+            ``compare``: whether it already has a state and waits for the comparison; ``lost``: whether its state is
+            damaged. Then no digest contradicts ours, and it gets our snapshot like a follower that lags behind;
+            ``wrong``: the index of a snapshot that it could not load.
         :raises NotLeader: the caller has to ask another node.
         """
         node, quarantine = self._node, self._quarantine
@@ -201,6 +207,9 @@ class Resync:
         newest = node.snapshot_index
         is_compared = document.get("compare") is True
         agreed_index = node.last_index + 1 if document.get("lost") is True else quarantine.agreed_index
+        wrong_index = document.get("wrong")
+        if not is_compared and not self._repair.may_send(wrong_index if type(wrong_index) is int else 0):
+            return {"trusted": trusted_index, "sent": False}
         is_sent = not is_compared and first_index <= newest < min(trusted_index, agreed_index)
         if is_compared:
             self._compare()

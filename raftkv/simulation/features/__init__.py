@@ -20,6 +20,7 @@ from raftkv.simulation.features.key_changes import Encryption
 from raftkv.simulation.features.lock_holders import Locks
 from raftkv.simulation.features.long_commands import LongCommands
 from raftkv.simulation.features.port_clients import Ports
+from raftkv.simulation.features.wrong_snapshots import WrongSnapshots
 
 FIRST_ENGINE_SEED: Final = 10**9  #: the seeds before it have no features, and those from it on have engines
 FIRST_MIXED_SEED: Final = 2 * 10**9  #: the seeds from this one on draw their features
@@ -35,6 +36,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "long-commands": LongCommands,
     "encryption": Encryption,
     "backups": Backups,
+    "wrong-snapshots": WrongSnapshots,
 }
 _IMPOSSIBLE: Final = {frozenset(("encryption", "engines")): "a node with a storage engine cannot encrypt its files"}
 

@@ -113,7 +113,8 @@ class LoginWorkload(ClusterObserver):
     def _have_ended(self) -> bool:
         lives = (self._cluster.nodes[name].life for name in self._cluster.committed_configuration().members)
         stores = (life.replica.state_machine.store for life in lives if life is not None and life.replica is not None)
-        return not any(token.is_login for store in stores for token in store.accounts.tokens())
+        logins = (token for store in stores for token in store.accounts.tokens() if token.is_login)
+        return all(token.has_expired(int(self._now_ms)) for token in logins)
 
     # -- requests, in the process of a node --------------------------------------------------------------------------
 
