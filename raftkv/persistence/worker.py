@@ -203,15 +203,16 @@ class _Call(Generic[T]):
             self.failure = Failure()
 
     def report(self) -> None:
-        if self.failure is not None:
-            # The traceback and this call refer to each other. Until the next full collection, they would keep the
-            # arguments and their copies: tens of megabytes for each snapshot that fails on a full disk.
+        failure, self.failure = self.failure, None  # its traceback refers to this call
+        if failure is not None:
+            # The caller may keep the error in a reference cycle, and with it the arguments and their copies: tens of
+            # megabytes for each snapshot that fails on a full disk.
             del self.function
-            error = self.failure.value
+            error = failure.value
             while error is not None:
                 traceback.clear_frames(error.__traceback__)
                 error = error.__context__
-            self.done.errback(self.failure)
+            self.done.errback(failure)
         else:
             self.done.callback(self.result)  # type: ignore[arg-type]  # set by run()
 

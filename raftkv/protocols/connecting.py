@@ -95,6 +95,9 @@ class ProtocolFactory(Factory):
         return self._build()
 
 
+_NO_PROTOCOLS: Final = ProtocolFactory(lambda: None)
+
+
 class Reconnector:
     """Keeps one outgoing connection open from :meth:`start` to :meth:`stop`, and dials again after it is lost."""
 
@@ -102,7 +105,6 @@ class Reconnector:
         self,
         *,
         endpoint: IStreamClientEndpoint,
-        build: Callable[[], MessageLineReceiver],
         clock: IReactorTime,
         random: Random,
         policy: ReconnectPolicy,
@@ -110,10 +112,9 @@ class Reconnector:
         """Create a reconnector; :meth:`start` dials.
 
         :param endpoint: should time out after about a second.
-        :param build: creates the protocol for each attempt.
         """
         self._endpoint = endpoint
-        self._factory = ProtocolFactory(build)
+        self._factory = _NO_PROTOCOLS
         self._clock = clock
         self._random = random
         self._policy = policy
@@ -124,9 +125,12 @@ class Reconnector:
         self._timer: IDelayedCall | None = None
         self._stop_waiters: list[Deferred[None]] = []
 
-    def start(self) -> None:
-        """Dial, unless there is a connection or an attempt."""
-        self._running = True
+    def start(self, build: Callable[[], MessageLineReceiver]) -> None:
+        """Dial, unless there is a connection or an attempt.
+
+        :param build: creates the protocol for each attempt. :meth:`stop` drops it, since it refers to the caller.
+        """
+        self._running, self._factory = True, ProtocolFactory(build)
         if self._is_idle():
             self._dial()
 
@@ -142,7 +146,7 @@ class Reconnector:
 
     def stop(self) -> Deferred[None]:
         """Close the connection; fires after it is closed and no attempt is pending."""
-        self._running = False
+        self._running, self._factory = False, _NO_PROTOCOLS
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

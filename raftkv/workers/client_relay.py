@@ -206,7 +206,10 @@ class LinkToNode(LinkEnd[ClientRelay]):
     def configure(self, config: NodeConfig) -> None:
         """Use the node's settings."""
         limits = config.limits
-        self.parser = None if config.http_access_log else KeyRequestParser(limits)
+        if config.http_access_log:
+            self.parser = None
+        elif self.parser is None or self.parser.limits != limits:  # a frozen parser is never freed
+            self.parser = KeyRequestParser(limits)
         self._max_requests = min(_MAX_BATCH_REQUESTS, limits.max_combined_commands)
         self._max_bytes = min(_MAX_BATCH_BYTES, limits.max_batch_bytes)
 

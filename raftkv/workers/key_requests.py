@@ -6,6 +6,7 @@ Only the plain form of a request is recognised. The node gets the bytes of any o
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final, cast
 
@@ -72,6 +73,7 @@ class KeyRequestParser(KeyRoutes):
 
     def __init__(self, limits: Limits) -> None:
         super().__init__(_RecordingStore(limits))
+        self.limits = replace(limits)  # a reload may change the original
         self._app = ApiKlein.serving(self.routes(), _serve)
         self._max_head_bytes = min(_MAX_HEAD_BYTES, limits.max_header_bytes)
         self._max_body_bytes = min(MAX_REQUEST_BYTES, limits.max_value_bytes, limits.max_body_bytes)

@@ -181,12 +181,12 @@ class PeerLink:
         self._unsent_bytes = 0  # written since the transport became full
         self._reported = False  # Raft knows that messages to this member are lost
         self._reconnector = Reconnector(
-            endpoint=endpoint, build=self._build, clock=links.clock, random=links.random, policy=links.settings.retry
+            endpoint=endpoint, clock=links.clock, random=links.random, policy=links.settings.retry
         )
 
     def start(self) -> None:
         """Connect."""
-        self._reconnector.start()
+        self._reconnector.start(self._build)
 
     def retry_now(self) -> None:
         """Dial without waiting, since the member has just connected to this node."""

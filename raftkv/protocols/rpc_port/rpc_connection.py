@@ -530,6 +530,7 @@ class RpcServerProtocol(HandshakeProtocol):
             self.queue_message(message)
 
     def _respond_error(self, request_id: int, error: RaftKVError) -> None:
+        error.__traceback__ = None  # its frames may refer to the error
         self._respond((ERROR, request_id, *encode_error(error)))
 
     def _send_frames(self, frames: Iterator[tuple[bytes, int]]) -> None:
