@@ -146,9 +146,18 @@ class WatchReceiver(Protocol):
         """
 
 
-class _NoReceiver(WatchReceiver):
+class _NoReceiver:
+    def begun(self, revision: int) -> None:
+        pass
+
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
         return True
+
+    def progress(self, revision: int) -> None:
+        pass
+
+    def ended(self, error: RaftKVError) -> None:
+        pass
 
 
 #: Replaces the receiver of a watch that has ended, since the two refer to each other.

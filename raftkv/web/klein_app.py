@@ -135,7 +135,7 @@ def _endpoints_class(*templates: str) -> type[_Endpoints]:
         def serve(endpoints: _Endpoints, request: Any, template: str = template, **path_parameters: str) -> Any:
             return endpoints.serve(endpoints.routes[template], request)
 
-    @declared.handle_errors(HTTPException)
+    @declared.handle_errors(HTTPException)  # type: ignore[arg-type]  # Klein types the bound object as a Klein
     def unrouted(endpoints: _Endpoints, request: IRequest, failure: Failure) -> Any:
         return endpoints.unrouted(request) if endpoints.unrouted else failure
 

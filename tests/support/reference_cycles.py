@@ -5,6 +5,7 @@ A node freezes now and then between two events. Tests take the worst case: they 
 
 from __future__ import annotations
 
+import ast
 import gc
 import json
 import os
@@ -74,7 +75,9 @@ def probe_process() -> None:
     start = GarbageCollector.startService
 
     def report() -> None:
-        found = {"cycles": frozen_cycles(), "objects": Counter(type(each).__name__ for each in gc.get_objects())}
+        cycles = frozen_cycles()
+        names = [kind.__name__ for kind in map(type, gc.get_objects()) if kind is not ast.Store]
+        found = {"cycles": cycles, "objects": Counter(names)}
         path = Path(sys.modules["sitecustomize"].__file__).with_name(str(os.getpid()))
         path.write_text(json.dumps(found))
         path.rename(path.with_suffix(".json"))
