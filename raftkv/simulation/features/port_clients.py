@@ -98,6 +98,8 @@ class Ports(Feature):
         assert isinstance(clock, NodeClock)  # for mypy
 
         def forwarder(identity: Identity) -> RpcForwarder:
+            if "moves" not in self.simulation.features:  # only the real Raft port spreads the id of the history
+                identity = replace(identity, history=None, founders=())
             return RpcForwarder(
                 identity=identity,
                 connect=lambda address: self.cluster.streams.client(address, clock),
