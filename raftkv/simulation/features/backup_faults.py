@@ -3,7 +3,8 @@
 Snapshots are fetched from random nodes, piece by piece, as a client does over HTTP. Each machine archives its log on a
 separate disk that fails, fills up, hangs and loses its power like any other. At the end, each complete backup must have
 the state of its index, and everything that was committed before the request. The archives together must produce the
-state of any revision, and a new cluster must start from the last backup.
+state of any revision, and a new cluster must start from the last backup. Each disk is also recovered as if it were the
+only one left at the end of the faults.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
 from raftkv.simulation.features.feature import Feature, Run
+from raftkv.simulation.lost_majority import check_recovery
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import ClusterObserver, ClusterSettings
 from raftkv.testing.disk import MemoryDisk
@@ -285,6 +287,10 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
                 raise Violation("restore", f"{name} has {held}, but the backup had {wanted}")
         self._count("clusters restored")
 
+    def committed_state(self, index: int, term: int) -> Store | None:
+        """Return the state after an entry; ``None`` if no entry with this index and term was applied."""
+        return self._state_at(index) if index in self.entries and self.entries[index].term == term else None
+
     def _state_at(self, index: int) -> Store:
         """Return the state after an index."""
         store = Store()
@@ -387,6 +393,7 @@ class Backups(Feature):
         rng = random.Random(self._rng.getrandbits(64))
         self.faults = BackupFaultSchedule(self.cluster, random=rng, without=simulation.without)
         self.schedules.append(self.faults)
+        self._survivors: list[MemoryDisk] = []
 
     def prepare(self) -> None:
         simulation = self.simulation
@@ -396,6 +403,11 @@ class Backups(Feature):
         self.faults.start()
         self.cluster.clock.callLater(simulation.fault_seconds, self.faults.end)
 
+    def end(self) -> None:
+        self._survivors = [node.disk.copy() for node in self.cluster.nodes.values()]
+
     def check(self) -> None:
         self.simulation.liveness.require(self.faults.is_archived, "every node has archived its log")
         self.faults.check(self._rng)
+        for disk in self._survivors:
+            self.counts[check_recovery(disk, self.faults.keyring, self.faults.committed_state, self._rng)] += 1
