@@ -5,11 +5,14 @@ from __future__ import annotations
 from itertools import islice
 from types import SimpleNamespace
 
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.rehearsal.cluster_setup import Setup
-from tests.rehearsal.journal import Journal
+from tests.rehearsal.journal import Journal, verdict
 from tests.rehearsal.ledger import Batch, Ledger, Stored
+from tests.rehearsal.lost_majority import STEPS, guide
+from tests.rehearsal.machine import Scheduled, Stalls
 from tests.rehearsal.one_seed import drawn_actions, first_actions
 from tests.rehearsal.scenario import ACTIONS
 
@@ -47,15 +50,46 @@ class LedgerTests(SynchronousTestCase):
 
 
 class JournalTests(SynchronousTestCase):
-    """Faults and excuses."""
+    """Faults, and runs that the machine has spoiled."""
 
-    def test_only_a_stall_excuses(self) -> None:
-        """Being late is a fault, unless the machine stalled for half of the time."""
-        for stalled, count in ((4.9, "FAULT: late"), (5.0, "excused by a stall: late")):
-            journal = Journal(1, SimpleNamespace(since=lambda moment, stalled=stalled: stalled))
-            journal.say = lambda text: None
+    def journal(self, *, pause: float = 0, stalled: float = 0) -> Journal:
+        journal = Journal(1, SimpleNamespace(longest_pause=lambda moment: pause, since=lambda moment: stalled))
+        journal.say = lambda text: None
+        return journal
+
+    def test_late(self) -> None:
+        """Being late is a fault, or inconclusive if one pause took half of the time. Short waits do not add up."""
+        for pause, expected in ((4.9, "failed"), (5.0, "inconclusive")):
+            journal = self.journal(pause=pause, stalled=10)
             journal.late("late", "no response", 10)
-            self.assertEqual(journal.counts, {count: 1})
+            self.assertEqual(verdict(journal.faults, journal.doubts), expected)
+
+    def test_overloaded(self) -> None:
+        """A run that mostly waited for a processor does not pass."""
+        for stalled, expected in ((0, "passed"), (1e9, "inconclusive")):
+            journal = self.journal(stalled=stalled)
+            journal.conclude()
+            self.assertEqual(verdict(journal.faults, journal.doubts), expected)
+
+    def test_longest_pause(self) -> None:
+        """A process is paused while it wants a processor and gets none, not while it is slow or sleeps."""
+        for share, is_runnable, expected in ((0.1, True, 0), (0, False, 0), (0, True, 4)):
+            clock, processes = Clock(), {}
+            stalls = Stalls(clock.seconds, lambda pids, processes=processes: dict(processes))
+            for _ in range(20):
+                clock.advance(0.5)
+                processes[1] = Scheduled(share * clock.seconds(), (1 - share) * clock.seconds(), is_runnable)
+                stalls.sample()
+            self.assertEqual(stalls.longest_pause(6), expected)
+
+
+class GuideTests(SynchronousTestCase):
+    """The manual's steps for a lost majority."""
+
+    def test_same_steps(self) -> None:
+        """The rehearsal takes all steps, in their order."""
+        for taken, written in zip(STEPS, guide(), strict=True):
+            self.assertIn(taken, written)
 
 
 class SetupTests(SynchronousTestCase):

@@ -31,11 +31,17 @@ class RehearsalTests(FunctionalTestCase):
         return process
 
     def test_short(self) -> None:
-        """Clients of all protocols work during two actions, no fault is found, and no file is left."""
-        process = self.rehearse("--action=kill_node", "--action=backup_and_restore")
+        """Clients of all protocols work during three actions, no fault is found, and no file is left."""
+        process = self.rehearse("--action=kill_node", "--action=lose_majority", "--action=backup_and_restore")
         output, _ = process.communicate()
         self.assertEqual(process.returncode, 0, output)
-        for row in ("action: kill_node", "check: a backup restores", "writes: RPC", "watch events: etcd"):
+        for row in (
+            "action: kill_node",
+            "action: lose_majority",
+            "check: a backup restores",
+            "writes: RPC",
+            "watch events: etcd",
+        ):
             self.assertRegex(output, rf"[1-9][\d,]*  {row}\n")
         self.assertEqual(list((self.folder / "seeds").iterdir()), [])
 

@@ -7,5 +7,6 @@
 - another client library is a class in ``connections.py``, which then writes, watches and holds locks like the others;
 - with accounts, what a tenant can use up belongs in ``greedy_tenant.py``, and a credential in ``modest_tenant.py``;
 - a property of the cluster that the seed draws is a field of ``Setup`` in ``cluster_setup.py``;
-- a row of the table is a name from ``counted``.
+- a row of the table is a name from ``counted``;
+- a check gets a planted bug in ``tests/test_rehearsal_bugs.py``.
 """

@@ -2,7 +2,7 @@
 
 Each seed runs in its own process group and mount namespace, so that no node and no disk outlasts it. The seed decides
 the cluster, the actions and their data, but not the timing. The exit status is 1 after a fault, and if a count is zero
-over ten or more seeds.
+over ten or more seeds. Otherwise it is 3 if the machine was too slow for a conclusive run.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pathlib import Path
 
 from tests.functional.processes import ROOT, environment
 from tests.functional.smalldisk import NoSmallDisk, require_small_disks
-from tests.rehearsal.journal import COUNTED, EXCUSED
+from tests.rehearsal.journal import COUNTED, verdict
 from tests.rehearsal.one_seed import RESULT_FILE
 from tests.rehearsal.scenario import ACTIONS
 
@@ -48,9 +48,8 @@ class SeedProcess:
             start_new_session=True,
         )
 
-    def finish(self) -> tuple[Counter[str], list[str]]:
-        """End its processes, and return its counts and faults. Only the logs of a failure or of an excused
-        delay are kept."""
+    def finish(self) -> tuple[Counter[str], list[str], list[str]]:
+        """End its processes, and return its counts, faults and doubts. The logs are kept unless it has passed."""
         overdue = [f"no end {_OVERTIME_SECONDS} s after its time"] if time.monotonic() > self.give_up else []
         self.process.terminate()
         with suppress(subprocess.TimeoutExpired):
@@ -61,13 +60,14 @@ class SeedProcess:
         if (self.folder / RESULT_FILE).exists():
             result = json.loads((self.folder / RESULT_FILE).read_text())
         faults = result["faults"] + overdue
-        keeps_logs = faults or any(name.startswith(EXCUSED) for name in result["counts"])
+        doubts = result.get("doubts", [])
+        keeps_logs = faults or doubts
         for path in self.folder.iterdir():
             if not keeps_logs or path.suffix not in (".out", ".yaml", ".json"):
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
         if not keeps_logs:
             self.folder.rmdir()
-        return Counter(result["counts"]), faults
+        return Counter(result["counts"]), faults, doubts
 
 
 def seeds_of(text: str) -> list[int]:
@@ -112,7 +112,8 @@ def main() -> int:
         signal.signal(number, lambda number, _: signals.append(number))
     waiting, running = list(options.seed), []
     counts: Counter[str] = Counter()
-    failures, ended = [], 0
+    verdicts: Counter[str] = Counter()
+    failures = []
     while running or (waiting and not signals):
         if waiting and len(running) < options.jobs and not signals:
             running.append(SeedProcess(waiting.pop(0), options))
@@ -120,24 +121,25 @@ def main() -> int:
         for each in list(running):
             if signals or each.process.poll() is not None or time.monotonic() > each.give_up:
                 running.remove(each)
-                found, faults = each.finish()
-                counts, ended = counts + found, ended + 1
-                failures += [(each, faults)] if faults else []
+                found, faults, doubts = each.finish()
+                counts += found
+                verdicts[verdict(faults, doubts)] += 1
+                failures += [(each, faults, doubts)] if faults or doubts else []
 
     print()
     for name in (*sorted(COUNTED), *sorted(counts.keys() - COUNTED)):
         print(f"{counts[name]:>9,}  {name}")
-    for each, faults in failures:
-        print(f"\nseed {each.seed}:", *faults, f"logs: {each.folder}", sep="\n  ")
+    for each, faults, doubts in failures:
+        print(f"\nseed {each.seed}, {verdict(faults, doubts)}:", *faults, *doubts, f"logs: {each.folder}", sep="\n  ")
         print(f"  repeat: make rehearsal SEED={each.seed} FLAGS={shlex.quote(shlex.join(options.repeated))}")
-    never = [name for name in COUNTED if not counts[name]] if ended >= _SEEDS_FOR_ALL_COUNTS else []
+    never = [name for name in COUNTED if not counts[name]] if verdicts.total() >= _SEEDS_FOR_ALL_COUNTS else []
     if never:
         print(f"\nnever happened: {', '.join(never)}")
     if signals:
         print("\ninterrupted")
         return 128 + signals[0]
-    print(f"\n{ended - len(failures)} of {ended} seeds found no fault")
-    return 1 if failures or never else 0
+    print("\nseeds:", ", ".join(f"{verdicts[each]} {each}" for each in ("passed", "failed", "inconclusive")))
+    return 1 if verdicts["failed"] or never else 3 if verdicts["inconclusive"] else 0
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import math
-import shutil
 import signal
 import time
 from collections.abc import Iterator
@@ -15,8 +14,8 @@ from contextlib import closing, contextmanager
 from raftkv import errors
 from tests.functional.processes import Node
 from tests.rehearsal.checks import BULK_PREFIX, check_data, check_levels, check_restore, records, write_until
-from tests.rehearsal.clients import COMPACTION
-from tests.rehearsal.cluster import ELECTION, FULL_DISK, send, used_disk, used_memory
+from tests.rehearsal.clients import COMPACTION, ENDED_EARLY
+from tests.rehearsal.cluster import ELECTION, FULL_DISK, empty_disk, send, used_disk, used_memory
 from tests.rehearsal.cluster_setup import CALL_SECONDS, DISK_BYTES, ENGINES, HISTORY_SECONDS, MIB
 from tests.rehearsal.connections import EtcdConnection
 from tests.rehearsal.journal import Fault
@@ -121,7 +120,10 @@ def renew_during_delete(run: Rehearsal) -> None:
                 run.client.keep_alive(lease)
             except errors.LeaseNotFound:
                 message = f"{_SHORT_LEASE_SECONDS} s to live, keepalives sent {sent - before:.1f} s apart"
-                run.journal.late("a delete ended a lease that was renewed", message, time.monotonic() - before)
+                if (seconds := time.monotonic() - before) < _SHORT_LEASE_SECONDS:
+                    run.journal.fault(ENDED_EARLY, message)
+                else:
+                    run.journal.late("a delete ended a lease that was renewed", message, seconds)
                 break
             if deleting.done():
                 end = min(end, time.monotonic() + _SHORT_LEASE_SECONDS)
@@ -188,14 +190,15 @@ def fill_disks(run: Rehearsal) -> None:
         finally:
             for disk in cluster.disks.values():
                 disk.resize(str(DISK_BYTES))
-            _wait_for_no_alarm(run)
+            wait_for_no_alarm(run)
             cluster.wait_ready(*cluster.nodes)
 
 
 # -- backups ---------------------------------------------------------------------------------------------------------
 
 
-def _save(run: Rehearsal, node: Node) -> str:
+def save_backup(run: Rehearsal, node: Node) -> str:
+    """Save a backup that the archive continues, and return the name of its file."""
     run.cluster.run("snapshot", "save", "backup.snapshot", at=node)
     run.backup = "backup.snapshot"
     return run.backup
@@ -205,7 +208,7 @@ def _save(run: Rehearsal, node: Node) -> str:
 def backup_and_restore(run: Rehearsal) -> None:
     """A backup from any node has the writes that were acknowledged before."""
     revision = run.ledger.revision
-    check_restore(run, _save(run, run.random.choice(run.cluster.nodes)), revision=revision, bulk=run.bulk)
+    check_restore(run, save_backup(run, run.random.choice(run.cluster.nodes)), revision=revision, bulk=run.bulk)
 
 
 @action()
@@ -223,7 +226,7 @@ def backup_while_node_is_down(run: Rehearsal) -> None:
     follower = run.random.choice(cluster.followers())
     with cluster.down(follower):
         leader = cluster.leader()
-        _save(run, leader)
+        save_backup(run, leader)
         index = cluster.call(leader, "GET", "/v1/status")["last_index"]
         write_until(
             run,
@@ -242,7 +245,7 @@ def _archive(run: Rehearsal) -> None:
 @action(needs=lambda setup: setup.archive_seconds)
 def undo_delete_from_archive(run: Rehearsal) -> None:
     """The revision before a large delete can be restored from the last backup and the archive."""
-    backup = run.backup or _save(run, run.cluster.leader())
+    backup = run.backup or save_backup(run, run.cluster.leader())
     batch = _some_bulk(run)
     revision = _delete_bulk(run) - 1
     run.pause(5)  # until the mistake is noticed
@@ -285,14 +288,16 @@ def lose_key_file(run: Rehearsal) -> None:
             run.journal.wait_until(lambda: all(_alarms(run, node) for node in cluster.nodes), "an alarm on each node")
         finally:
             aside.rename(path)
-        _wait_for_no_alarm(run)
+        wait_for_no_alarm(run)
 
 
 def _alarms(run: Rehearsal, node: Node) -> set[str]:
     return set(run.cluster.call(node, "GET", "/v1/status")["alarms"]) - run.cluster.setup.tenant_alarms
 
 
-def _wait_for_no_alarm(run: Rehearsal) -> None:
+def wait_for_no_alarm(run: Rehearsal) -> None:
+    """Wait until no node has an alarm other than those of the greedy tenant."""
+
     def raised() -> list[str]:
         _archive(run)
         return [f"{alarm} on {node.name}" for node in run.cluster.nodes for alarm in _alarms(run, node)]
@@ -331,8 +336,7 @@ def replace_node(run: Rehearsal) -> None:
         return any(each.id == node.name and each.role == "voter" and not each.promoting for each in members)
 
     with cluster.down(node, signal.SIGKILL):
-        for path in node.data_dir.iterdir():
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        empty_disk(node)
     run.journal.wait_until(votes, f"{node.name} to vote again")
     check_data(run, node)
 

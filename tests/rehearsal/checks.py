@@ -48,6 +48,19 @@ def check_data(run: Rehearsal, *nodes: Node) -> None:
                 run.journal.fault("an acknowledged write is lost", f"{node.name}: {problem}")
 
 
+def check_watches(run: Rehearsal) -> None:
+    """The watches reach the last write, and have also skipped none that was acknowledged after the next event."""
+    last = run.ledger.revision
+    for name, watches in run.watched.items():
+        run.journal.wait_until(
+            lambda watches=watches: any(len(each) > 1 and each[-1] >= last for each in watches),
+            f"the {name} watch to reach revision {last}",
+        )
+        for revisions in watches:
+            if missed := run.ledger.revisions(revisions[0], revisions[-1]) - {*revisions}:
+                run.journal.fault("a watch is wrong", f"{name}: no events for the revisions {sorted(missed)}")
+
+
 def check_restore(run: Rehearsal, *arguments: object, revision: int, bulk: Batch | None) -> None:
     """A new cluster of one, from ``raftkv snapshot restore`` with these arguments, has the writes up to a revision."""
     cluster = run.cluster

@@ -105,6 +105,7 @@ class Cluster:
         addresses = {key: f"127.0.0.1:{free_port()}" for key in ("rpcAddr", "raft.bindAddr")}
         own = {"raft.nodeID": name, "raft.dataDir": f"data/{name}", "httpAddr": f"127.0.0.1:{port}"}
         node = Node(self.folder, name, {**addresses, **own, **settings}, port)
+        self._journal.stalls.nodes.append(node)
         node.wrapper = (*_WITHOUT_OUR_SOURCE, "prlimit", f"--data={MEMORY_BYTES}")
         node.command = (self._program, "run", node.path.name)
         if self.token:
@@ -232,6 +233,12 @@ def kill(node: Node) -> None:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         node.wait()
+
+
+def empty_disk(node: Node) -> None:
+    """Remove all files of a stopped node."""
+    for path in node.data_dir.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
 def used_disk(node: Node) -> int:

@@ -32,16 +32,21 @@ _ETCD_METHODS = {path.rpartition("/")[2]: method for path, method in METHODS.ite
 _LOGIN_ENDED = counted("lifetime: login")
 
 
+class GivenUp(errors.LockNotHeld):
+    """The client considers its lock lost. To be safe, it may do so before the lease ends."""
+
+
 @dataclass(frozen=True)
 class Held:
     """A lock that was acquired.
 
     :ivar token: larger than that of each earlier holder.
-    :ivar confirm: renews the lock if the client does not; raises ``LockNotHeld`` or ``LeaseNotFound`` if it is lost.
+    :ivar confirm: renews the lock if the client does not, and returns for how many seconds after the call began
+        it is held at least. Raises ``LockNotHeld`` or ``LeaseNotFound`` if it is lost.
     """
 
     token: int
-    confirm: Callable[[], object]
+    confirm: Callable[[], float]
     release: Callable[[], object]
 
 
@@ -69,8 +74,11 @@ class HttpConnection:
         urls = [node.url for node in nodes]
         self._client = KVClient(urls, timeout=CALL_SECONDS, follow_leader=follow_leader, **_login(cluster, journal))
 
-    def put(self, key: str, value: bytes) -> int:
-        """Set a key, and return the revision."""
+    def put(self, key: str, value: bytes, repeating: Callable[[], None]) -> int:
+        """Set a key, and return the revision.
+
+        :param repeating: called before a repeat that the protocol allows to be applied as a second write.
+        """
         return self._client.set(key, value).revision
 
     def get(self, key: str) -> Stored | None:
@@ -90,10 +98,12 @@ class HttpConnection:
         except errors.LockHeld:
             return None
 
-        def confirm() -> None:
+        def confirm() -> float:
             if lock.lost:
-                raise errors.LockNotHeld(name.encode(), 0)
+                raise GivenUp(name.encode(), 0)
             self._client.delete("fenced", lock=lock)  # a write that is also accepted on a full disk
+            found = self._client.lock_info(name)
+            return found.remaining if found.token == lock.token else 0
 
         return Held(lock.token, confirm, lock.release)
 
@@ -117,7 +127,7 @@ class RpcConnection:
         self._call = partial(blockingCallFromThread, _reactor())
         self._client = self._call(NativeClient, addresses, **options)
 
-    def put(self, key: str, value: bytes) -> int:
+    def put(self, key: str, value: bytes, repeating: Callable[[], None]) -> int:
         return self._call(self._client.set, key, value).revision
 
     def get(self, key: str) -> Stored | None:
@@ -135,9 +145,10 @@ class RpcConnection:
             release()
             return None
 
-        def confirm() -> None:
+        def confirm() -> float:
             self._call(self._client.keep_alive, lease)
             _require_key(self.get(name), name, token)
+            return LOCK_SECONDS
 
         return Held(token, confirm, release)
 
@@ -176,8 +187,8 @@ class EtcdConnection:
         if cluster.token and not token:
             self._log_in()
 
-    def put(self, key: str, value: bytes) -> int:
-        return self.call("Put", key=key.encode(), value=value).header.revision
+    def put(self, key: str, value: bytes, repeating: Callable[[], None]) -> int:
+        return self.call("Put", repeating=repeating, key=key.encode(), value=value).header.revision
 
     def get(self, key: str) -> Stored | None:
         return next(map(_stored, self.call("Range", key=key.encode()).kvs), None)
@@ -218,15 +229,22 @@ class EtcdConnection:
         if (own := self.get(key)) is None:
             raise errors.LockNotHeld(name.encode(), 0)
 
-        def confirm() -> None:
+        def confirm() -> float:
             if self.call("LeaseKeepAlive", ID=lease).TTL <= 0:
                 raise errors.LeaseNotFound(lease)
             _require_key(self.get(key), name, own.revision)
+            return LOCK_SECONDS
 
         return Held(own.revision, confirm, release)
 
     def call(
-        self, method: str, seconds: float = CALL_SECONDS, attempt_seconds: float = _ATTEMPT_SECONDS, /, **request: Any
+        self,
+        method: str,
+        seconds: float = CALL_SECONDS,
+        attempt_seconds: float = _ATTEMPT_SECONDS,
+        /,
+        repeating: Callable[[], object] = bool,
+        **request: Any,
     ) -> Any:
         """Return the response of a method, such as ``Range``."""
         give_up, may_be_applied = time.monotonic() + seconds, False
@@ -238,10 +256,11 @@ class EtcdConnection:
             except grpc.RpcError as error:
                 if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                     self._place, may_be_applied = (place + 1) % len(self._channels), True
+                    repeating()
                 elif error.code() == grpc.StatusCode.UNAUTHENTICATED:
                     with self._login_lock:
                         if token == self._token:
-                            self._journal.late(LOST_LOGIN, f"etcd {method}: {error.details()}", LOGIN_SECONDS)
+                            self._journal.unserved(LOST_LOGIN, f"etcd {method}: {error.details()}", LOGIN_SECONDS)
                             self._log_in()  # so that one fault does not hide the others
                 elif not error.details().endswith("too many requests"):
                     refusal = _translated(error)

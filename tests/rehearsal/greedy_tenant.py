@@ -51,7 +51,7 @@ class GreedyTenant:
         self._run = run
         self._token = run.cluster.administer("POST", "/v1/auth/tokens", {"user": GREEDY})["token"]
         self._numbers = itertools.count()
-        self._leases: list[int] = []  # of its locks, and of its waits for one of them
+        self._leases: list[int] = []  # of its locks, and of its waits for one of them; then spare ones
         self._waiters: list[http.client.HTTPConnection] = []
         self._watches: dict[str, deque[ExitStack]] = {node.name: deque() for node in run.cluster.nodes}
         self._turns = itertools.cycle(run.cluster.nodes)
@@ -60,7 +60,7 @@ class GreedyTenant:
         """Return when all limits of the cluster are reached."""
         run, cluster, node = self._run, self._run.cluster, next(self._turns)
         call, lock = partial(cluster.call, node, "POST", **self._headers), f"{_PATH}/locks/wanted"
-        self._leases = [call(f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})["lease"] for _ in range(2)]
+        self._leases = [call(f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})["lease"] for _ in range(20)]
         call(lock, {"lease": self._leases[0]})
         waiting = {"ttl": _KEPT_SECONDS, "wait": _KEPT_SECONDS}
         self._waiters = [send(node, "POST", lock, waiting, **self._headers) for _ in range(_WAITERS)]
@@ -88,7 +88,12 @@ class GreedyTenant:
                 return ask("PUT", f"{_PATH}/kv/key", **{"X-Client-Id": f"id-{number}", "X-Request-Seq": "1"})
 
             def lock(name: object, wait: float = 0) -> Any:
-                return ask("POST", f"{_PATH}/locks/{name}", {"lease": self._leases[wait > 0], "wait": wait})
+                found = ask("POST", f"{_PATH}/locks/{name}", {"lease": self._leases[wait > 0], "wait": wait})
+                if found.get("error", {}).get("code") == "lease_not_found":
+                    if not self._run.ledger.recovered_at:
+                        raise Fault(f"the greedy tenant has lost its lease: {found}")
+                    self._leases[wait > 0] = self._leases.pop()  # a recovery ends the leases of locks
+                return found
 
             def lease(number: int) -> Any:
                 return ask("POST", f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})
@@ -150,6 +155,6 @@ def _outcome(response: http.client.HTTPResponse) -> Any:
     document = json.loads(response.read())
     if response.status >= 500:
         raise _Interrupted
-    if response.status not in (200, 201, 409, 429):
+    if response.status not in (200, 201, 409, 429) and document["error"]["code"] != "lease_not_found":
         raise Fault(f"the greedy tenant got {response.status} {document}")
     return document

@@ -15,7 +15,7 @@ from tests.rehearsal.machine import Stalls
 T = TypeVar("T")
 
 COUNTED: list[str] = []  #: the rows of the table, none of which may be zero over ten seeds
-EXCUSED = "excused by a stall"  #: begins the rows of delays that are no faults
+OUTAGE = "outage"  #: the disturbance from the loss of a majority until the end of its recovery
 _SHOWN_OF_A_KIND = 3
 
 
@@ -23,6 +23,11 @@ def counted(name: str) -> str:
     """Add a row to the table, and return its name."""
     COUNTED.append(name)
     return name
+
+
+def verdict(faults: list[str], doubts: list[str]) -> str:
+    """Return the result of a seed in one word."""
+    return "failed" if faults else "inconclusive" if doubts else "passed"
 
 
 class Fault(Exception):
@@ -37,6 +42,7 @@ class Journal:
     """The record of one seed; any thread may write to it.
 
     :ivar faults: the first messages of each kind.
+    :ivar doubts: likewise for what the machine may have caused; they make the run inconclusive.
     :ivar activity: what the operator is doing.
     """
 
@@ -44,6 +50,7 @@ class Journal:
         self.stalls = stalls
         self.counts: Counter[str] = Counter()
         self.faults: list[str] = []
+        self.doubts: list[str] = []
         self.activity = "start"
         self._seed = seed
         self._began = time.monotonic()
@@ -67,25 +74,47 @@ class Journal:
             self.faults.append(f"{kind} (during {self.activity}): {message}")
             self.say(f"FAULT {self.faults[-1]}")
 
+    def doubt(self, kind: str, message: str) -> None:
+        """Record why this run cannot pass, although it may have no fault."""
+        if self.count(f"INCONCLUSIVE: {kind}") <= _SHOWN_OF_A_KIND:
+            self.doubts.append(f"{kind} (during {self.activity}): {message}")
+            self.say(f"INCONCLUSIVE {self.doubts[-1]}")
+
     def late(self, kind: str, message: str, seconds: float) -> None:
-        """Record a fault that a time limit decided, unless the machine stalled for half of these last seconds."""
-        stalled = self.stalls.since(time.monotonic() - seconds)
-        message = f"{message}; the machine stalled for {stalled:.1f} of the last {seconds:.1f} s"
-        if stalled < seconds / 2:
-            self.fault(kind, message)
-        elif self.count(f"{EXCUSED}: {kind}") <= _SHOWN_OF_A_KIND:
-            self.say(f"excused: {kind}: {message}")
+        """Record a fault that a time limit decided; a doubt if one pause took half of these last seconds.
+
+        Never use it for a safety fault, which no delay explains.
+        """
+        pause = self.stalls.longest_pause(time.monotonic() - seconds)
+        message = f"{message}; the longest pause of the last {seconds:.1f} s took {pause:.1f} s"
+        (self.fault if pause < seconds / 2 else self.doubt)(kind, message)
+
+    def unserved(self, kind: str, message: str, seconds: float) -> None:
+        """Like :meth:`late`, for what clients must expect if the majority was lost in these last seconds."""
+        if self.was_disturbed(OUTAGE, since=time.monotonic() - seconds):
+            self.count(f"expected without a majority: {kind}")
+        else:
+            self.late(kind, message, seconds)
+
+    def conclude(self) -> None:
+        """Doubt a run whose processes mostly waited for a processor: its clients have checked too little."""
+        stalled, seconds = self.stalls.since(self._began), time.monotonic() - self._began
+        if stalled > seconds / 2:
+            self.doubt("the machine is overloaded", f"it stalled for {stalled:.0f} of {seconds:.0f} s")
 
     def wait_until(self, condition: Callable[[], T], what: str | Callable[[], str], seconds: float = 60) -> T:
         """Return the first true result of a condition.
 
         :raises Fault: there is none within ``seconds``, not counting stalls.
         """
-        began = time.monotonic()
+        began, is_overdue = time.monotonic(), False
         while not (result := condition()):
+            is_overdue = time.monotonic() - began > seconds
             if self.stalls.running_since(began) > seconds:
                 raise Fault(f"waited {seconds} s for {what() if callable(what) else what}")
             time.sleep(0.25)
+        if is_overdue:
+            self.doubt("a wait was extended", f"more than {seconds} s for {what() if callable(what) else what}")
         return result
 
     @contextmanager

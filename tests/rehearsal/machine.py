@@ -1,7 +1,7 @@
 """Measures how long the machine withheld the processor from the rehearsal, and what its processes use.
 
-A time-out proves nothing about a node that could not run. The kernel reports how long each process was runnable without
-running, and that time is the only excuse for being late.
+A time-out proves nothing about a node that could not run, so it makes the run inconclusive. The kernel reports how long
+each process has run, and how long it was runnable without running.
 """
 
 from __future__ import annotations
@@ -11,11 +11,15 @@ import os
 import re
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
+
+from tests.functional.processes import Node
 
 _SAMPLE_SECONDS = 0.5
+_PAUSED_SHARE = 0.02  # a runnable process that gets less of a processor is paused
 _BUSY_SHARE = 0.8
 
 
@@ -43,42 +47,80 @@ def processor_seconds() -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
-class Stalls:
-    """The time in which this process, or the worst affected of its descendants, waited for a processor."""
+class Scheduled(NamedTuple):
+    """The seconds for which a process has run and has waited for a processor, and whether it wants one."""
 
-    def __init__(self) -> None:
-        self._samples = [(time.monotonic(), 0.0)]  # a moment, and the stalled seconds until then
-        self._times: dict[int, tuple[float, float]] = {}  # for which each process has run and waited
+    ran: float
+    waited: float
+    is_runnable: bool
+
+
+def _scheduled(pids: Iterable[int]) -> dict[int, Scheduled]:
+    found = {}
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            ran, waited, _ = (int(each) / 1e9 for each in Path(f"/proc/{pid}/schedstat").read_text().split())
+            state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+            found[pid] = Scheduled(ran, waited, state == "R")
+    return found
+
+
+class Stalls:
+    """The time in which this process, which has the clients, or a node waited for a processor.
+
+    :ivar nodes: other processes, such as the operator's commands, do not count.
+    """
+
+    def __init__(self, now: Callable[[], float] = time.monotonic, read: Callable[..., dict] = _scheduled) -> None:
+        self.nodes: list[Node] = []
+        self._now, self._read = now, read
+        self._samples = [(now(), 0.0, 0.0)]  # a moment, the stalled seconds until then, and the pause that ends there
+        self._processes: dict[int, Scheduled] = {}
+        self._paused: dict[int, float] = {}  # for how long, by process
         self._lock = threading.Lock()
+
+    def start(self) -> None:
+        """Measure until the end of the process."""
         threading.Thread(target=self._sample_forever, daemon=True).start()
 
+    def longest_pause(self, moment: float) -> float:
+        """Return the seconds of the longest single pause of a process after a moment of ``time.monotonic``."""
+        return max([0.0, *(min(pause, end - moment) for end, _, pause in self._samples_since(moment))])
+
     def since(self, moment: float) -> float:
-        """Return the stalled seconds after a moment of ``time.monotonic``."""
-        if time.monotonic() > self._samples[-1][0] + 2 * _SAMPLE_SECONDS:
-            self._sample()  # the caller may be the first to run after a stall
-        place = max(0, bisect.bisect(self._samples, (moment, 0.0)) - 1)
-        return self._samples[-1][1] - self._samples[place][1]
+        """Return the sum of all waits after a moment. It shows a slow machine, but explains no single delay."""
+        samples = self._samples_since(moment)
+        return samples[-1][1] - samples[0][1]
 
     def running_since(self, moment: float) -> float:
         """Return the other seconds after a moment."""
-        return time.monotonic() - moment - self.since(moment)
+        return self._now() - moment - self.since(moment)
+
+    def _samples_since(self, moment: float) -> list[tuple[float, float, float]]:
+        if self._now() > self._samples[-1][0] + 2 * _SAMPLE_SECONDS:
+            self.sample()  # the caller may be the first to run after a stall
+        return self._samples[max(0, bisect.bisect(self._samples, (moment,)) - 1) :]
 
     def _sample_forever(self) -> None:
         while True:
             time.sleep(_SAMPLE_SECONDS)
-            self._sample()
+            self.sample()
 
-    def _sample(self) -> None:
+    def sample(self) -> None:
+        """Note what has happened since the last call."""
         with self._lock:
-            (before, total), now = self._samples[-1], time.monotonic()
+            (before, total, _), now = self._samples[-1], self._now()
             # A late sample also shows a pause of the whole machine, which the kernel does not count.
-            stalled, earlier, self._times = max(0.0, now - before - _SAMPLE_SECONDS), self._times, {}
-            for pid in family(os.getpid()):
-                with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
-                    ran, waited, _ = (int(each) / 1e9 for each in Path(f"/proc/{pid}/schedstat").read_text().split())
-                    self._times[pid] = ran, waited
-                    ran_before, waited_before = earlier.get(pid, (0.0, 0.0))
-                    # A process that also slept has caught up with its work, so its short waits do not add up.
-                    if ran - ran_before + waited - waited_before > _BUSY_SHARE * (now - before):
-                        stalled = max(stalled, waited - waited_before)
-            self._samples.append((now, total + min(stalled, now - before)))
+            stalled = late = max(0.0, now - before - _SAMPLE_SECONDS)
+            earlier, paused = self._processes, {}
+            self._processes = self._read([os.getpid(), *(node.process.pid for node in self.nodes if node.process)])
+            for pid, new in self._processes.items():
+                old = earlier.get(pid, Scheduled(0.0, 0.0, False))
+                ran, waited = new.ran - old.ran, new.waited - old.waited
+                # A process that also slept has caught up with its work, so its short waits do not add up.
+                if ran + waited > _BUSY_SHARE * (now - before):
+                    stalled = max(stalled, waited)
+                if old.is_runnable and new.is_runnable and ran < _PAUSED_SHARE * (now - before):
+                    paused[pid] = self._paused.get(pid, 0.0) + now - before
+            self._paused = paused
+            self._samples.append((now, total + min(stalled, now - before), max([late, *paused.values()])))

@@ -25,7 +25,7 @@ from tests.rehearsal.cluster import ELECTION, FULL_DISK, MODEST, NO_RESPONSE, US
 from tests.rehearsal.cluster_setup import CALL_SECONDS, ELECTION_SECONDS, LOCK_SECONDS, LOGIN_SECONDS
 from tests.rehearsal.connections import LOST_LOGIN
 from tests.rehearsal.greedy_tenant import REFUSED, GreedyTenant
-from tests.rehearsal.journal import Fault, counted
+from tests.rehearsal.journal import OUTAGE, Fault, counted
 from tests.rehearsal.scenario import Rehearsal
 
 _TOKEN_FILE = "modest.token"
@@ -102,7 +102,9 @@ def _write_token_file(run: Rehearsal) -> bool:
 def renew_token_file(run: Rehearsal) -> None:
     """Replace the token four times in each lifetime, like an agent of a secret store."""
     while run.pause(LOGIN_SECONDS / 4):
-        run.journal.wait_until(partial(_write_token_file, run), "a token")
+        run.journal.wait_until(
+            lambda: _write_token_file(run) or run.journal.was_disturbed(OUTAGE, since=time.monotonic()), "a token"
+        )
 
 
 # -- the blocking client and the command -------------------------------------------------------------------------------
@@ -139,7 +141,7 @@ def run_jobs(run: Rehearsal, *credential: object) -> None:
             if run.journal.was_disturbed(FULL_DISK, since=began) and "disk" in str(error):
                 run.journal.count("expected: calls refused on a full disk")
             elif not run.ending.is_set():
-                run.journal.late("a job of the modest tenant has failed", str(error), LOCK_SECONDS)
+                run.journal.unserved("a job of the modest tenant has failed", str(error), LOCK_SECONDS)
         if not run.pause(_PAUSE_SECONDS):
             return
 
@@ -181,10 +183,10 @@ async def use_aetcd(run: Rehearsal) -> None:
             if run.ending.is_set():
                 return
             if "auth token" in message:
-                journal.late(LOST_LOGIN, message, LOGIN_SECONDS)
+                journal.unserved(LOST_LOGIN, message, LOGIN_SECONDS)
                 client = None
             elif "lease not found" in message:
-                journal.late("a healthy client lost its lock", message, LOCK_SECONDS)
+                journal.unserved("a healthy client lost its lock", message, LOCK_SECONDS)
             elif journal.was_disturbed(FULL_DISK, since=since) and (is_unavailable or "space exceeded" in message):
                 journal.count("expected: calls refused on a full disk")
             elif not is_unavailable:
@@ -192,7 +194,7 @@ async def use_aetcd(run: Rehearsal) -> None:
             elif journal.was_disturbed(ELECTION, *(node.name for node in run.cluster.nodes), since=since):
                 journal.count("expected: calls of aetcd to a node that is away")
             else:
-                journal.late("a call had no result", message, time.monotonic() - since)
+                journal.unserved("a call had no result", message, time.monotonic() - since)
         await asyncio.sleep(_PAUSE_SECONDS)
 
 

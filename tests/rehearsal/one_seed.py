@@ -14,10 +14,10 @@ from pathlib import Path
 from random import Random
 
 from raftkv.errors import RaftKVError, RequestTimeout
-from tests.rehearsal import actions, checks, monitors  # noqa: F401 (monitors registers its functions)
+from tests.rehearsal import actions, checks, lost_majority, monitors  # noqa: F401 (they register their functions)
 from tests.rehearsal.cluster import Cluster, used_disk, used_memory
 from tests.rehearsal.cluster_setup import CALL_SECONDS, MIB, Setup
-from tests.rehearsal.journal import Fault, Journal, TimedOut, counted
+from tests.rehearsal.journal import Fault, Journal, TimedOut, counted, verdict
 from tests.rehearsal.ledger import Batch
 from tests.rehearsal.machine import Stalls, processor_seconds
 from tests.rehearsal.modest_tenant import check_tenants, start_tenants
@@ -75,6 +75,14 @@ def _perform(run: Rehearsal, name: str, step: Step) -> bool:
     return True
 
 
+def check_at_end(run: Rehearsal) -> None:
+    """Check the data and the watches. A check that could not be completed is repeated, since it may find a fault."""
+    for _ in range(3):
+        if _perform(run, "the last check of the data", lambda run: checks.check_data(run, *run.cluster.nodes)):
+            break
+    _perform(run, "the last check of the watches", checks.check_watches)
+
+
 def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, chosen: Sequence[str]) -> None:
     began = time.monotonic()
     cluster.found()
@@ -102,7 +110,7 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
         if not run.ending.is_set():
             if cluster.setup.accounts:
                 check_tenants(run, 0 if chosen else seconds)
-            _perform(run, "the last check of the data", lambda run: checks.check_data(run, *cluster.nodes))
+            check_at_end(run)
         if not run.ending.is_set() and not chosen:
             _perform(run, "the last check of the levels", actions.free_space)
     finally:
@@ -114,6 +122,7 @@ def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequenc
     """Run a seed until its end or SIGTERM, and end the process."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     setup, journal, began = Setup.draw(seed), Journal(seed, Stalls()), time.monotonic()
+    journal.stalls.start()
     features = [name for name, is_drawn in setup.features().items() if is_drawn]
     journal.say(f"a cluster with {', '.join(features)}")
     journal.counts.update(_FEATURES[name] for name in features)
@@ -121,17 +130,19 @@ def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequenc
         try:
             _rehearse(Cluster(setup, folder, program, journal, cleanup), journal, seed, seconds, chosen)
         except KeyboardInterrupt:
-            journal.say(f"interrupted during {journal.activity}")
+            journal.doubt("interrupted", "the last checks did not run")
         except Exception as error:
             journal.fault(
                 "the rehearsal cannot continue", str(error) if isinstance(error, Fault) else traceback.format_exc()
             )
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    journal.conclude()
     journal.say(
-        f"{'FAILED' if journal.faults else 'no fault'}; {processor_seconds():.0f} s of processor time; "
+        f"{verdict(journal.faults, journal.doubts)}; {processor_seconds():.0f} s of processor time; "
         f"the machine stalled for {journal.stalls.since(began):.0f} s"
     )
-    (folder / RESULT_FILE).write_text(json.dumps({"counts": journal.counts, "faults": journal.faults}, indent=1))
+    result = {"counts": journal.counts, "faults": journal.faults, "doubts": journal.doubts}
+    (folder / RESULT_FILE).write_text(json.dumps(result, indent=1))
     os._exit(0)  # the clients' threads may be waiting for nodes that are gone
 
 

@@ -25,6 +25,7 @@ class Rehearsal:
     :ivar bulk: the keys of the last bulk load, unless they were deleted.
     :ivar backup: file name of the last backup that the archive continues.
     :ivar levels: bytes of memory and disk that each node used with only the base and the clients' keys.
+    :ivar watched: for each watch of a protocol, the revision after which it began, and those of its events.
     """
 
     cluster: Cluster
@@ -35,6 +36,7 @@ class Rehearsal:
     bulk: Batch | None = None
     backup: str | None = None
     levels: dict[str, tuple[int, int]] = field(default_factory=dict)
+    watched: dict[str, list[list[int]]] = field(default_factory=dict)
     ledger: Ledger = field(default_factory=Ledger)
     ending: threading.Event = field(default_factory=threading.Event)
 
