@@ -143,6 +143,20 @@ MUTANTS = (
         hints=RECOVERY_TESTS,
     ),
     Mutant(
+        name="recovered-without-a-margin",
+        rule="A recovered cluster uses no revision of the lost writes again.",
+        reference="our design, B61",
+        edits=(Edit(RECOVERY, "store.begin_anew(margin)", "store.begin_anew(1)"),),
+        hints=("tests.cli.test_recover",),
+    ),
+    Mutant(
+        name="recovered-with-its-holders",
+        rule="A survivor that lagged revives no holder of a lock.",
+        reference="our design",
+        edits=(Edit(RECOVERY, "                store.depose_holders(is_contender)\n", ""),),
+        hints=("tests.functional.test_recover",),
+    ),
+    Mutant(
         name="recovered-halfway",
         rule="An interrupted recovery is completed when the directory is opened again.",
         reference="our design",
