@@ -11,6 +11,7 @@ import signal
 import ssl
 import subprocess
 import threading
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
@@ -93,6 +94,8 @@ class Cluster:
             self._cleanup.callback(self.disks[name].remove)
             self._cleanup.callback(kill, node)
             self.nodes.append(node)
+        if self.ca:  # before the start, which can take longer than a certificate lasts
+            threading.Thread(target=self._renew_certificates, daemon=True).start()
         for node in self.nodes:
             node.start()
         self.wait_ready(*self.nodes)
@@ -115,6 +118,12 @@ class Cluster:
     def authority(self) -> CertificateFolder:
         """Return the CA."""
         return _ShortLivedCertificates(self.folder / "certs", now=datetime.now(UTC))
+
+    def _renew_certificates(self) -> None:
+        """Renew all certificates about four times in each lifetime."""
+        while True:
+            time.sleep(LOGIN_SECONDS / 4)
+            self.authority().renew(within_days=0.8 * CERTIFICATE_SECONDS / 86_400)
 
     def administer(self, method: str, path: str, body: Any) -> Any:
         """Return the response to a request on the leader's control socket."""

@@ -1,4 +1,4 @@
-"""What watches the nodes all the time, like a load balancer and a monitoring system, and what renews certificates."""
+"""What watches the nodes all the time, like a load balancer and a monitoring system."""
 
 from __future__ import annotations
 
@@ -65,11 +65,10 @@ def probe(run: Rehearsal, node: Node) -> None:
 
 
 @background
-def renew_certificates(run: Rehearsal) -> None:
-    """Renew all certificates about four times in each lifetime, and count those that the nodes have outlived."""
+def follow_certificates(run: Rehearsal) -> None:
+    """Count the certificates that the nodes have outlived."""
     expiry = time.time() + CERTIFICATE_SECONDS
     while run.cluster.ca:
-        run.cluster.authority().renew(within_days=0.8 * CERTIFICATE_SECONDS / 86_400)
         if time.time() > expiry and all(node.status() for node in run.cluster.nodes):
             run.journal.count(_CERTIFICATE_ENDED)
             expiry = time.time() + CERTIFICATE_SECONDS
