@@ -58,10 +58,7 @@ def lose_majority(run: Rehearsal) -> None:
         survivor.start()  # step 6
         cluster.wait_ready(survivor)
         check_old_grants(run, survivor, grants, started)
-        for node in lost:  # step 7
-            empty_disk(node)
-            node.start()
-        cluster.wait_ready(*lost)
+        _rejoin(run, survivor, lost)
         journal.wait_until(lambda: _voters(run) == len(cluster.nodes), "all nodes to vote")  # step 8
         save_backup(run, survivor)
         wait_for_no_alarm(run)
@@ -85,6 +82,19 @@ def _recover(run: Rehearsal, survivor: Node, kept: int) -> None:
     if recovered < kept:
         raise Fault(f"the recovered state has revision {recovered}, expected at least {kept}")
     run.journal.count(_LOST_WRITES, run.ledger.lose(recovered, continued))
+
+
+def _rejoin(run: Rehearsal, survivor: Node, lost: list[Node]) -> None:
+    """Follow step 7."""
+    cluster = run.cluster
+    if must_open := cluster.setup.accounts and not cluster.setup.tls:
+        cluster.run("auth", "open", at=survivor)
+    for node in lost:
+        empty_disk(node)
+        node.start()
+    cluster.wait_ready(*lost)
+    if must_open:
+        cluster.run("auth", "close", "--plaintext")
 
 
 def _voters(run: Rehearsal) -> int:
