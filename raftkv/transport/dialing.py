@@ -42,6 +42,7 @@ class _SingleUseFactory(WrappingFactory):
     def doStop(self) -> None:
         super().doStop()
         for name in ("doRead", "doWrite"):  # after a failed attempt, these are bound methods of the transport
-            vars(self._transport).pop(name, None)
+            if name in vars(self._transport):
+                setattr(self._transport, name, lambda: None)  # the reactor may call both for one event
         self._connector.transport = None
         del self._connector, self._transport, self.wrappedFactory
