@@ -101,6 +101,19 @@ class LimitTests(TokenTestCase):
         ]
         self.assertEqual({self.finish(each).status for each in sent}, {200})
 
+    def test_guesses_from_many_addresses(self) -> None:
+        """Equal wrong passwords count for each address, whose penalty another address's success does not lift."""
+        peers = [replace(REMOTE, host=f"192.0.2.{n}") for n in range(3)]
+
+        def statuses(password: str, first: int) -> list[int]:
+            body = {"user": "app", "password": password}
+            sent = [self.begin("POST /v1/auth/login", body=body, peer=peer) for peer in peers[first:]]
+            return [self.finish(each).status for each in sent]
+
+        for number in range(5):
+            self.assertEqual(statuses(f"wrong guess {number}", 1), [401, 401])
+        self.assertEqual(statuses(PASSWORD, 0), [200, 429, 429])
+
 
 class ClockTests(TokenTestCase):
     def write_for(self, seconds: int) -> None:

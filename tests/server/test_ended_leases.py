@@ -41,6 +41,20 @@ class RepeatTests(ServedClusterTestCase):
             self.send(status, 2, f"POST /v1/leases/{lease}/keepalive")
 
 
+class EtcdTests(ServedClusterTestCase):
+    is_closed = False
+
+    def test_late_grant(self) -> None:
+        """etcd's clients expect no such refusal of a grant, so the node grants the lease again."""
+        self.leader.replica.state_machine.throttle = lambda: 0.1
+        self.control("PUT /v1/kv/k", b"the last entry that is applied at once")
+        granting = self.begin("POST /v3/lease/grant", body={"TTL": 1})
+        self.advance(2)
+        self.leader.replica.state_machine.throttle = None
+        lease = self.finish(granting).json()["ID"]
+        self.expect(200, f"POST /v1/leases/{lease}/keepalive")
+
+
 class LongCommandTests(TrioTestCase):
     """Requests wait for a delete of nine seconds."""
 
