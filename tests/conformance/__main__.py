@@ -57,6 +57,8 @@ class Runner:
     def _run(self, test: Test, server: str, log: Path) -> Outcome:
         log.parent.mkdir(parents=True, exist_ok=True)
         server_log, subnet = Path(f"{log}.servers"), "127.{}.{}".format(*divmod(next(self._subnets), 256))
+        if str(test) == "aetcd/test_auth":
+            subnet = "127.0.0"  # it dials the client's default address
         server_log.unlink(missing_ok=True)
         with tempfile.TemporaryDirectory(dir=self._work, ignore_cleanup_errors=True) as folder, log.open("w") as output:
             variables = os.environ | {

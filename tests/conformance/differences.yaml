@@ -36,6 +36,11 @@
 - reason: "Released: a follower passes MoveLeader on to the leader instead of refusing it."
   tests:
     - etcd/server/TestMoveLeaderError
+    - etcd/clientv3/TestMaintenanceMoveLeader
+
+- reason: "Released: the time of leases stands still during an election, but a new leader does not renew them."
+  tests:
+    - etcd/server/TestV3LeasePromote
 
 - reason: "Released: a value has at most 4 MiB, so that it fits into the messages between nodes."
   tests:
@@ -44,3 +49,23 @@
 - reason: "Released: an event at the compact revision has its prev_kv; the test expects the error that etcd's lack of it causes."
   tests:
     - kubernetes/etcd3/TestWatchFromZero
+
+- reason: "Internals: the test counts watchers by a debugging metric of etcd's store."
+  tests:
+    - etcd/server/TestV3WatchCancellation
+    - etcd/server/TestV3WatchCloseCancelRace
+
+- reason: "Internals: the test follows a snapshot by the metrics of etcd's transport between members."
+  tests:
+    - etcd/server/TestV3WatchRestoreSnapshotUnsync
+
+- reason: "Unimplemented: MemberAdd and MemberUpdate."
+  tests:
+    - etcd/clientv3/TestMemberAdd
+    - etcd/clientv3/TestMemberAddForLearner
+    - etcd/clientv3/TestMemberUpdate
+    - etcd/clientv3/TestMemberAddWithExistingURLs
+
+- reason: "Unimplemented: HashKV of a past revision."
+  tests:
+    - etcd/clientv3/TestCompactionHash

@@ -99,6 +99,7 @@ def _run_etcd(spec: Spec) -> None:
         "trusted-ca-file": spec.get("CAFile"),
         "client-cert-auth": "CAFile" in spec,
         "bcrypt-cost": 4,
+        "strict-reconfig-check": "false",
         "log-level": "error",
     }
     os.execv(etcd_program("etcd", "3.5"), ["etcd", *(f"--{name}={value}" for name, value in flags.items() if value)])

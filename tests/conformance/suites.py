@@ -117,7 +117,9 @@ def _overlay() -> Path:
         f"{_INTEGRATION}/adapter.go": HERE / "adapters/etcd.go",
     }
     embedded = (r"\.s(?=[,)}])", ".s.EtcdServer")  # where the server is passed on
+    slower = (r"(tickDuration +=) 10", r"\1 50")  # processes need a longer election timeout than goroutines
     edits = {
+        f"{_INTEGRATION}/clientv3/kv_test.go": [slower],
         f"{_STORAGE}/etcd3/testserver/test_server.go": [("func RunEtcd", r"\g<0>Embedded")],
         f"{_INTEGRATION}/hashkv_test.go": [embedded],
         f"{_INTEGRATION}/cluster.go": [
@@ -126,7 +128,7 @@ def _overlay() -> Path:
             ("func MustNewHTTPClient", r"\g<0>Embedded"),
             (r"(\ts +)\*etcdserver\.EtcdServer", r"\1*remote"),
             embedded,
-            (r"(tickDuration +=) 10", r"\1 50"),  # processes need a longer election timeout than goroutines
+            slower,
         ],
     }
     for name, replacements in edits.items():
