@@ -57,6 +57,10 @@ def check_given_nodes(nodes: Sequence[GivenNode]) -> Iterator[Finding]:
     for node in nodes:
         if node.status.get("role") == "joining":
             yield waiting_node(f"{node.status['node_id']} at {node.url}", node.reason)
+        elif "role" not in node.status and not node.status["history_id"] and node.reason:
+            # With auth.initial, a waiting node cannot check credentials, and gives its reason only to the log.
+            message = f"{node.status['node_id']} at {node.url} is not ready, and does not report its status"
+            yield problem("cluster", message, "read its log, or run raftkv doctor with its control socket")
 
 
 def _clusters(nodes: Sequence[GivenNode]) -> list[list[GivenNode]]:

@@ -177,7 +177,8 @@ class Bootstrap:
             return [StopStep(client.stop), self._joining]
 
         def rejoin() -> None:
-            add_parts(self._waiting, joining(lambda: search.addresses))  # the search goes on, and updates them
+            # The search goes on: it updates the addresses, and may find a second cluster.
+            add_parts(self._waiting, joining(lambda: () if search.needs_operator else search.addresses))
 
         ports = environment.client_ports(
             UnavailableNode(

@@ -38,6 +38,8 @@ def all_cases() -> Iterator[Case]:
         kinds = set(directories)
         if kinds & {"lagging", "twin"} and "current" not in kinds:
             continue  # these two differ from "current" only beside it
+        if directories.count("lagging") > 1:
+            continue  # a write reaches a majority, so these would be old copies, which no node can detect
         settings = [(each, each) for each in SETTINGS]
         if "empty" not in kinds:
             settings.remove(("discovery", "discovery"))  # like "join", it only says that there are other nodes
@@ -84,8 +86,7 @@ def start(case: Case) -> tuple[Machines, set[str]]:
             origin = kind if kind in ("alone", "foreign", "twin") else "current"
             disk, held = _prepared(origin, case.has_snapshot)[kind, name]
             machines.disks[name] = disk.copy()
-            # Two lagging disks beside a current one are old copies, since a write reaches a majority.
-            keys |= set() if kind == "current" and case.directories.count("lagging") == 2 else held
+            keys |= held
     second, first = (name for name in NAMES if name != case.late)
     machines.start(configs[first])
     machines.run(_NEXT_SECONDS)

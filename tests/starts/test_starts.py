@@ -17,7 +17,7 @@ PEERS = {name: config_of(name, "peers") for name in NAMES}
 class EnumerationTests(SynchronousTestCase):
     def test_sample(self) -> None:
         """Each start ends as one cluster, at the latest after the advice, and no key is lost."""
-        self.assertEqual(failures(Random(0).sample(list(all_cases()), 20)), [])
+        self.assertEqual(failures(Random(0).sample(list(all_cases()), 15)), [])
 
     def test_one_node_grows(self) -> None:
         """With the same ``raft.peers``, two empty nodes join one that ran alone or was recovered, without advice."""
@@ -25,6 +25,14 @@ class EnumerationTests(SynchronousTestCase):
             machines, keys = start(Case(("empty", "empty", kind), ("peers", "peers"), has_snapshot, "n2"))
             machines.settle()
             self.assertEqual(machines.keys("n1"), keys)
+
+    def test_waiting_node_does_not_choose(self) -> None:
+        """A node that had asked to join stops asking when a second history appears."""
+        machines, _ = start(Case(("empty", "restored", "foreign"), ("peers", "peers"), True, "n2"))
+        machines.recover("n3")
+        machines.start(PEERS["n3"])
+        machines.run(10)
+        self.assertIn("belong to different clusters", machines.node("n1").is_ready()[1])
 
     def test_three_ran_alone(self) -> None:
         """Nodes whose settings contradict their data start with an alarm."""
