@@ -16,6 +16,7 @@ from tests.tlsproxy import Authority, Proxy
 
 APPLICATION = "tests.acceptance.green_application"
 CALLS = 12
+PARTLY = ("without threads", "without select", "without time", "only sockets")
 
 
 class PatchingTests(green_node.GreenTestCase):
@@ -29,11 +30,11 @@ class PatchingTests(green_node.GreenTestCase):
 
     def test_gevent(self) -> None:
         """The client works whenever and however gevent patches the process."""
-        self.check_all("gevent", "without threads", "without select")
+        self.check_all("gevent", *PARTLY)
 
     def test_eventlet(self) -> None:
         """The same holds for eventlet."""
-        self.check_all("eventlet", "without threads")
+        self.check_all("eventlet", *PARTLY)
 
     def test_tls(self) -> None:
         """A host name and a TLS context work, whether the context was made before or after the patch."""

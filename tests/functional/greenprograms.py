@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import importlib
 import os
+import resource
 import socket
 import sys
-import time
 import warnings
 from typing import Any
 
@@ -28,6 +28,11 @@ def patch(moment: str, **options: bool) -> None:
 patch("before the import")
 patch("without threads", thread=False)
 patch("without select", select=False)
+patch("without time", time=False)
+patch("only sockets", socket=True, thread=False, time=False, select=False)
+if WHEN == "without select":  # more files than select() can wait for
+    resource.setrlimit(resource.RLIMIT_NOFILE, (2048, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    open_files = [os.dup(1) for _ in range(1500)]
 
 from raftkv.client import RequestTimeout  # noqa: E402
 from raftkv.client.sync import KVClient  # noqa: E402
@@ -45,7 +50,7 @@ def result_of(thread: Any) -> Any:
 
 def until(condition: Any) -> None:
     while not condition():
-        time.sleep(0.01)
+        green.sleep(0.01)
 
 
 def calls() -> bool:
@@ -75,7 +80,7 @@ def renewal() -> bool:
         before = lock.remaining
         while (remaining := lock.remaining) <= before and remaining:
             before = remaining
-            time.sleep(0.01)
+            green.sleep(0.01)
         return not lock.lost
 
 

@@ -26,7 +26,7 @@ from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
-from raftkv.client.sync.waiting import READABLE, WRITABLE
+from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
 from raftkv.discovery.certificate_names import certificate_name
@@ -321,7 +321,7 @@ def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
                 run_later()
             until = time.monotonic() + SECONDS_TO_END
             while not ended and time.monotonic() < until:
-                time.sleep(0.001)
+                sleep(0.001)
         raise
 
 

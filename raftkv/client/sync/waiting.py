@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from types import BuiltinFunctionType
+from types import ModuleType
 from typing import Any, Final, Protocol
 
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
@@ -25,12 +25,28 @@ WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 _FIRST_CHECK_SECONDS: Final = 0.0002  # between two checks for what cannot wake a green thread
 _LAST_CHECK_SECONDS: Final = 0.01
 _MAX_SLEEP_SECONDS: Final = 1.0
+_SIGNAL_CHECK_SECONDS: Final = 0.1
 _MAX_WAIT_FOR_CALLERS_SECONDS: Final = 0.005
 
 
 def is_green(function: object) -> bool:
     """Return whether a function of the standard library was replaced by one for green threads."""
     return str(getattr(function, "__module__", "")).startswith(("gevent", "eventlet"))
+
+
+def _green_library() -> ModuleType | None:
+    """Return gevent or eventlet if it has patched any part of the process."""
+    modules = sys.modules  # a module lacks its names while another thread imports it
+    if "gevent.monkey" in modules and getattr(modules["gevent.monkey"], "is_anything_patched", bool)():
+        return modules["gevent"]
+    if "eventlet.patcher" in modules and getattr(modules["eventlet.patcher"], "already_patched", None):
+        return modules["eventlet"]
+    return None
+
+
+def sleep(seconds: float) -> None:
+    """Sleep without blocking other green threads, also if :func:`time.sleep` is not patched."""
+    (_green_library() or time).sleep(seconds)
 
 
 class Mailbox(Protocol):
@@ -57,9 +73,9 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
 
     :param is_worker_here: returns whether the worker is a green thread in the current native thread.
     """
-    if isinstance(time.sleep, BuiltinFunctionType) and isinstance(_thread.allocate_lock, BuiltinFunctionType):
-        return SimpleQueue()
-    return _GreenMailbox(is_worker_here) if is_green(time.sleep) or is_green(_thread.allocate_lock) else SimpleQueue()
+    if _green_library() is not None:
+        return _GreenMailbox(is_worker_here)
+    return _WindowsMailbox() if sys.platform == "win32" else SimpleQueue()
 
 
 def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
@@ -82,6 +98,16 @@ def _wake_next(mailboxes: list[Mailbox], index: int) -> None:
     """End the wait of the caller that runs this, and wake the next one."""
     mailboxes[index].put(None)
     mailboxes[index + 1].put(partial(_wake_next, mailboxes, index + 1))
+
+
+class _WindowsMailbox(SimpleQueue[Any]):
+    """On Windows, Ctrl-C does not interrupt the wait for a queue. So a wait without a limit consists of short ones."""
+
+    def get(self, block: bool = True, timeout: float | None = None) -> Any:
+        while block and timeout is None:
+            with suppress(Empty):
+                return super().get(timeout=_SIGNAL_CHECK_SECONDS)
+        return super().get(block, timeout)
 
 
 class _GreenMailbox:
@@ -111,7 +137,7 @@ class _GreenMailbox:
             if self._is_worker_here():
                 self._signal.acquire(timeout=min(left, _MAX_SLEEP_SECONDS))
             else:
-                time.sleep(pause)
+                sleep(pause)
                 pause = min(2 * pause, _LAST_CHECK_SECONDS)
         return self._items.popleft()
 
@@ -137,13 +163,20 @@ class Poll(Protocol):
 
 def make_poll() -> Poll:
     """Make an object that waits for sockets."""
-    if sys.platform != "win32" and hasattr(select, "poll") and not _blocks_green_threads():
-        return select.poll()  # unlike select(), it works with any number of open files
-    return _SelectPoll()
+    # Unlike select(), poll() works with any number of open files.
+    poll: Poll = select.poll() if sys.platform != "win32" and hasattr(select, "poll") else _SelectPoll()
+    return _YieldingPoll(poll) if is_green(_thread.start_new_thread) and not is_green(select.select) else poll
 
 
-def _blocks_green_threads() -> bool:
-    return is_green(_thread.start_new_thread) and not is_green(select.select)
+class _YieldingPoll:
+    """For a green worker if :mod:`select` is not patched: a wait for sockets would block all green threads."""
+
+    def __init__(self, blocking: Poll) -> None:
+        self.register, self.unregister, self._poll = blocking.register, blocking.unregister, blocking.poll
+
+    def poll(self, milliseconds: int, /) -> list[tuple[int, int]]:
+        sleep(min(milliseconds / 1000, _LAST_CHECK_SECONDS))
+        return self._poll(0)
 
 
 class _SelectPoll:
@@ -162,9 +195,6 @@ class _SelectPoll:
         readers = [descriptor for descriptor, event in self._events.items() if event == READABLE]
         writers = [descriptor for descriptor, event in self._events.items() if event == WRITABLE]
         seconds = milliseconds / 1000
-        if _blocks_green_threads():
-            time.sleep(min(seconds, _LAST_CHECK_SECONDS))
-            seconds = 0
         try:
             # Windows reports a failed connection attempt in the third list.
             found = select.select(readers, writers, writers if sys.platform == "win32" else [], seconds)

@@ -30,8 +30,10 @@ from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from raftkv.client.process import on_fork, this_process
+from raftkv.client.reporting import write_to_logging
 from raftkv.client.runtime import monotonic_clock
 from raftkv.client.sync.waiting import READABLE, Mailbox, is_green, make_mailbox, make_poll, wake_callers
+from raftkv.errors import OutcomeUnknown
 
 T = TypeVar("T")
 
@@ -185,18 +187,32 @@ class Worker:
     def _run(self, begun: _thread.LockType) -> None:
         begun.release()
         while self._running.acquire(False):
-            self._take_over()
             try:
+                self._take_over()
                 # A green thread is cheap to start, and the native thread that has it may never switch to it again.
                 while self.unfinished or self._ready or not (self._is_ending or self._host is not None):
                     if not self._turn():
                         return
                 self._is_ending = False
+            except Exception as error:
+                self._fail_jobs(error)
             finally:
                 self._thread = 0
                 self._running.release()
             if not self._ready:  # otherwise a caller has relied on this thread
                 return
+
+    def _fail_jobs(self, cause: Exception) -> None:
+        """End all jobs after an error of the event loop, since not even their time limits would end them."""
+        write_to_logging("the client's thread has failed", error=cause)
+        self._is_asleep = self.defers_writes = False
+        while self._ready or self.paused:
+            if self._ready:
+                self._ready.popleft()()
+            else:
+                next(iter(self.paused)).fail(OutcomeUnknown(f"the client's thread has failed: {cause!r}"))
+        wake_callers(self.finished_callers, may_block=False)
+        self.finished_callers.clear()
 
     def _take_over(self) -> None:
         """Prepare the calling thread to run the jobs, with the functions that the standard library has now."""
@@ -352,6 +368,14 @@ class Job(Generic[T]):
         if self in self._worker.paused:
             del self._worker.paused[self]
             self._step(self._coroutine)  # type: ignore[arg-type]  # it has begun
+
+    def fail(self, error: Exception) -> None:
+        """Cancel a paused job, and each wait of its cleanup. Its caller gets the error instead of a result."""
+        while self in self._worker.paused:
+            self._is_cancelled = True
+            self.resume()
+        if self._error is not None:
+            self._error = error
 
     def wake(self) -> None:
         """End the current pause; from any thread."""
