@@ -9,6 +9,7 @@ JOBS ?= 2
 # Variables and not options, so that pip also pins the tools that it installs to build a package.
 INSTALL := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check
+APT_INSTALL := env DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends
 
 SEED ?= 1
 SEEDS ?= 1000
@@ -49,8 +50,7 @@ long: $(VENV)/.installed ## Run the tests that are listed in tests/long_tests.tx
 
 # Without them, these tests are skipped.
 components: ## Install programs that some tests need (as root)
-	@install="apt-get install -yqq --no-install-recommends $$(cat tests/components.txt)"; \
-		export DEBIAN_FRONTEND=noninteractive; \
+	@install="$(APT_INSTALL) $$(cat tests/components.txt)"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@# Debian has no Consul.
 	@command -v consul >/dev/null || test -x .components/bin/consul || \
@@ -60,8 +60,10 @@ components: ## Install programs that some tests need (as root)
 		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34
 
 acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
-	@command -v npm >/dev/null && command -v ip >/dev/null && test -d /usr/lib/postgresql || \
-		DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends npm iproute2 postgresql >/dev/null
+	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
+	@$(APT_INSTALL) iproute2 nftables postgresql wine wine64 >/dev/null
+	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
+		--platform win-64 --override-channels -c conda-forge python=3.11
 	@for python in python3.11 python3.12 python3.13 python3.14; do \
 		$$python -V >/dev/null 2>&1 || test -x .components/$$python/bin/python || \
 		micromamba create -qy -p "$(CURDIR)/.components/$$python" -c conda-forge "python=$${python#python}"; \

@@ -18,7 +18,7 @@ from typing import Any
 import click
 
 from raftkv import __version__
-from raftkv.cli.failures import JSONFailure, failure_of
+from raftkv.cli.failures import JSONFailure, failure_of, refuse_on_windows
 
 #: By section of the help and by name: the module of a command, and its summary.
 COMMANDS = {
@@ -73,6 +73,8 @@ COMMANDS = {
     },
 }
 _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in section.items()}
+#: They work on a node's files, or manage processes.
+NOT_ON_WINDOWS = {"bench", "certs", "cluster", "config", "doctor", "keys", "recover", "run", "snapshot", "wal"}
 _AS_JSON = f"{__name__}.as_json"  # a key of the context's ``meta``
 #: Names that other stores use, with ours.
 _SYNONYMS = {"put": "set", "del": "delete", "rm": "delete", "list": "ls", "endpoint": "status"}
@@ -86,7 +88,7 @@ class LazyCommands(click.Group):
         """Run a command as the program of this process."""
         gc.set_threshold(_YOUNG_CONTAINERS)
         atexit.register(gc.freeze)  # or Python would search all modules for garbage before it exits
-        return self.main(*args, **kwargs)
+        return self.main(*args, windows_expand_args=False, **kwargs)  # "*" and "~" in keys and values are text
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in alphabetical order."""
@@ -115,6 +117,8 @@ class LazyCommands(click.Group):
         """Import and return a command; ``None`` if there is no such command."""
         if cmd_name not in _BY_NAME:
             return None
+        if cmd_name in NOT_ON_WINDOWS:
+            refuse_on_windows(f"raftkv {cmd_name}")
         module_name, summary = _BY_NAME[cmd_name]
         module = importlib.import_module(f"{__name__}.{module_name}")
         name = cmd_name.replace("-", "_")

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.cli.failures import Failure
+from raftkv.cli.failures import Failure, refuse_on_windows
 
 POLL_SECONDS = 0.05
 _QUIET_SECONDS = 1.0  # a longer wait for the children of a program is reported
@@ -30,6 +30,8 @@ _PS_LINE = re.compile(rb"^ *(\d+) +(\d+) +(\d+) +(\S+) +((?:\S+ +){4}\d+)(.*)", 
 
 def check_program(program: Sequence[str]) -> None:
     """Fail if a program is given that does not exist, before any time is spent waiting to run it."""
+    if program:
+        refuse_on_windows("the argument COMMAND")
     if program and not shutil.which(program[0]) and not os.path.exists(program[0]):
         advice = "; for a line of shell code, use: sh -c '…'" if " " in program[0] else ""
         raise Failure(f"command not found: {program[0]}{advice}", "command_failed", exit_code=_NOT_FOUND)
@@ -64,7 +66,9 @@ def exit_status(return_code: int) -> int:
 def caught_signals(*more: int) -> Iterator[list[int]]:
     """Collect the signals that would end this process in a list. Ignored ones stay ignored, as nohup requires."""
     caught: list[int] = []
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, *more)
+    numbers = [signal.SIGINT, signal.SIGTERM, *more]
+    if sys.platform != "win32":
+        numbers += [signal.SIGHUP, signal.SIGQUIT]
     before = {
         number: signal.signal(number, lambda number, _: caught.append(number))
         for number in numbers

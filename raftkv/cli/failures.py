@@ -5,6 +5,7 @@ Exit statuses are listed in ``docs/commands.md``.
 
 from __future__ import annotations
 
+import sys
 from typing import IO, TYPE_CHECKING, Any
 
 import click
@@ -40,6 +41,12 @@ class Failure(click.ClickException):
         self.outcome = outcome
         self.exit_code = exit_code
         self.fields = fields
+
+
+def refuse_on_windows(what: str) -> None:
+    """Fail on Windows, for something that needs the files, sockets or signals of Unix."""
+    if sys.platform == "win32":
+        raise Failure(f"{what} cannot work on Windows; use WSL or a container", "unsupported_system")
 
 
 class JSONFailure(click.ClickException):

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import errno
 import os
-import select
+import selectors
 import socket
+import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from raftkv.cli.connection_settings import ConnectionSettings
+from raftkv.cli.failures import refuse_on_windows
 
 if TYPE_CHECKING:
     from http.client import HTTPConnection
@@ -24,6 +26,7 @@ _NEXT_NODE_SECONDS = 0.25  # after which the next address is tried too, while th
 _CONNECT_SECONDS = 3.0  # to wait for connections that are neither accepted nor refused
 _TLS = "TLS: "  # begins the reason of a failed handshake
 _MAX_PATH_BYTES = 107
+_IN_PROGRESS = errno.EWOULDBLOCK if sys.platform == "win32" else errno.EINPROGRESS
 _READ_BYTES = 256 * 1024
 
 
@@ -53,7 +56,7 @@ class Node:
     def _complete(self) -> str:
         """Finish connecting, with the handshake of TLS; return why that failed, or nothing."""
         if number := self._connected.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            return os.strerror(number)
+            return _error_text(number)
         if self.url.startswith("https:"):
             from raftkv.discovery.certificate_names import certificate_name
             from raftkv.tls import ssl_problem
@@ -138,7 +141,7 @@ def _connect_once(
     """
     deadline = time.monotonic() + limit_seconds
     endpoints = _endpoints(urls, reasons)
-    poll = select.poll()
+    selector = selectors.DefaultSelector()
     pending: dict[int, Node] = {}
     endpoint = next(endpoints, None)
     try:
@@ -148,17 +151,17 @@ def _connect_once(
                 connecting = socket.socket(family, socket.SOCK_STREAM)
                 connecting.setblocking(False)
                 error = connecting.connect_ex(address)
-                if error in (0, errno.EINPROGRESS):
-                    poll.register(connecting, select.POLLOUT)
+                if error in (0, _IN_PROGRESS):
+                    selector.register(connecting, selectors.EVENT_WRITE)
                     pending[connecting.fileno()] = Node(url, connecting, settings)
                 else:
                     connecting.close()
-                    reasons[url] = os.strerror(error)
+                    reasons[url] = _error_text(error)
                 endpoint = next(endpoints, None)
             wait_seconds = deadline - time.monotonic() if endpoint is None else _NEXT_NODE_SECONDS
-            for descriptor, _ in poll.poll(max(0.0, wait_seconds) * 1000) if pending else ():
-                poll.unregister(descriptor)
-                node = pending.pop(descriptor)
+            for ready, _ in selector.select(max(0.0, wait_seconds)) if pending else ():
+                selector.unregister(ready.fd)
+                node = pending.pop(ready.fd)
                 began = time.monotonic()
                 if not (reason := node._complete()):
                     return node
@@ -168,14 +171,25 @@ def _connect_once(
         reasons.update({node.url: "no response" for node in pending.values()})
         return None
     finally:
+        selector.close()
         for node in pending.values():
             node.close()
+
+
+def _error_text(number: int) -> str:
+    """Return the text of a socket's error. On Windows, ``os.strerror`` knows none of them."""
+    if sys.platform == "win32":
+        from ctypes import FormatError
+
+        return FormatError(number)
+    return os.strerror(number)
 
 
 def _endpoints(urls: Sequence[str], reasons: dict[str, str]) -> Iterator[tuple[str, int, str | tuple[object, ...]]]:
     """Yield the addresses of all nodes; a host name can have several."""
     for url in urls:
         if url.startswith("unix:"):
+            refuse_on_windows("a control socket")
             if len(os.fsencode(path := url.removeprefix("unix:"))) > _MAX_PATH_BYTES:
                 reasons[url] = "the path is too long for a socket; use a relative one"
             else:
