@@ -16,7 +16,7 @@ def _check_distributions(folder: str) -> None:
     if whole and client and set(whole).isdisjoint(client):
         raise ImportError(
             f"raftkv {whole[0]} and raftkv-client {client[0]} are installed in {folder}, and share their files; "
-            "uninstall both, and install the same version of each"
+            "uninstall both, and then install only one: raftkv includes the clients"
         )
 
 

@@ -19,8 +19,8 @@ from twisted.logger import Logger, globalLogPublisher
 from raftkv.composition import compose_node
 from raftkv.config import NodeConfig, load_config, parse_config
 from raftkv.config.live_config import LiveConfig
-from raftkv.daemon.listening_ports import reserve_port
 from raftkv.daemon.node_process import FatalErrorObserver
+from raftkv.free_ports import reserve_port
 from raftkv.persistence.disk import LocalDisk
 from raftkv.server.bootstrap import OrderedServices
 

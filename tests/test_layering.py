@@ -75,6 +75,7 @@ class LayeringTests(SynchronousTestCase):
         "file_kinds": set(),
         "key_text": set(),
         "node_urls": set(),
+        "free_ports": set(),
         "quick_imports": set(),
         "tls": set(),
         "private_files": set(),

@@ -1,6 +1,7 @@
 """The distribution ``raftkv-client``: the HTTP clients of the repository's source, without the server's requirements.
 
-It is built in a checkout, as a wheel. Its version and the bounds of its requirements are those of ``raftkv``.
+Its version and the bounds of its requirements are those of ``raftkv``. In a checkout, the source is two folders up. The
+source archive has a copy of it beside this file.
 """
 
 import re
@@ -9,21 +10,41 @@ from pathlib import Path
 
 from setuptools import find_packages, setup
 from setuptools.command.build_py import build_py
+from setuptools.command.sdist import sdist
 
-ROOT = Path(__file__).resolve().parents[2]
-TOP_MODULES = {"__init__", "errors", "key_text", "node_urls", "tls"}
+COPIED_SETTINGS = Path("raftkv.cfg")  # raftkv's setup.cfg in the source archive; under its own name it would apply
+ROOT, SETTINGS = (Path(), COPIED_SETTINGS) if COPIED_SETTINGS.exists() else (Path("../.."), Path("../../setup.cfg"))
+PACKAGES = ["raftkv", "raftkv.client*", "raftkv.discovery", "raftkv.testing"]
+#: The client's modules in the packages that it shares with the server.
+MODULES = {
+    "raftkv": {"__init__", "errors", "free_ports", "key_text", "node_urls", "tls"},
+    "raftkv.testing": {"__init__", "process_cluster", "pytest_plugin", "temporary_cluster"},
+}
 
 settings = ConfigParser()
-settings.read(ROOT / "setup.cfg", encoding="utf-8")
+settings.read(SETTINGS, encoding="utf-8")
 requirements = {line.partition(">=")[0]: line for line in settings["options"]["install_requires"].split()}
 
 
 class BuildClient(build_py):
-    """Leaves out the server's modules in the top package."""
+    """Leaves out the server's modules."""
 
     def find_package_modules(self, package, package_dir):
         found = super().find_package_modules(package, package_dir)
-        return [module for module in found if package != "raftkv" or module[1] in TOP_MODULES]
+        return [module for module in found if package not in MODULES or module[1] in MODULES[package]]
+
+
+class ArchiveClient(sdist):
+    """Copies the files from outside this folder into the source archive."""
+
+    def make_release_tree(self, base_dir, files):
+        outside = [name for name in files if name.startswith("..")]
+        super().make_release_tree(base_dir, [name for name in files if name not in outside])
+        for name in outside:
+            target = Path(base_dir, Path(name).relative_to(ROOT))
+            self.mkpath(str(target.parent))
+            self.copy_file(name, str(target))
+        self.copy_file(str(SETTINGS), str(base_dir / COPIED_SETTINGS))
 
 
 setup(
@@ -31,11 +52,14 @@ setup(
     version=re.search(r'__version__ = "(.*)"', (ROOT / "raftkv/__init__.py").read_text(encoding="utf-8"))[1],
     description="The Python client of raftkv: blocking, for asyncio, and for Twisted",
     license=settings["metadata"]["license"],
+    license_files=["LICENSE"],
     python_requires=settings["options"]["python_requires"],
-    package_dir={"raftkv": "../../raftkv"},
-    packages=find_packages(ROOT, include=["raftkv", "raftkv.client*", "raftkv.discovery"], exclude=["*.native"]),
+    package_dir={"raftkv": (ROOT / "raftkv").as_posix()},
+    packages=find_packages(ROOT, include=PACKAGES, exclude=["*.native"]),
     package_data={"raftkv": ["py.typed"]},
     install_requires=[requirements["h11"], requirements["orjson"]],
     extras_require={"twisted": [requirements["twisted"], requirements["treq"]], "dns": [requirements["dnspython"]]},
-    cmdclass={"build_py": BuildClient},
+    # Equal to raftkv's entry, so that pytest loads the plugin once if both are installed.
+    entry_points={"pytest11": [settings["options.entry_points"]["pytest11"].strip()]},
+    cmdclass={"build_py": BuildClient, "sdist": ArchiveClient},
 )

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import errno
 import socket
-import sys
-from contextlib import ExitStack
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, execute
@@ -50,24 +48,6 @@ def bind(setting: str, address: Address) -> socket.socket:
     except OSError as error:
         reason = "the port is in use" if error.errno == errno.EADDRINUSE else error.strerror or str(error)
         raise ConfigurationError(f"{setting}: cannot listen on {address}: {reason}") from None
-
-
-def reserve_port(host: str, reservations: ExitStack) -> int:
-    """Return a free port, on which :func:`bind` can listen.
-
-    :param host: an address of this machine; empty for all interfaces.
-    :param reservations: until they are closed, no other program gets the port by chance. That works only on Linux:
-        other systems do not let a second socket bind to the same address.
-    """
-    found = socket.getaddrinfo(host or "0.0.0.0", 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    family, _, _, _, address = found[0]
-    reserved = reservations.enter_context(socket.socket(family, socket.SOCK_STREAM))
-    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reserved.bind(address)
-    port: int = reserved.getsockname()[1]
-    if sys.platform != "linux":
-        reserved.close()
-    return port
 
 
 def _listen(host: str, port: int) -> socket.socket:

@@ -7,38 +7,26 @@ from __future__ import annotations
 
 import json
 import socket
-import tempfile
 import threading
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
-from typing import Any, Final, Self, TypeVar
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from twisted.internet import tcp
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.pollreactor import PollReactor
 
-from raftkv.client import sync
 from raftkv.config import NodeConfig, parse_config
-from raftkv.daemon.listening_ports import reserve_port
 from raftkv.embedding import EmbeddedNode
 from raftkv.persistence.disk import LocalDisk
 from raftkv.server.replica import Replica
+from raftkv.testing.temporary_cluster import PATIENCE_SECONDS, TemporaryCluster, wait_for
 
 T = TypeVar("T")
 
-_PATIENCE_SECONDS: Final = 30.0
-_POLL_SECONDS: Final = 0.005
-_SETTINGS: Final = {  # quick elections and small files
-    "raft.heartbeatInterval": "50ms",
-    "raft.electionTimeout": "500ms",
-    "raft.logSegmentBytes": "4MiB",
-    "raft.diskReserve": "16MiB",
-}
 
-
-class LocalCluster:
+class LocalCluster(TemporaryCluster["ThreadNode"]):
     """A cluster that runs during a ``with`` block, or from :meth:`start` to :meth:`stop`.
 
     :param nodes: the number of nodes.
@@ -46,76 +34,17 @@ class LocalCluster:
     :ivar nodes: a :class:`ThreadNode` for each node, while the cluster runs.
     """
 
-    def __init__(self, nodes: int = 1, *, settings: Mapping[str, Any] | None = None) -> None:
-        if type(nodes) is not int or nodes < 1:
-            raise ValueError(f"nodes: found {nodes!r}, expected at least 1")
-        self._names = [f"node{number}" for number in range(1, nodes + 1)]
-        self._settings = {**_SETTINGS, **(settings or {})}
-        self._resources = ExitStack()
-        self.nodes: list[ThreadNode] = []
-
-    def start(self) -> Self:
-        """Start the nodes with empty data directories, and wait until all are ready.
-
-        :raises raftkv.errors.ConfigurationError: a setting is wrong.
-        """
-        if self.nodes:
-            raise RuntimeError("the cluster is running already")
-        with ExitStack() as resources:
-            folder = resources.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))
-            resources.callback(self._end_nodes)
-
-            def free_address() -> str:
-                return f"127.0.0.1:{reserve_port('127.0.0.1', resources)}"
-
-            peers = {name: free_address() for name in self._names}
-            for name, address in peers.items():
-                raft = {"nodeID": name, "dataDir": f"{folder}/{name}", "bindAddr": address, "peers": peers}
-                own = {"httpAddr": free_address(), "rpcAddr": free_address(), "raft": raft}
-                text = json.dumps({**self._settings, **own}, default=str, ensure_ascii=False)
-                self.nodes.append(ThreadNode(parse_config(text, "settings")))
-                self.nodes[-1].start()
-            _wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
-            self._resources = resources.pop_all()
-        return self
-
-    def stop(self) -> None:
-        """Close the clients, stop the nodes, and delete their data."""
-        self._resources.close()
-
-    def __enter__(self) -> Self:
-        return self.start()
-
-    def __exit__(self, *error: object) -> None:
-        self.stop()
-
-    @property
-    def addresses(self) -> list[str]:
-        """The addresses for ``KVClient``."""
-        return [node.address for node in self.nodes]
-
     @property
     def rpc_addresses(self) -> list[str]:
         """The addresses for ``NativeClient``."""
         return [node.config.rpc_advertised_addr for node in self.nodes]
 
-    def client(self, **options: Any) -> sync.KVClient:
-        """Return a new blocking client, which is closed with the cluster."""
-        return self._resources.enter_context(sync.KVClient(self.addresses, **options))
-
-    def leader(self) -> ThreadNode:
-        """Wait until there is exactly one leader, and return it."""
-
-        def only_leader() -> ThreadNode | None:
-            leaders = [node for node in self.nodes if node.status().get("role") == "leader"]
-            return leaders[0] if len(leaders) == 1 else None
-
-        return _wait_for("a leader", only_leader)
+    def _make_node(self, settings: dict[str, Any]) -> ThreadNode:
+        return ThreadNode(parse_config(json.dumps(settings, default=str, ensure_ascii=False), "settings"))
 
     def _end_nodes(self) -> None:
-        nodes, self.nodes = self.nodes, []
-        for node in nodes:
-            node.kill()
+        nodes = self.nodes
+        super()._end_nodes()
         for node in nodes:
             node.join()
 
@@ -157,7 +86,7 @@ class ThreadNode:
     def join(self) -> None:
         """Wait until a killed node has released its files and ports."""
         if (thread := self._thread) is not None:
-            _wait_for(f"{self.config.node_id} to stop", lambda: not thread.is_alive())
+            wait_for(f"{self.config.node_id} to stop", lambda: not thread.is_alive())
 
     def delay(self, seconds: float) -> None:
         """Delay the data that clients and other nodes send to this node, as a slow link does; 0 ends that."""
@@ -169,12 +98,12 @@ class ThreadNode:
         """Make the disk appear full, and wait until the node has noticed."""
         self._disk.is_full = True
         self._change(lambda replica: replica.reserve.release())
-        _wait_for("the alarm disk_full", lambda: "disk_full" in self.status()["alarms"])
+        wait_for("the alarm disk_full", lambda: "disk_full" in self.status()["alarms"])
 
     def free_disk(self) -> None:
         """Revert :meth:`fill_disk`."""
         self._disk.is_full = False
-        _wait_for("the end of the alarm disk_full", lambda: "disk_full" not in self.status().get("alarms", ()))
+        wait_for("the end of the alarm disk_full", lambda: "disk_full" not in self.status().get("alarms", ()))
 
     def status(self) -> dict[str, Any]:
         """Return the response to ``GET /v1/status``; empty unless the node is a running member."""
@@ -208,7 +137,7 @@ class ThreadNode:
                 result.set_exception(error)
 
         self._reactor.callFromThread(call)
-        return result.result(_PATIENCE_SECONDS)
+        return result.result(PATIENCE_SECONDS)
 
 
 class _FillableDisk(LocalDisk):
@@ -281,12 +210,3 @@ class _LinkReactor(PollReactor):
 def _break(connection: tcp.Connection) -> None:
     with suppress(OSError):  # it is not connected
         connection.getHandle().shutdown(socket.SHUT_RDWR)
-
-
-def _wait_for(what: str, find: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + _PATIENCE_SECONDS
-    while not (found := find()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {_PATIENCE_SECONDS:g} s for {what}")
-        time.sleep(_POLL_SECONDS)
-    return found

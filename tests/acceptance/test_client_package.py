@@ -9,7 +9,10 @@ import shutil
 import socket
 import subprocess
 import sys
+import tarfile
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from unittest import mock
 from urllib.request import ProxyHandler, build_opener
 
@@ -30,6 +33,34 @@ from raftkv.client import KVClient
 import raftkv.discovery.dns_source
 react(lambda _: KVClient.from_env().get("k").addCallback(print))
 """
+APPLICATION = """
+[project]
+name = "application"
+version = "1"
+requires-python = ">=3.11"
+dependencies = ["raftkv-client"]
+[dependency-groups]
+dev = ["pytest"]
+[tool.uv.sources]
+raftkv-client = {path = "source/deploy/raftkv-client"}
+"""
+APPLICATION_TEST = """
+import pytest
+
+@pytest.mark.parametrize("raftkv_cluster", [3], indirect=True)
+def test_failover(raftkv_cluster):
+    print(type(raftkv_cluster).__name__)
+    client = raftkv_cluster.client(timeout=60)
+    client.set("k", "v")
+    first = raftkv_cluster.leader()
+    first.kill()
+    second = raftkv_cluster.leader()
+    assert second is not first and second.address in raftkv_cluster.addresses
+    first.start()
+    second.kill()
+    assert client.get("k") == "v"
+"""
+UV = (sys.executable, "-m", "uv")
 
 
 class ClientPackageTests(FunctionalTestCase):
@@ -48,10 +79,10 @@ class ClientPackageTests(FunctionalTestCase):
         self.call(sys.executable, "-m", "venv", "venv")
 
     def call(self, *command: str, status: int = 0) -> str:
-        """Run a command; return its output, or its errors if it is expected to fail."""
+        """Run a command; return its output, and its errors too if it is expected to fail."""
         done = subprocess.run(command, cwd=self.folder, env=self.variables, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, status, done.stdout[-5000:] + done.stderr[-5000:])
-        return done.stderr if status else done.stdout
+        return done.stdout + done.stderr if status else done.stdout
 
     def pip(self, *arguments: str) -> str:
         return self.call(self.python, "-m", "pip", *arguments)
@@ -74,6 +105,45 @@ class ClientPackageTests(FunctionalTestCase):
         self.pip("install", f"{wheel}[twisted,dns]")
         self.assertEqual(self.call(self.python, "-c", TWISTED_PROGRAM), "v\n")
 
+    def test_archives(self) -> None:
+        """With uv and with pip, the source archive of each distribution gives its wheel. All have the licence."""
+        for name, project in (("whole", self.source), ("client", self.source / CLIENT)):
+            built = self.folder / name
+            self.call(*UV, "build", f"--python={sys.executable}", f"--out-dir={built}/uv", str(project))
+            (archive,) = built.glob("uv/*.tar.gz")
+            with tarfile.open(archive) as packed:
+                self.assertIn(archive.name.replace(".tar.gz", "/LICENSE"), packed.getnames())
+            for how, source in (("archive", archive), ("checkout", project)):
+                self.pip("wheel", "--no-deps", f"--wheel-dir={built}/{how}", str(source))
+            wheels = [self.enterContext(zipfile.ZipFile(path)) for path in built.glob("*/*.whl")]
+            names = set(wheels[0].namelist())
+            self.assertEqual([set(wheel.namelist()) for wheel in wheels], [names] * 3)
+            self.assertLessEqual({"raftkv/client/sync/client.py", "raftkv/py.typed"}, names)
+            (licence,) = (each for each in names if each.endswith("/LICENSE"))
+            self.assertEqual(wheels[0].read(licence), (ROOT / "LICENSE").read_bytes())
+        self.assertFalse((self.source / "deploy" / "raftkv").exists())
+
+    def test_application(self) -> None:
+        """An application's tests get a cluster from the command, and it works without its development group."""
+        (self.folder / "pyproject.toml").write_text(APPLICATION)
+        (self.folder / "test_it.py").write_text(APPLICATION_TEST)
+        self.variables |= {"UV_PROJECT_ENVIRONMENT": str(self.folder / "venv"), "PATH": os.defpath}
+        self.call(*UV, "sync")
+        pytest = (self.python, "-m", "pytest", "-s", "test_it.py")
+        self.assertIn("raftkv is not on the path; install it", self.call(*pytest, status=1))
+        self.variables["PATH"] += f":{Path(sys.executable).parent}"
+        self.assertIn("ProcessCluster", self.call(*pytest))
+        self.call(*UV, "sync", "--no-dev")
+        self.start(1)
+        self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
+
+        # The manual's remedy for an application that had raftkv in that group.
+        self.call(*UV, "add", "--dev", "--no-workspace", "--no-editable", "./source")
+        self.assertIn("LocalCluster", self.call(*pytest))
+        self.call(*UV, "remove", "--dev", "raftkv")
+        self.call(*UV, "sync", "--reinstall-package", "raftkv-client")
+        self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
+
     def test_beside_raftkv(self) -> None:
         """Both install from a git URL and work together. Different versions are an error at the import."""
         git = ("git", "-C", str(self.source), "-c", "user.name=test", "-c", "user.email=test@example.org")
@@ -88,6 +158,9 @@ class ClientPackageTests(FunctionalTestCase):
         self.pip("install", str(self.source / CLIENT))
         error = self.call(self.python, "-c", "import raftkv.client.sync", status=1)
         self.assertIn(f"raftkv {__version__} and raftkv-client 99.0 are installed", error)
+        self.pip("uninstall", "--yes", "raftkv", "raftkv-client")  # the manual's remedy
+        self.pip("install", str(self.source / CLIENT))
+        self.call(self.python, "-c", "import raftkv.client.sync")
 
     def test_django(self) -> None:
         """Under gunicorn with gevent, no update under a lock is lost or doubled while the leader is killed."""

@@ -1,0 +1,126 @@
+"""A cluster for tests on free ports and temporary folders. Subclasses run its nodes in threads or in processes.
+
+``raftkv-client`` has this module too, so it imports nothing of the server.
+"""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
+
+from raftkv.client import sync
+from raftkv.free_ports import reserve_port
+
+T = TypeVar("T")
+Node = TypeVar("Node", bound="ClusterNode")
+
+PATIENCE_SECONDS: Final = 30.0
+_POLL_SECONDS: Final = 0.005
+_SETTINGS: Final = {  # quick elections and small files
+    "raft.heartbeatInterval": "50ms",
+    "raft.electionTimeout": "500ms",
+    "raft.logSegmentBytes": "4MiB",
+    "raft.diskReserve": "16MiB",
+}
+
+
+class ClusterNode(Protocol):
+    """What a cluster uses of its nodes."""
+
+    address: str
+
+    def start(self) -> None: ...
+
+    def kill(self) -> None: ...
+
+    def status(self) -> dict[str, Any]: ...
+
+    @property
+    def is_ready(self) -> bool: ...
+
+
+class TemporaryCluster(ABC, Generic[Node]):
+    """Starts and stops the nodes, and makes clients for them."""
+
+    def __init__(self, nodes: int = 1, *, settings: Mapping[str, Any] | None = None) -> None:
+        if type(nodes) is not int or nodes < 1:
+            raise ValueError(f"nodes: found {nodes!r}, expected at least 1")
+        self._names = [f"node{number}" for number in range(1, nodes + 1)]
+        self._settings = {**_SETTINGS, **(settings or {})}
+        self._resources = ExitStack()
+        self.nodes: list[Node] = []
+
+    def start(self) -> Self:
+        """Start the nodes with empty data directories, and wait until all are ready.
+
+        :raises raftkv.errors.ConfigurationError: a setting is wrong.
+        """
+        if self.nodes:
+            raise RuntimeError("the cluster is running already")
+        with ExitStack() as resources:
+            folder = resources.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))
+            resources.callback(self._end_nodes)
+
+            def free_address() -> str:
+                return f"127.0.0.1:{reserve_port('127.0.0.1', resources)}"
+
+            peers = {name: free_address() for name in self._names}
+            for name, address in peers.items():
+                raft = {"nodeID": name, "dataDir": f"{folder}/{name}", "bindAddr": address, "peers": peers}
+                own = {"httpAddr": free_address(), "rpcAddr": free_address(), "raft": raft}
+                self.nodes.append(self._make_node({**self._settings, **own}))
+                self.nodes[-1].start()
+            wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
+            self._resources = resources.pop_all()
+        return self
+
+    def stop(self) -> None:
+        """Close the clients, stop the nodes, and delete their data."""
+        self._resources.close()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *error: object) -> None:
+        self.stop()
+
+    @property
+    def addresses(self) -> list[str]:
+        """The addresses for ``KVClient``."""
+        return [node.address for node in self.nodes]
+
+    def client(self, **options: Any) -> sync.KVClient:
+        """Return a new blocking client, which is closed with the cluster."""
+        return self._resources.enter_context(sync.KVClient(self.addresses, **options))
+
+    def leader(self) -> Node:
+        """Wait until there is exactly one leader, and return it."""
+
+        def only_leader() -> Node | None:
+            leaders = [node for node in self.nodes if node.status().get("role") == "leader"]
+            return leaders[0] if len(leaders) == 1 else None
+
+        return wait_for("a leader", only_leader)
+
+    def _end_nodes(self) -> None:
+        nodes, self.nodes = self.nodes, []
+        for node in nodes:
+            node.kill()
+
+    @abstractmethod
+    def _make_node(self, settings: dict[str, Any]) -> Node:
+        """Return a node that is not started, from the content of its configuration file."""
+
+
+def wait_for(what: str, find: Callable[[], T | None]) -> T:
+    """Return the first result of ``find`` that is true."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not (found := find()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {PATIENCE_SECONDS:g} s for {what}")
+        time.sleep(_POLL_SECONDS)
+    return found
