@@ -401,6 +401,7 @@ class RetryState:
             self._failure = self._address, error
         if not worth_retrying(error):
             return GiveUp(self._final(error))
+        self._was_unauthenticated = False  # the retries can outlast the new token too
         self._back_off(now, error)
         if isinstance(error, CertificateRefused) and not self._has_succeeded:
             self._refusals = self._refusals or Refusals(self._route)
@@ -425,7 +426,7 @@ class RetryState:
         return self._maybe_received
 
     def unauthenticated(self, error: RaftKVError, *, was_accepted: bool = False) -> RetryAfter | GiveUp:
-        """Decide whether to repeat the call with a new token: once, and not if it may have been applied.
+        """Decide whether to repeat the call with a new token: once in a row, and not if it may have been applied.
 
         The new token may be that of another user, whose session does not know the write, and would apply it again.
 

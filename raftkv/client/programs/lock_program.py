@@ -176,8 +176,12 @@ class LockProgram:
             was_held = await self.release()
         except RaftKVError:  # it ends with its lease
             return was_lost or has_failed
+        is_in_time = self.keeper.remaining_seconds > 0
+        if has_failed:
+            # A cluster without a leader ends no lease, so the release can succeed after an outage of any length.
+            return not (was_held and is_in_time)
         # After a slow release, a refusal may only mean that the lease has expired since the work was complete.
-        return was_lost or (not was_held and (has_failed or self.keeper.remaining_seconds > 0))
+        return was_lost or (not was_held and is_in_time)
 
     async def proclaim(self, value: str | bytes, *, timeout: float | None = None) -> int:
         """Publish another value as the leader of an election; return the revision.
