@@ -16,6 +16,27 @@
   tests:
     - etcd/server/TestTLSReloadCopyIPOnly
 
+- reason: "Rights: the role root is the built-in admin. The test passes, and then its cleanup deletes that role."
+  tests:
+    - aetcd/test_auth
+
+- reason: >-
+    Released: past revisions share a message only up to 64 KiB, so that clients with gRPC's usual limit can catch up.
+    The test expects ten revisions of 1 MiB in one response, or the error that this size causes.
+  tests:
+    - etcd/clientv3/TestWatchFragmentDisable
+    - etcd/clientv3/TestWatchFragmentDisableWithGRPCLimit
+    - etcd/clientv3/TestWatchFragmentEnable
+    - etcd/clientv3/TestWatchFragmentEnableWithGRPCLimit
+
+- reason: "Released: while a watch catches up, its header has the last event's revision, so a client can resume after it."
+  tests:
+    - etcd/server/TestV3WatchProgressWaitsForSync
+
+- reason: "Released: when the leader changes, a read asks the new one and succeeds; the test expects an error."
+  tests:
+    - etcd/connectivity/TestDropReadUnderNetworkPartition
+
 - reason: "Released: an alarm that a client activates is only listed, and stops no writes."
   tests:
     - etcd/server/TestV3AlarmDeactivate
@@ -54,6 +75,12 @@
   tests:
     - etcd/server/TestV3WatchCancellation
     - etcd/server/TestV3WatchCloseCancelRace
+    - etcd/clientv3/TestWatchCancelOnServer
+
+- reason: "Internals: after the calls have behaved as expected, the test reads etcd's counter of requests by client version."
+  tests:
+    - etcd/clientv3/TestKVPutWithRequireLeader
+    - etcd/clientv3/TestWatchWithRequireLeader
 
 - reason: "Internals: the test follows a snapshot by the metrics of etcd's transport between members."
   tests:
@@ -69,3 +96,7 @@
 - reason: "Unimplemented: HashKV of a past revision."
   tests:
     - etcd/clientv3/TestCompactionHash
+
+- reason: "Internals: the test opens a snapshot as etcd's database file."
+  tests:
+    - aetcd/test_snapshot
