@@ -250,6 +250,8 @@ class Authorizer(Service):
                 return False
             age_seconds = self._local.key_value.staleness()
             return age_seconds is None or age_seconds > _NO_USERS_SECONDS
+        if request.right == "login" and not request.is_local:  # an empty node would return a token that no member knows
+            return not self._local.are_absent
         if request.right in ("login", "monitor"):
             return self.has_users or self._local.are_loading
         return not (request.is_local and self._local.are_absent)
