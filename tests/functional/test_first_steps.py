@@ -25,8 +25,8 @@ fcntl.ioctl(socket.socket(), SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", IFF_UP)
 print("ready", flush=True)
 sys.stdin.read()
 """
-INSTALLATION = ("pipx ", "pip ")
-SERVERS = ("make cluster", "raftkv cluster", "raftkv run ")
+INSTALLATION = ("pipx ", "pip ", "python3 -m venv ")
+SERVERS = ("make cluster", "raftkv cluster", "raftkv run ", ".venv/bin/twistd -n ")
 STARTED = re.compile(r"Ctrl-C to stop|has caught up|waiting for an answer")
 #: These differ in each run.
 VARIABLE = (
@@ -72,6 +72,7 @@ class FirstStepsTests(FunctionalTestCase):
         command.parent.mkdir(parents=True)
         command.write_text(f'#!/bin/sh\nexec {sys.executable} -m raftkv.cli "$@"\n')
         command.chmod(0o755)
+        command.with_name("twistd").symlink_to(Path(sys.executable).with_name("twistd"))
 
     def shell(self, text: str) -> list[str]:
         """Return the command line that runs a text in bash, in the network."""

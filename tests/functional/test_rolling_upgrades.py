@@ -29,7 +29,7 @@ systemctl() {
 }
 sudo() {
     case "$*" in
-        systemctl*) "$@" ;;
+        systemctl* | "rm -rf raftkv/build") "$@" ;;
         "/opt/raftkv/bin/pip install ./raftkv") node_command upgrade ;;
         *) echo "unknown: sudo $*" >&2; return 1 ;;
     esac
