@@ -6,16 +6,18 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.etcd import call_batches
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.record_tables import ShardedRecordTable
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.reading.range_reads import RangeReads
+from raftkv.simulation.features import port_clients
 from raftkv.simulation.shrinking import Reduction
 from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.web import event_stream, plain_keys
 from tests.seeds.seed_search import assert_caught
 
-run_with_ports = partial(run_seed, features=["ports"], reduction=Reduction(seconds=12.0))
+run_with_ports = partial(run_seed, features=["ports"], reduction=Reduction(seconds=8.0))
 
 
 def is_large(seed: int) -> bool:
@@ -24,10 +26,13 @@ def is_large(seed: int) -> bool:
 
 
 class PlantedBugTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.patch(port_clients, "_BURST_PAUSE_SECONDS", 0.2)  # so that one of the first seeds suffices
+
     def test_stale_plain_read(self) -> None:
         """Reads on a kept connection skip the barrier."""
         self.patch(plain_keys, "_QUERIES", {**plain_keys._QUERIES, b"": "stale"})
-        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=3)
+        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=6)
 
     def test_swapped_results_of_puts(self) -> None:
         """Two combined puts get each other's revision."""
@@ -35,7 +40,12 @@ class PlantedBugTests(SynchronousTestCase):
         self.patch(
             plain_keys.PlainPuts, "_written", lambda own, puts, outcome: written(own, puts[1::-1] + puts[2:], outcome)
         )
-        assert_caught(self, run_with_ports, "wrong answer: the log has", start=3)
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
+
+    def test_wrong_results_of_grpc_puts(self) -> None:
+        """Combined puts of etcd's API all get the latest revision."""
+        self.patch(call_batches, "_put_encoder", lambda header: lambda revision: {"header": header})
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
 
     def test_swapped_forwarded_writes(self) -> None:
         """A follower forwards its writes in another order than that in which it expects their results."""
@@ -43,7 +53,7 @@ class PlantedBugTests(SynchronousTestCase):
         self.patch(
             RpcForwarder, "write", lambda own, to, sent, *rest, **more: write(own, to, sent[::-1], *rest, **more)
         )
-        assert_caught(self, run_with_ports, "wrong answer: the log has", start=12)
+        assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
 
     def test_ignored_token(self) -> None:
         """The second page of a range begins at its start again."""

@@ -87,7 +87,8 @@ class Ports(Feature):
         if BURST_CLIENT in self._clients:
             name = self._rng.choice(self.cluster.names)
             self.simulation.workload.write_burst(name, 3)
-            self.simulation.workload.read_burst(name, self._rng.choice((0, 2)))
+            for _ in range(self._rng.choice((0, 2))):
+                self.simulation.workload.read_from(name, "linearizable")
             self.start()
 
     # -- the nodes ---------------------------------------------------------------------------------------------------
@@ -155,6 +156,8 @@ class Ports(Feature):
         if operation.is_read:
             reading = (_query_of(operation), operation.consistency, operation.max_stale_seconds)
             port, request = _first_request(_READS, ports, *reading)
+        elif operation.kind == "delete" and not any(self.simulation.workload.seen.values()):
+            port, request = "http", http_requests.write(command)  # the revision may be 0, which etcd's API replaces
         else:  # these clients need the ticket of a lock
             port, request = _first_request(_WRITES, ["rpc"] if innermost(command)[0] == LOCK else ports, command)
         if request is None:

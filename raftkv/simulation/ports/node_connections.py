@@ -30,6 +30,7 @@ from raftkv.protocols.rpc_port.rpc_errors import decode_error
 from raftkv.simulation.ports.grpc_client import LOOPBACK, ClientConnection
 from raftkv.testing.clock import NodeClock
 
+_SPLIT_EVERY: Final = 7  # input of every so many lengths takes two reads
 _PIPELINED_SHARE: Final = 0.1  # of the HTTP requests that find all connections busy
 
 #: Sends a request and returns its result. It raises the error that a fault explains, or a ``Violation``.
@@ -84,7 +85,7 @@ class NodeConnections:
 class _Socket(FileDescriptor):
     """The node's transport; subclasses are the client. Twisted buffers the output, and this class is its reactor.
 
-    What the client sends at one instant arrives in one read.
+    What the client sends at one instant mostly arrives in one read.
     """
 
     producer: Any
@@ -118,7 +119,10 @@ class _Socket(FileDescriptor):
 
     def _read(self) -> None:
         if self._input and self._is_reading and not self.disconnecting:
-            data, self._input = self._input, b""
+            is_split = len(self._input) % _SPLIT_EVERY == 0
+            data, self._input = (self._input[:-2], self._input[-2:]) if is_split else (self._input, b"")
+            if is_split:
+                self._clock.callLater(0, self._event, self._read)
             self._protocol.dataReceived(data)
 
     def _write(self) -> None:
