@@ -176,9 +176,12 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.expect(200, "GET /v1/status", peer=CONTROL)
 
     def test_restart_of_open_node(self) -> None:
-        """An open node reports its status while it restores its snapshot, and then serves stale reads."""
+        """An open node reports its status while it restores its snapshot. Stale reads wait for a leader."""
         self.expect(200, "POST /v1/snapshots")
         self.restart_alone()
         self.expect(200, "GET /v1/status")
         self.advance(70)
+        self.expect(503, STALE)
+        self.cluster.network.heal()
+        self.advance(5)
         self.expect(200, STALE)
