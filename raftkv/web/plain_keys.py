@@ -21,7 +21,6 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.commands import OK, in_session, plain_put
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.host_check import is_from_browser
-from raftkv.web.http.connection_batch import BATCHED_BYTES
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, STATUS_LINES, Exchange, Headers, HttpResponse, header_lines
 from raftkv.web.http.response_body import StreamedResponse
@@ -32,6 +31,7 @@ from raftkv.web.request_credentials import credentials_of
 from raftkv.web.request_parameters import CONSISTENCIES, percent_decoded, session_of, wants_raw_bytes
 from raftkv.web.store_access import raise_refusal, staleness_header
 
+_COMBINED_BYTES: Final = 4096  # of the largest put that waits for others; no limit of a port counts these
 _QUERIES: Final[Mapping[bytes, Consistency]] = {
     b"": "linearizable",
     **{b"?consistency=" + name.encode(): name for name in CONSISTENCIES},
@@ -68,7 +68,7 @@ class PlainPuts:
 
     def add(self, access: Access, request: _Request, command: Command, size_bytes: int) -> None:
         """Write a command, and respond to its request."""
-        if size_bytes > BATCHED_BYTES:
+        if size_bytes > _COMBINED_BYTES:
             self._write(access, [(request, command)])
         elif access in self._waiting:
             self._waiting[access].append((request, command))
@@ -78,7 +78,7 @@ class PlainPuts:
 
     def _write_waiting(self, access: Access) -> None:
         puts, limits = self._waiting.pop(access), self._api.limits
-        fitting = min(limits.max_batch_bytes, limits.max_pending_bytes) // (BATCHED_BYTES + limits.max_key_bytes)
+        fitting = min(limits.max_batch_bytes, limits.max_pending_bytes) // (_COMBINED_BYTES + limits.max_key_bytes)
         size = min(limits.max_combined_commands, fitting) or 1
         for start in range(0, len(puts), size):
             self._write(access, puts[start : start + size])

@@ -7,13 +7,12 @@ from random import Random
 from typing import Any
 from unittest import mock
 
-from twisted.internet.abstract import FileDescriptor
+from raftkv.web.http.connection_batch import BATCHED_BYTES
 from twisted.internet.protocol import connectionDone
 
 from raftkv.config import Limits
 from raftkv.errors import NoLeader, OutcomeUnknown, SequenceReused
 from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, put
-from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch
 from raftkv.web.plain_keys import PlainPuts
 from tests.web.api_test_case import ApiTestCase, Transport, parse_responses, request
 
@@ -153,74 +152,3 @@ class CombinedPutTests(ApiTestCase):
         self.calls.pop()()
         self.assertEqual([each.status for each in self.responses()], [500] * 3)
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 3)
-
-
-class Socket(Transport, FileDescriptor):
-    """A transport that counts as a socket without TLS."""
-
-
-class BatchTests(ApiTestCase):
-    """Two connections of a port whose reactor has ``call_after_events``."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.calls: list[Callable[[], None]] = []
-        self.is_in_turn = False
-        self.store = self.direct.key_value
-        self.direct.site.batch = ConnectionBatch(self.calls.append, self.at_turn_end)
-        self.connections = [self.direct.site.buildProtocol(None) for _ in range(2)]
-        for each in self.connections:
-            each.makeConnection(Socket())
-
-    def at_turn_end(self, call: Callable[[], None]) -> bool:
-        self.calls += [call] * self.is_in_turn
-        return self.is_in_turn
-
-    def receive(self, *requests: bytes) -> None:
-        for each, data in zip(self.connections, requests, strict=True):
-            each.dataReceived(data)
-
-    def statuses(self) -> list[list[int]]:
-        return [[found.status for found in parse_responses(each.transport.value())] for each in self.connections]
-
-    def test_one_call(self) -> None:
-        """One call serves all connections, and sends their responses before any of them closes."""
-        self.receive(PUT + GET, request("GET", "/v1/kv/b", "Connection: close"))
-        self.assertEqual(self.statuses(), [[], []])
-        self.assertFalse(self.connections[0].is_idle)
-        self.calls.pop()()
-        self.assertEqual((self.statuses(), self.calls), ([[200, 200], [404]], []))
-        self.assertTrue(self.connections[1].transport.disconnecting)
-
-    def test_end_of_turn(self) -> None:
-        """A response waits for the end of the store's turn; outside of a turn it is sent at once."""
-        self.store.holds = True
-        self.receive(PUT, PUT)
-        self.calls.pop()()
-        self.store.waiting[0]()
-        self.is_in_turn = True
-        self.store.waiting[1]()
-        self.assertEqual(self.statuses(), [[200], []])
-        self.calls.pop()()
-        self.assertEqual(self.statuses(), [[200], [200]])
-
-    def test_large(self) -> None:
-        """Large requests and responses do not wait, since the limits on memory would not count them."""
-        self.is_in_turn = True
-        self.connections[0].dataReceived(request("PUT", "/v1/kv/a", body=b"v" * BATCHED_BYTES) + GET)
-        self.assertEqual((self.statuses(), self.calls), ([[200, 200], []], []))
-
-    def test_lost(self) -> None:
-        """A connection may close while its request waits for the batch."""
-        self.receive(PUT, GET)
-        self.connections[0].connectionLost(connectionDone)
-        self.calls.pop()()
-        self.assertEqual(self.statuses(), [[], [404]])
-
-    def test_error(self) -> None:
-        """An error aborts only its connection."""
-        self.connections[0].transport.write = lambda _: 1 // 0
-        self.receive(PUT, GET)
-        self.calls.pop()()
-        self.assertEqual((self.statuses(), self.connections[0].transport.aborted), ([[], [200]], True))
-        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)

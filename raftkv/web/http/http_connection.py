@@ -33,7 +33,6 @@ from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.etcd_gateway import GATEWAY_PREFIX, gateway_error
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
-from raftkv.web.http.connection_batch import BATCHED_BYTES, ConnectionBatch
 from raftkv.web.http.error_responses import SlowRequest, error_response
 from raftkv.web.http.exchange import (
     BODILESS,
@@ -118,7 +117,6 @@ class ConnectionSite(typing.Protocol):
     :ivar now_seconds: time of the last sweep. It is precise enough for deadlines, and cheaper than reading the clock.
     :ivar is_stopping: whether connections close after their next response.
     :ivar unread: bytes of responses that clients do not read.
-    :ivar batch: ``None`` if the reactor has no ``call_after_events``.
     :ivar puts: combines the plain puts of all connections.
     """
 
@@ -128,7 +126,6 @@ class ConnectionSite(typing.Protocol):
     now_seconds: float
     is_stopping: bool
     unread: BufferLimit[SiteConnection]
-    batch: ConnectionBatch | None
     puts: PlainPuts
 
     def add_connection(self, connection: HttpConnection) -> str:
@@ -184,7 +181,7 @@ class HttpConnection(Protocol):
         *("_expired", "_has_dropped", "_head", "_http2", "_is_advancing", "_is_choked", "_is_chunked", "_is_closing"),
         *("_is_first_request", "_is_reading", "_keeps_open", "_klein_requests", "_limits", "_method", "_minor"),
         *("_next_turn", "_out", "_out_bytes", "_outgoing", "_peer", "_position", "_read", "_refusal", "_site"),
-        *("_batch", "_plain_keys", "_target", "_tcp", "deadline", "spared_until"),
+        *("_plain_keys", "_target", "_tcp", "deadline", "spared_until"),
     )
 
     _log = Logger()
@@ -194,7 +191,6 @@ class HttpConnection(Protocol):
         self._limits = site.api.limits
         self._access_log = site.api.access_log
         self._peer: ConnectionFacts | None = None
-        self._batch: ConnectionBatch | None = None
         # input
         self._buffer = b""
         self._position = 0
@@ -240,8 +236,6 @@ class HttpConnection(Protocol):
         # ITransport and IConsumer, with abortConnection: no interface of Twisted covers both TCP and TLS.
         self._tcp = cast(Any, self.transport)
         set_up_socket(self._tcp)
-        if isinstance(self._tcp, FileDescriptor):
-            self._batch = self._site.batch
         self._tcp.registerProducer(self, True)
         refusal = self._site.add_connection(self)
         if refusal:
@@ -257,10 +251,7 @@ class HttpConnection(Protocol):
             self._http2.dataReceived(data)
             return
         self._buffer = self._buffer + data if self._buffer else data
-        if self._batch is not None and len(data) <= BATCHED_BYTES:
-            self._batch.serve_later(self, self._advance)
-        else:
-            self._advance()
+        self._advance()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel the request that is being served."""
@@ -363,7 +354,7 @@ class HttpConnection(Protocol):
         finally:
             self._is_advancing = False
             if self._out or self._is_closing:
-                self._flush_soon()
+                self._flush()
         if self._position:
             self._buffer = self._buffer[self._position :]
             self._position = 0
@@ -609,7 +600,7 @@ class HttpConnection(Protocol):
         if self._buffer or not self._is_reading:
             self._advance()
         else:
-            self._flush_soon()
+            self._flush()
 
     def _next_request(self) -> None:
         self._is_first_request = False
@@ -771,12 +762,6 @@ class HttpConnection(Protocol):
             self._next_request()
 
     # -- sending and closing ------------------------------------------------------------------------------------------
-
-    def _flush_soon(self) -> None:
-        if self._batch is not None and self._out_bytes <= BATCHED_BYTES and self._outgoing is None:
-            self._batch.send_later(self, self._flush)
-        else:
-            self._flush()
 
     def _flush(self) -> None:
         if self._out:

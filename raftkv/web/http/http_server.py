@@ -24,7 +24,6 @@ from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import Protocol, SeldomLog
-from raftkv.web.http.connection_batch import ConnectionBatch
 from raftkv.web.http.grpc_connection import GrpcConnection
 from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection, SiteConnection
 from raftkv.web.http_api import Api
@@ -66,9 +65,7 @@ class ApiSite(Factory):
         if api.etcd is not None:
             api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
             self.unread.make_room = api.etcd.memory.pages.trim
-        calls = reactor_calls(reactor)
-        self.batch = ConnectionBatch(calls.after_events, api.authorizer.at_turn_end) if calls.is_ordered else None
-        self.puts = PlainPuts(api, calls.after_events)
+        self.puts = PlainPuts(api, reactor_calls(reactor).after_events)
         self._dropped_readers = 0
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)
