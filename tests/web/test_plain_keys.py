@@ -7,7 +7,6 @@ from random import Random
 from typing import Any
 from unittest import mock
 
-from raftkv.web.http.connection_batch import BATCHED_BYTES
 from twisted.internet.protocol import connectionDone
 
 from raftkv.config import Limits
@@ -139,7 +138,7 @@ class CombinedPutTests(ApiTestCase):
         for name in ("max_batch_commands", "max_batch_bytes", "max_pending_writes", "max_pending_bytes"):
             self.write.reset_mock()
             self.patch(self.direct.api, "limits", Limits(**{name: 1}))
-            self.put(b"1", b"2" * (BATCHED_BYTES + 1), b"3")
+            self.put(b"1", b"2" * 5000, b"3")
             self.assertEqual(self.sizes(), [1])
             self.calls.pop()()
             self.assertEqual(self.sizes(), [1, 1, 1], name)
