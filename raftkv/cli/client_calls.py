@@ -132,6 +132,7 @@ class ClusterCalls:
         self._source = source
         self._nodes: dict[str, NodeName | None] = {}  # by URL
         self._patience_seconds = patience_seconds
+        self._are_urls_compared = len(urls) < 2
 
     @cached_property
     def settings(self) -> ConnectionSettings:
@@ -161,6 +162,7 @@ class ClusterCalls:
         """
         from raftkv.cli.first_node import NoNodeAnswers, connect
 
+        self._compare_urls()
         try:
             return connect(self.urls, self.settings, patience_seconds=self._patience_seconds)
         except NoNodeAnswers as error:
@@ -177,6 +179,18 @@ class ClusterCalls:
             elif self.is_control:
                 advice = "check that the node runs, and use its user or root"
             raise Failure(f"no node answers at {where}; {advice}", "unreachable") from None
+
+    def _compare_urls(self) -> None:
+        """Warn if the addresses lead to several clusters. The client does so too late for a short command."""
+        if self._are_urls_compared:
+            return
+        self._are_urls_compared = True
+        from raftkv.cli.node_probes import one_url_per_history
+
+        if len(urls := one_url_per_history(self.urls, self._settings)) > 1:
+            from raftkv.cli.client_warnings import print_warning
+
+            print_warning(f"{' and '.join(urls)} lead to different clusters; run raftkv doctor", as_json=self.as_json)
 
     def client(self, *, all_members: bool = False, **settings: Any) -> KVClient:
         """Return a blocking client, which begins with a node that accepts connections. It is a context manager.

@@ -16,10 +16,14 @@ class _StandardError(logging.Handler):
         self._as_json = as_json
 
     def emit(self, record: logging.LogRecord) -> None:
-        text = self.format(record)
-        line = json_line({"warning": text}) if self._as_json else f"warning: {one_line(text)}\n"
-        with suppress(OSError):  # the terminal is gone, and the keepalives have to continue
-            click.echo(line, nl=False, err=True)
+        print_warning(self.format(record), as_json=self._as_json)
+
+
+def print_warning(text: str, *, as_json: bool) -> None:
+    """Print one line on standard error."""
+    line = json_line({"warning": text}) if as_json else f"warning: {one_line(text)}\n"
+    with suppress(OSError):  # the terminal is gone, and the keepalives have to continue
+        click.echo(line, nl=False, err=True)
 
 
 def print_client_warnings(*, as_json: bool) -> None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import threading
+import time
+from collections.abc import Sequence
 from contextlib import closing
 from http.client import HTTPException
 from typing import Final, NamedTuple
@@ -10,6 +13,7 @@ from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.first_node import NoNodeAnswers, connect
 
 _TIMEOUT_SECONDS: Final = 3.0
+_COMPARISON_SECONDS: Final = 0.5  # by which a silent node delays each command
 
 
 class NodeName(NamedTuple):
@@ -29,3 +33,20 @@ def node_at(url: str, settings: ConnectionSettings) -> NodeName | None:
     except (NoNodeAnswers, OSError, HTTPException):
         return None
     return NodeName(headers["X-Raft-Node"], headers.get("X-Raft-History", "")) if headers["X-Raft-Node"] else None
+
+
+def one_url_per_history(urls: Sequence[str], settings: ConnectionSettings) -> list[str]:
+    """Return a URL for each cluster that the URLs lead to, without the nodes that do not answer soon."""
+    by_history: dict[str, str] = {}
+
+    def ask(url: str) -> None:
+        if (found := node_at(url, settings)) is not None and found.history_id:
+            by_history.setdefault(found.history_id, url)
+
+    threads = [threading.Thread(target=ask, args=(url,), daemon=True) for url in urls]
+    for thread in threads:
+        thread.start()
+    deadline = time.monotonic() + _COMPARISON_SECONDS
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return sorted(by_history.values())
