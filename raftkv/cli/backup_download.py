@@ -168,10 +168,10 @@ class _Transfer:
             reason = error.reasons.get(self._address, "no response")
             raise ConnectionError(with_advice(reason, "tls_required") if error.is_tls_failure else reason) from None
         connection = node.http_connection(self._patience_seconds)
+        answer = http.client.HTTPResponse(_PatientSocket(connection.sock, self._wait).as_socket(), method="GET")
         try:
             headers = self._settings.headers | self._conditions() | {"X-Backup-Report": "follows"}
             connection.request("GET", PATH + self._target(), headers=headers)
-            answer = http.client.HTTPResponse(_PatientSocket(connection.sock, self._wait).as_socket(), method="GET")
             self._heard = time.monotonic()
             connection.sock.settimeout(min(_POLL_SECONDS, self._patience_seconds))
             answer.begin()
@@ -190,6 +190,7 @@ class _Transfer:
                 self._file.write(data)
                 self._progress("saving", self._file.received_bytes, size_bytes)
         finally:
+            answer.close()
             connection.close()
 
     def _wait(self) -> None:

@@ -16,6 +16,7 @@ from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.resync import SEND_STATE
+from raftkv.server.state.token_cleanup import TOKEN_USES
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _CALLS: Final = (
@@ -27,6 +28,7 @@ _CALLS: Final = (
     "membership",
     "compare_state",
     SEND_STATE,
+    TOKEN_USES,
     LOG_ENTRIES,
 )
 

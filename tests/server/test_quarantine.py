@@ -485,7 +485,7 @@ class TieTests(FencedTestCase):
         self.cluster.start(right)
         self.until(lambda: self.cluster.leader() == right, "it leads")
         self.run_for(1)
-        self.assertEqual(self.replica(right).status()["alarms"], [])
+        self.assertEqual(self.replica(right).status()["alarms"], ["runs_alone"])  # its raft.peers has two nodes
         self.assertEqual(self.write_much(1, through=right)[0][0][0][0], 0)
 
 

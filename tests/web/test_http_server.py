@@ -170,7 +170,7 @@ class ServiceTests(ServiceTestCase):
         self.assertFalse(transport.disconnecting)
         self.assertFalse(slow_transport.disconnecting)
         self.key_value.let_through()
-        self.node.cluster_result.callback({})
+        self.node.cluster_result.callback({"members": []})
         for connection, closing in ((fast, transport), (slow, slow_transport)):
             (answer,) = parse_responses(closing.value())
             self.assertEqual(answer.headers[b"Connection"], b"close")

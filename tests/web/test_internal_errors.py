@@ -122,7 +122,7 @@ class DisconnectTests(ApiTestCase):
         self.send(b"GET /v1/cluster HTTP/1.1\r\nHost: x\r\n\r\n")
         self.each(ApiServer.hang_up)
         for result in results:
-            result.callback({"late": True})
+            result.callback({"members": []})
         self.assertEqual(self.received(), b"")
         self.assertEqual(self.flushLoggedErrors(), [])
 
