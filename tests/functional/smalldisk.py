@@ -85,7 +85,8 @@ class SmallDisk:
 
     def resize(self, size: str) -> None:
         """Change the size. If it is smaller than the used space, no free space remains."""
-        remount = ["mount", "-o", f"remount,size={size}", str(self._node.data_dir)]
+        # Without the present options: their uid is not valid inside a user namespace.
+        remount = ["mount", "--options-mode=ignore", "-o", f"remount,size={size}", str(self._node.data_dir)]
         if not self._mounted:
             process = self._node.process
             if process is None:

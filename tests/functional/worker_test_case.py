@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import re
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.functional.processes import FunctionalTestCase, Node
@@ -39,6 +40,11 @@ class WorkerTestCase(FunctionalTestCase):
 
     def put(self, connection: http.client.HTTPConnection) -> int | None:
         """Return the status of a write; ``None`` if the connection is lost."""
+        # In a new thread: after a broken pipe, Python 3.14 raises that error also for a thread's other TLS sockets.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(self._put, connection).result()
+
+    def _put(self, connection: http.client.HTTPConnection) -> int | None:
         try:
             connection.request("PUT", "/v1/kv/k")
             with connection.getresponse() as response:
