@@ -163,8 +163,9 @@ class Poll(Protocol):
 
 def make_poll() -> Poll:
     """Make an object that waits for sockets."""
-    # Unlike select(), poll() works with any number of open files.
-    poll: Poll = select.poll() if sys.platform != "win32" and hasattr(select, "poll") else _SelectPoll()
+    poll: Poll = _SelectPoll()
+    if sys.platform != "win32" and hasattr(select, "poll"):
+        poll = select.poll()  # unlike select(), it works with any number of open files
     return _YieldingPoll(poll) if is_green(_thread.start_new_thread) and not is_green(select.select) else poll
 
 
