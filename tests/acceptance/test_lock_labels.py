@@ -10,6 +10,8 @@ from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterT
 
 
 class LabelTests(MixedClusterTestCase):
+    release = SECOND_RELEASE  # the last one without labels
+
     def label(self, node: Node, label: str | None = None) -> str | None:
         """Acquire a lock and win an election through one node, and return the label that they get."""
         with (
@@ -53,8 +55,8 @@ class LabelTests(MixedClusterTestCase):
         """Beside the first release."""
         self.upgrade_and_return(FIRST_RELEASE)
 
-    def test_newest_release(self) -> None:
-        """Beside the newest release."""
+    def test_second_release(self) -> None:
+        """Beside the second release."""
         self.upgrade_and_return(SECOND_RELEASE)
 
     def test_founded_with_a_release(self) -> None:

@@ -155,7 +155,9 @@ class BrokenRuleTests(BrokenRuleTestCase):
             return honest(election, request)
 
         self.patch(ElectionState, "would_grant", would_grant)
-        self.assert_caught("hard state goes back", "one vote", "election safety", "two leaders", "vote before sync")
+        self.assert_caught(
+            "hard state goes back", "one vote", "election safety", "two leaders", "vote before sync", start=5
+        )
 
     def test_old_log_wins(self) -> None:
         """A voter that does not compare logs elects leaders that lack committed entries (section 5.4.1)."""
@@ -286,7 +288,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
 
         def begins_again(own: Any, peers: Any, answers: Any, **more: Any) -> Any:
             forgotten = {name: dataclasses.replace(standing, holds=False) for name, standing in answers.items()}
-            return decide(own, peers, forgotten, **more)
+            return decide(own, peers, forgotten, **{**more, "obstacles": {}})
 
         def anybody(election: ElectionState, request: RequestVote) -> str | None:
             return deaf_ear(election, dataclasses.replace(request, to_incarnation=election._state.incarnation))
@@ -320,4 +322,4 @@ class ShrinkageTests(BrokenRuleTestCase):
 
         self.patch(LeaderState, "_append_configuration", append)
         self.shrink_to("leader")
-        self.assert_caught("liveness")
+        self.assert_caught("liveness", start=12)

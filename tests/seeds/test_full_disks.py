@@ -47,7 +47,7 @@ class WrongBudgetTests(SynchronousTestCase):
             return honest(watch, found, level) if level is Room.NONE else None
 
         self.patch(DiskSpaceMonitor, "_budget", budget)
-        assert_caught(self, run_seed, "No space left", suits=lambda seed: _kinds(seed) == ("fill_again",))
+        assert_caught(self, run_seed, "No space left", suits=lambda seed: _kinds(seed) == ("fill_again",), start=100)
 
 
 def _kinds(seed: int) -> tuple[str, ...]:

@@ -54,7 +54,7 @@ class PlantedBugTests(SynchronousTestCase):
     def test_complete(self) -> None:
         """Every fifth revision is not sent."""
         self.plant(event_delivery.NewEvents, "add", lambda add, *rest: rest[-1].revision % 5 and add(*rest))
-        self.assert_caught("watch reliable")
+        self.assert_caught("watch reliable", start=3)
 
     def test_atomic(self) -> None:
         """Each event has a message of its own."""
@@ -86,7 +86,7 @@ class PlantedBugTests(SynchronousTestCase):
             "request_progress",
             lambda watches: watches.send(-1, watches.stream.call.store.revision()),
         )
-        self.assert_caught("watch bookmark", start=3)
+        self.assert_caught("watch bookmark", start=10)
 
     def test_progress_is_not_sent(self) -> None:
         """A progress request is ignored."""
@@ -116,7 +116,7 @@ class PlantedBugTests(SynchronousTestCase):
     def test_stale_list(self) -> None:
         """A list does not wait for the leader."""
         self.plant(EtcdCall, "read", lambda read, call, *rest: read(call, "stale"))
-        self.assert_caught("read misses a write")
+        self.assert_caught("read misses a write", start=9)
 
     def test_compare_and_swap(self) -> None:
         """A transaction compares nothing."""

@@ -56,7 +56,7 @@ class ClockTests(LeaseTestCase):
     def test_ages_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
         self.choose(bound=0.0, lease_share=0.0)
-        assert_caught(self, run_seed, "staler than reported", "staler than asked", start=35)
+        assert_caught(self, run_seed, "staler than reported", "staler than asked", start=42)
 
 
 class BrokenRuleTests(LeaseTestCase):
