@@ -16,6 +16,7 @@ for module, beginnings in (
 ):
     for name in [name for name in vars(module) if name.startswith(tuple(beginnings.split()))]:
         delattr(module, name)
+sys.modules.pop("selectors", None)  # it has chosen epoll when socket imported it
 fcntl.F_FULLFSYNC, socket.LOCAL_PEERCRED = 51, 1
 
 def hide_proc(event, arguments):
