@@ -53,7 +53,9 @@ class HistoryIdentity:
             return False
         if self.history_id and peer.history_id:
             return self.history_id != peer.history_id
-        if not peer.founders or not self._incarnations.isdisjoint(peer.founders) or not self.has_log():
+        if peer.incarnation not in peer.founders:
+            return False  # an older program names none, or after a recovery those of its former history
+        if not self._incarnations.isdisjoint(peer.founders) or not self.has_log():
             return False
         # A restored node knows only its own data directory at first, and that alone says nothing.
         member = self._members.get(peer.node_id)

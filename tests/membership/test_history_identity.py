@@ -37,6 +37,10 @@ class ComparisonTests(SynchronousTestCase):
         peers = (hello("xy", "1"), hello("xy", "2"), hello("cB", "2"), hello("xa", "2"), hello("ca", "2"))
         self.assertEqual([node_a("1").is_other(peer) for peer in peers], [False, True, True, True, False])
 
+    def test_recovered_older_founder(self) -> None:
+        """After a recovery, release 0.2.0 still names the founders of its former history. It is accepted."""
+        self.assertFalse(node_a("").is_other(replace(hello("b", None), founders=("x", "y"))))
+
     def test_absent_id(self) -> None:
         """Older programs, restored nodes and members that were added meanwhile are accepted without an id."""
         for peer in (replace(hello("B", None), founders=()), hello("bc", None), hello("x"), hello("xa")):
