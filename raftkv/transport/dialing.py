@@ -41,8 +41,7 @@ class _SingleUseFactory(WrappingFactory):
 
     def doStop(self) -> None:
         super().doStop()
-        for name in ("doRead", "doWrite"):  # after a failed attempt, these are bound methods of the transport
-            if name in vars(self._transport):
-                setattr(self._transport, name, lambda: None)  # the reactor may call both for one event
+        # doConnect stores itself as the other two, and the reactor may call any of them after a failed attempt.
+        self._transport.doConnect = self._transport.doRead = self._transport.doWrite = lambda: None
         self._connector.transport = None
         del self._connector, self._transport, self.wrappedFactory
