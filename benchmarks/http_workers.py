@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -33,10 +34,27 @@ COLUMNS: Final = {
     "4_cores": "on 4 cores",
     "8_cores": "on 8 cores",
 }
+_KEYS = 100
 
 
 def _cpu_seconds(pids: list[int]) -> float:
     return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)  # see clock_getcpuclockid(3)
+
+
+def _load(cluster: RaftKVCluster, operation: str, options: argparse.Namespace) -> Load:
+    return Load(
+        generator="closed",
+        protocol="http",
+        addresses=(cluster.http_address(cluster.leader()),),
+        operation=operation,
+        connections=options.clients,
+        outstanding=options.clients,
+        keys=_KEYS,
+        warmup_seconds=options.seconds / 8,
+        seconds=options.seconds,
+        tls=bool(cluster.authority),
+        ca_file=str(cluster.authority) if cluster.authority else None,
+    )
 
 
 def run_round(cluster: RaftKVCluster, operation: str, options: argparse.Namespace) -> list[float]:
@@ -45,19 +63,7 @@ def run_round(cluster: RaftKVCluster, operation: str, options: argparse.Namespac
     pid = cluster.servers[leader].pid
     workers = [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
     parts, before = ([pid], workers, [cluster.servers[leader - 1].pid]), list[float]()
-    load = Load(
-        generator="closed",
-        protocol="http",
-        addresses=(cluster.http_address(leader),),
-        operation=operation,
-        connections=options.clients,
-        outstanding=options.clients,
-        keys=100,
-        warmup_seconds=options.seconds / 8,
-        seconds=options.seconds,
-        tls=bool(cluster.authority),
-        ca_file=str(cluster.authority) if cluster.authority else None,
-    )
+    load = _load(cluster, operation, options)
     measured = run_closed_loop(load, LocalMonitor(lambda: before.extend(map(_cpu_seconds, parts))))
     count = len(measured.latencies)
     if measured.errors or not count:
@@ -82,6 +88,8 @@ def measure(folder: Path, options: argparse.Namespace, *, tls: bool) -> Iterator
             stack.enter_context(running(cluster))
         for log in (folder / "on").glob("*.log"):
             wait_until("the workers", partial(_has_workers, log, options.workers), clusters["on"].servers)
+        for cluster in clusters.values():  # short rounds of puts may not write all keys that are read later
+            run_closed_loop(replace(_load(cluster, "put", options), requests=_KEYS), LocalMonitor(lambda: None))
         for operation in ("put", "get", "get-stale"):
             rounds = [
                 {name: run_round(cluster, operation, options) for name, cluster in clusters.items()}
