@@ -16,6 +16,7 @@ from typing import Final
 import msgpack
 
 from raftkv.interfaces import Command, Result
+from raftkv.kvstore import Store
 from raftkv.kvstore.callers import ANONYMOUS_USER, NODE_USER
 from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
@@ -26,8 +27,12 @@ from raftkv.kvstore.commands import (
     EXPIRE,
     EXPIRE_SESSIONS,
     FENCED,
+    GRANT,
     INCREMENT,
     KEEPALIVE,
+    LEASE_NOT_FOUND,
+    LOCK,
+    LOCK_HELD,
     OK,
     PUT,
     SESSION,
@@ -43,6 +48,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.namespaces import DEFAULT, stored_command
 from raftkv.raft.messages import Entry, EntryKind
+from raftkv.server.requests.ended_leases import present_results
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationHistory, OperationOutcome
 from raftkv.simulation.key_model import revision_taken
@@ -198,6 +204,22 @@ class AppliedWrites:
         self._by_name: dict[Name, list[Result]] = {}
         # Deletes outside of sessions are not unique. These are the revisions of those that deleted a key.
         self._deletes: dict[tuple[bytes, int], list[int]] = {}
+        self._lasting: dict[Name, tuple[Command, Result]] = {}  # the results that report a lock or a lease
+        self._ended_at: dict[Name, float] = {}
+
+    def note_ends(self, store: Store, now: float) -> None:
+        """Note which reported locks and leases have ended in a node's store, for a run without a reference store."""
+        for name, (command, result) in list(self._lasting.items()):
+            if present_results(store, [command], [result], store.cluster_time_ms) != [result]:
+                del self._lasting[name]
+                self._ended_at.setdefault(name, now)
+
+    def _reports_end(self, operation: ClientOperation) -> bool:
+        """Return whether a write was refused after its lock or lease had ended; see :meth:`note_ends`."""
+        ended_at = self._ended_at.get(name_of_operation(operation))
+        if ended_at is None or operation.result is None or operation.returned_at is None:
+            return False
+        return operation.result[0] in (LOCK_HELD, LEASE_NOT_FOUND) and ended_at <= operation.returned_at
 
     def note(self, entry: Entry, results: Sequence[Result]) -> None:
         """Add the writes of an applied entry, if it is new.
@@ -225,6 +247,8 @@ class AppliedWrites:
                 raise Violation("applied twice", f"the log has {command} twice")
             if result not in results:
                 results.append(result)
+                if result[0] == OK and innermost(command)[0] in (LOCK, GRANT, KEEPALIVE):
+                    self._lasting[name_of(command)] = command, result
 
     def complete(
         self, history: Iterable[ClientOperation], excused: Mapping[Name, Sequence[Result]] | None = None
@@ -258,7 +282,8 @@ class AppliedWrites:
         name = name_of_operation(operation)
         results = self._by_name.get(name)
         if operation.outcome is OperationOutcome.OK:
-            if results is None or operation.result not in (*results, *excused.get(name, ())):
+            is_excused = operation.result in excused.get(name, ()) or self._reports_end(operation)
+            if results is None or not (operation.result in results or is_excused):
                 raise Violation("wrong answer", f"the log has {results} for {operation}")
             is_correct = operation.result == results[0]
             completed.add(operation if is_correct else dataclasses.replace(operation, result=results[0]))

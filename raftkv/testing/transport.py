@@ -250,7 +250,8 @@ def send_snapshot(network: SimulatedNetwork, process: ProcessConnections, peer: 
             )
 
     def not_opened(failure: Failure) -> None:
-        failure.trap(RaftKVError, StorageError)  # the node stops, or was stopping
+        failure.trap(RaftKVError, StorageError)  # the node stops, or its engine has no space for the file
+        opened(None)
 
     if process.source is not None:
         opening: Deferred[ISnapshotFile | None] = process.source.newest()

@@ -226,6 +226,8 @@ class AccountWorkload(ClusterObserver):
                 if (caller.token, caller.namespace) not in self._model.allowed[-1]:
                     raise Violation("written without the right", f"entry {entry.index} has {command} of {caller}")
         self._cluster.applied_writes.note(entry, results)
+        if (store := self._store(name)) is not None:
+            self._cluster.applied_writes.note_ends(store, self._cluster.clock.seconds())
         self._check_usage(name)
 
     def check(self) -> None:
