@@ -337,8 +337,8 @@ class LeasesAndLocks:
                 locks.remove(head[0])
             ttl_ms = max(ttl_of.get(ticket.lease, ticket.ttl_ms) for _, ticket in queue)
             blocker = self._begin_in_place_of(queue[0][0], ttl_ms, now_ms, OF_LOCK)
-            locks.add(blocker, Ticket(name, self._records.revision, blocker, ttl_ms, 0, b"", b""))
             _, holder = queue[0]
+            locks.add(blocker, Ticket(name, self._records.revision, blocker, ttl_ms, 0, holder.key, b""))
             if holder.key in leases.unordered_keys(holder.lease):
                 # An election's key has to end before the next leader sets it: its create_revision is the token.
                 self._records.move_to_lease(holder.key, blocker)

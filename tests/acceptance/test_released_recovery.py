@@ -30,5 +30,5 @@ class RecoveryTests(MixedClusterTestCase):
                 self.wait_ready(node, limit_seconds=90)
             blocked = other.request("GET", "/v1/elections/e").json["leader"]
             self.assertGreater(blocked["token"], held["token"])
-            self.assertIsNone(blocked["value"])
+            self.assertEqual(blocked["value"], "x")  # the election's key stays until the block ends
             held = blocked

@@ -70,9 +70,10 @@ class DeposedHoldersTests(SynchronousTestCase):
         for end, at_ms in ((expire(9), 1000), (unlock(b"e"), 0)):
             store, campaign = Store(), lock(b"e", ttl_ms=1000, wait_ms=9000, key=b"e", value=b"v")
             apply(store, campaign)
-            store.begin_anew(MARGIN)
-            store.depose_holders(is_contender)
-            store = restore(snapshot(store))
+            for _ in range(2):  # a second recovery finds the holder that the first one has made
+                store.begin_anew(MARGIN)
+                store.depose_holders(is_contender)
+                store = restore(snapshot(store))
             apply(store, campaign)
             apply(store, end, at_ms=at_ms)
             self.assertEqual(store.get(b"e")[1], store.lock(b"e").token)
