@@ -692,6 +692,9 @@ class IForwarder(Interface):
     def prepare(rpc_addr: str) -> None:
         """Connect to an address in advance, so that it is known whether it can be reached."""
 
+    def suspect(rpc_addr: str) -> None:
+        """Note that the leader at an address was replaced. If it is silent, its requests fail before their timeout."""
+
     def problem(rpc_addr: str) -> str:
         """Return why an address cannot be reached; empty if it can, or if this is unknown."""
 

@@ -120,6 +120,7 @@ class Reconnector:
         self._policy = policy
         self._running = False
         self._failures = 0
+        self._dialed_at = 0.0
         self._attempt: Deferred[IProtocol] | None = None
         self._connection: MessageLineReceiver | None = None
         self._timer: IDelayedCall | None = None
@@ -167,6 +168,7 @@ class Reconnector:
         self._timer = None
         # Counts as a failure until the handshake succeeds, so that the delays also grow if the peer refuses it.
         self._failures += 1
+        self._dialed_at = self._clock.seconds()
         attempt = self._attempt = self._endpoint.connect(self._factory)
         attempt.addCallbacks(self._connected, self._failed)
 
@@ -190,6 +192,8 @@ class Reconnector:
     def _wait(self) -> None:
         if self._running:
             delay = self._policy.delay_seconds(failures=self._failures, random=self._random)
+            if self._failures:  # an attempt that has timed out has waited already
+                delay = max(0.0, self._dialed_at + delay - self._clock.seconds())
             self._timer = self._clock.callLater(delay, self._dial)
             return
         waiters, self._stop_waiters = self._stop_waiters, []

@@ -26,6 +26,7 @@ from zope.interface import implementer
 from raftkv.errors import ProtocolViolation, brief
 from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.protocols.silence import Silence, seconds_to_next_check
 from raftkv.transport.sending import receive_at_once, send_at_once, set_up_socket
 
 KIB: Final = 1024
@@ -41,6 +42,7 @@ _FEW_MESSAGES: Final = 32  # until there are so many messages
 _HEAD_BYTES: Final = 24  # enough for the header of an array and its first two numbers
 
 TERMINATOR: Final = b"\n"
+_SIGN_OF_LIFE: Final = b"\xc0\n"  # nil
 _NEWLINE: Final = 10
 _NOTHING: Final = object()
 _NEVER: Final = float("inf")
@@ -58,9 +60,10 @@ class FrameLimits:
     :ivar max_array_length: elements of one array. msgpack allows 1,024 nested arrays, so a hostile message of 3 kB can
         reserve 8 KiB times this.
     :ivar max_map_length: pairs of one map.
-    :ivar partial_message_seconds: from the first bytes of a message to its last.
+    :ivar partial_message_seconds: from the first bytes of a message to its last; with signs of life, to its next.
     :ivar hello_seconds: until the other side's first message.
     :ivar linger_seconds: time to send the remaining data of a connection that is being closed.
+    :ivar silence_seconds: without any input, after which a connection between members is dead.
     """
 
     max_message_bytes: int = 8 * MIB
@@ -69,6 +72,7 @@ class FrameLimits:
     partial_message_seconds: float = 10.0
     hello_seconds: float = 5.0
     linger_seconds: float = 5.0
+    silence_seconds: float = 3.0
 
 
 class _ThreadBuffers(threading.local):
@@ -175,6 +179,9 @@ class MessageLineReceiver(Protocol):
         self._partial_since = _NEVER  # when the partial message began
         self._partial_timer: IDelayedCall | None = None
         self._linger_timer: IDelayedCall | None = None
+        self._silence: Silence | None = None  # if both sides send signs of life
+        self._silence_timer: IDelayedCall | None = None
+        self._has_sent = False  # since the last check of the silence
         self._queue: list[bytes] = []
         self._flush_call: IDelayedCall | None = None
         self._closed_callbacks: list[Callable[[], None]] = []
@@ -274,10 +281,42 @@ class MessageLineReceiver(Protocol):
     def _write_queue(self) -> None:
         if self._queue and not self.closing and self.transport is not None:
             data = b"".join(self._queue)
+            self._has_sent = True
             send_at_once(self.transport, data)
             if self.output_paused:
                 self.output_buffered(len(data))
         self._queue.clear()
+
+    # -- signs of life -----------------------------------------------------------------------------------------------
+
+    def exchange_signs_of_life(self, limit_seconds: float) -> None:
+        """Send a nil in each idle second, expect the same of the other side, and abort the connection if it is dead."""
+        self._silence = Silence(limit_seconds)
+        self._has_sent = True
+        self._plan_check(self._silence)
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether signs of life have been missing for the whole limit."""
+        return self._silence is not None and self._silence.is_long
+
+    def suspect(self) -> None:
+        """Abort the connection as soon as the next sign of life is overdue."""
+        if self._silence is not None:
+            self._silence.is_suspect = True
+
+    def _plan_check(self, silence: Silence) -> None:
+        delay = seconds_to_next_check(self._clock.seconds())
+        self._silence_timer = self._clock.callLater(delay, self._check_silence, silence)
+
+    def _check_silence(self, silence: Silence) -> None:
+        self._plan_check(silence)
+        if not self.reading_paused and silence.check(self.transport):
+            self.violation(f"nothing has arrived for {silence.seconds:g} s")
+        elif self._has_sent or self.output_paused:
+            self._has_sent = False
+        else:
+            self.send_lines(_SIGN_OF_LIFE)
 
     # -- closing -----------------------------------------------------------------------------------------------------
 
@@ -341,10 +380,10 @@ class MessageLineReceiver(Protocol):
         self._cancel_timers()
 
     def _cancel_timers(self) -> None:
-        for timer in (self._partial_timer, self._linger_timer, self._flush_call):
+        for timer in (self._partial_timer, self._linger_timer, self._flush_call, self._silence_timer):
             if timer is not None and timer.active():
                 timer.cancel()
-        self._partial_timer = self._linger_timer = self._flush_call = None
+        self._partial_timer = self._linger_timer = self._flush_call = self._silence_timer = None
 
     def _linger_ended(self) -> None:
         self._linger_timer = None
@@ -360,7 +399,9 @@ class MessageLineReceiver(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel all timers and call those who wait for the end; called by Twisted."""
-        self.ended_by_peer = not self.closing and reason.check(ConnectionDone, ConnectionLost) is not None
+        # Twisted reports a timeout of the kernel as ConnectionLost, like a reset.
+        may_be_peer = not self.closing and not self.is_silent
+        self.ended_by_peer = may_be_peer and reason.check(ConnectionDone, ConnectionLost) is not None
         self.closing = self._cut = self._lost = True
         self._queue.clear()
         self._cancel_timers()
@@ -392,6 +433,11 @@ class MessageLineReceiver(Protocol):
             return 0
         messages: list[Any] = []
         problem = self._unpack(data, messages)
+        completed = bool(messages)
+        if self._silence is not None:
+            self._silence.end()
+            if None in messages:
+                messages = [message for message in messages if message is not None]
         try:
             self.messages_received(messages)
             if messages and not self.closing:
@@ -403,7 +449,7 @@ class MessageLineReceiver(Protocol):
         elif self._received_bytes == self._complete_bytes and not self._has_large_buffer:
             self._partial_since = _NEVER
         elif not self.closing:
-            self._watch_partial(data, completed=bool(messages))
+            self._watch_partial(data, completed=completed)
         return len(messages)
 
     def _unpack(self, data: bytes | memoryview, messages: list[Any]) -> str | None:
@@ -459,6 +505,8 @@ class MessageLineReceiver(Protocol):
                 self._check_partial()
         elif len(self.partial_head) < _HEAD_BYTES:
             self.partial_head += bytes(data[: _HEAD_BYTES - len(self.partial_head)])
+        if partial_bytes and self._silence is not None:
+            self._partial_since = self._clock.seconds()  # a large entry has to arrive, however slow the link is
         object_bytes = 0
         if partial_bytes and self.weighs_objects:
             self._objects.add(data, max(beginning, 0))

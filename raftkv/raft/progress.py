@@ -13,10 +13,14 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any
+from typing import Any, Final
 
 from raftkv.raft.disk_condition import Room
 from raftkv.raft.ready import EntriesWanted
+
+# A probe is repeated after each heartbeat, and heartbeats overtake entries. A larger one is repeated without its
+# entries: they may still be on their way, and the copies would fill a slow link.
+_REPEATED_PROBE_BYTES: Final = 4096
 
 
 class ProgressState(Enum):
@@ -110,6 +114,7 @@ class PeerProgress:
         self.room: Room | None = None
         self._probe_sent = False
         self._probe_has_entries = False
+        self._large_probe_pending = False  # without a response
         self._window = Window(max_messages=max_messages, max_bytes=max_bytes)
 
     @property
@@ -117,7 +122,7 @@ class PeerProgress:
         """Whether entries may be sent now."""
         if self.state is ProgressState.REPLICATE:
             return not self._window.is_full
-        return self.state is ProgressState.PROBE and not self._probe_sent
+        return self.state is ProgressState.PROBE and not self._probe_sent and not self._large_probe_pending
 
     @property
     def may_send_probe(self) -> bool:
@@ -143,6 +148,7 @@ class PeerProgress:
         if self.state is ProgressState.PROBE:
             self._probe_sent = True
             self._probe_has_entries = bool(size)
+            self._large_probe_pending |= size > _REPEATED_PROBE_BYTES
         elif size:
             self.next_index = last_index + 1
             self._window.add(last_index, size)
@@ -156,6 +162,7 @@ class PeerProgress:
         :param first_index: the first index of our own log.
         """
         took_nothing = self._probe_has_entries and match_index < self.next_index
+        self._large_probe_pending = False
         if match_index > self.match_index:
             self.match_index = match_index
         if match_index >= self.next_index:
@@ -231,7 +238,7 @@ class PeerProgress:
         self.state = state
         self.pending_snapshot = 0
         self.contact_wanted = state is ProgressState.PROBE
-        self._probe_sent = self._probe_has_entries = False
+        self._probe_sent = self._probe_has_entries = self._large_probe_pending = False
         self._window.clear()
 
 

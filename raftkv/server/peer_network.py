@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import secrets
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
@@ -30,7 +31,8 @@ from raftkv.server.startup_log import listeners
 from raftkv.transport.dialing import DialingReactor
 
 _log = Logger()
-_DIAL_SECONDS = 1.0
+_DIAL_SECONDS = 1.0  # at least; a new attempt comes sooner than the kernel would repeat a lost SYN
+_SILENT_ELECTION_TIMEOUTS = 3
 
 
 class PeerNetwork:
@@ -53,8 +55,12 @@ class PeerNetwork:
         config = live.current
         self._secure = secure
         self._limits = config.limits
+        self._dial_seconds = max(_DIAL_SECONDS, config.election_timeout_seconds)
+        silence = _SILENT_ELECTION_TIMEOUTS * config.election_timeout_seconds
         self._settings = PeerSettings(
-            limits=live.derive(lambda limits: FrameLimits(hello_seconds=limits.header_timeout_seconds)),
+            limits=live.derive(
+                lambda limits: FrameLimits(hello_seconds=limits.header_timeout_seconds, silence_seconds=silence)
+            ),
             transfer=TransferSettings(bytes_per_second=config.snapshot_rate_bytes),
             max_connections=max_connections,
         )
@@ -82,12 +88,13 @@ class PeerNetwork:
 
     def make_forwarder(self, identity: Identity) -> RpcForwarder:
         """Return the client that forwards writes to the leader."""
+        limits = frame_limits(max_transaction_operations=self._limits.max_transaction_operations)
         self._forwarder = RpcForwarder(
             identity=identity,
             connect=self._connect,
             clock=self._reactor,
             request_timeout_seconds=self._limits.request_timeout_seconds,
-            limits=frame_limits(max_transaction_operations=self._limits.max_transaction_operations),
+            limits=replace(limits, silence_seconds=self.frame_limits.silence_seconds),
         )
         return self._forwarder
 
@@ -150,5 +157,5 @@ class PeerNetwork:
         # An IP address needs no resolver, which would use a thread.
         for is_literal, endpoint in ((isIPAddress, TCP4ClientEndpoint), (isIPv6Address, TCP6ClientEndpoint)):
             if is_literal(target.host):
-                return endpoint(reactor, target.host, target.port, timeout=_DIAL_SECONDS)
-        return HostnameEndpoint(reactor, target.host, target.port, timeout=_DIAL_SECONDS)
+                return endpoint(reactor, target.host, target.port, timeout=self._dial_seconds)
+        return HostnameEndpoint(reactor, target.host, target.port, timeout=self._dial_seconds)

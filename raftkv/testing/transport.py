@@ -213,6 +213,9 @@ class SimulatedForwarder:
     def prepare(self, rpc_addr: str) -> None:
         """See :class:`IForwarder`; there is no connection to prepare."""
 
+    def suspect(self, rpc_addr: str) -> None:
+        """Do nothing: the simulated network ends the calls to a process that cannot be reached."""
+
     def problem(self, rpc_addr: str) -> str:
         return ""
 

@@ -7,6 +7,8 @@ data is waiting in the transport, it can be sent at once.
 from __future__ import annotations
 
 import socket
+import struct
+import sys
 from typing import Any, Final
 
 from twisted.internet import tcp
@@ -18,6 +20,9 @@ SILENCE_SECONDS: Final = 60  #: after this time without a response, the other ma
 # When and how often the kernel probes an idle connection: first after, interval, number of probes. The first has
 # another name on macOS.
 _PROBES: Final = (("TCP_KEEPIDLE", 30), ("TCP_KEEPALIVE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+# Of Linux's tcp_info: retransmits, probes, backoff, and the milliseconds since the last acknowledgement.
+_TCP_INFO: Final = struct.Struct("=2x3B51xI")
+_RECENT_MS: Final = 2500
 # The only private attribute of Twisted in use: the data that is waiting. Without it, the transport sends.
 _KNOWS_WAITING: Final = hasattr(FileDescriptor(object()), "_tempDataBuffer")  # type: ignore[arg-type]  # no reactor
 # Only these classes: subclasses and TLS do more than send.
@@ -46,10 +51,32 @@ def limit_silence(transport: Any, *, is_limited: bool) -> None:
     _set_option(transport, "TCP_USER_TIMEOUT", SILENCE_SECONDS * 1000 if is_limited else 0)
 
 
+def host_responds(transport: Any) -> bool:
+    """Return whether the other machine acknowledges a connection on which this one sends every second.
+
+    It does so even while its process is paused. ``False`` if this is unknown, as on systems other than Linux.
+    """
+    handle = _tcp_socket(transport)
+    if handle is None or sys.platform != "linux":
+        return False
+    try:
+        info = _TCP_INFO.unpack(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
+    except (OSError, struct.error):  # an emulation of Linux
+        return False
+    retransmits, unanswered_probes, backoff, acknowledged_ms = info
+    # If the receiver's buffer is full, the kernel only sends probes, at growing intervals. One may be on its way.
+    is_full = backoff > unanswered_probes and unanswered_probes <= 1
+    return bool(retransmits <= 1 and acknowledged_ms < _RECENT_MS) or (is_full and not retransmits)
+
+
+def _tcp_socket(transport: Any) -> socket.socket | None:
+    handle = getattr(transport, "getHandle", lambda: None)()
+    return handle if isinstance(handle, socket.socket) and handle.family != socket.AF_UNIX else None
+
+
 def _set_option(transport: Any, name: str, value: int) -> None:
     option = getattr(socket, name, None)  # not every system has them
-    handle = getattr(transport, "getHandle", lambda: None)()
-    if option is not None and isinstance(handle, socket.socket) and handle.family != socket.AF_UNIX:
+    if option is not None and (handle := _tcp_socket(transport)) is not None:
         handle.setsockopt(socket.IPPROTO_TCP, option, value)
 
 

@@ -412,9 +412,7 @@ MUTANTS = (
         name="own-closing-counts",
         rule="A connection that a node closes itself does not count as the end of the peer's process.",
         reference="our own design",
-        edits=(
-            Edit("raftkv/protocols/framing.py", "self.ended_by_peer = not self.closing and ", "self.ended_by_peer = "),
-        ),
+        edits=(Edit("raftkv/protocols/framing.py", "may_be_peer = not self.closing and ", "may_be_peer = "),),
         hints=("tests.protocols.test_peer",),
     ),
     Mutant(

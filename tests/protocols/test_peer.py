@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 import random
+from functools import partial
 
 from twisted.internet.error import ConnectionDone, ConnectionLost, TCPTimedOutError
 from twisted.python.failure import Failure
 from zope.interface.verify import verifyObject
 
 from raftkv.interfaces import IPeerTransport, Standing
+from raftkv.protocols import handshake
 from raftkv.protocols.framing import FrameLimits, pack
 from raftkv.protocols.handshake import HELLO, Hello, Purpose, encode_hello
 from raftkv.protocols.raft_port.raft_codec import MAX_ENTRIES, encode
@@ -55,9 +57,7 @@ class DeliveryTests(PeerTestCase):
         """All messages of one call to one member are sent in one write, and none to the node itself."""
         self.cluster("a", "b", "c")
         writes: list[tuple[str, int]] = []
-        for peer, link in self.nodes["a"]._links.by_peer.items():
-            connection = link._connection
-            assert connection is not None
+        for peer, connection in self.nodes["a"]._incoming.items():
             connection.transport.write = lambda data, peer=peer: writes.append((peer, data.count(b"\n")))
         self.nodes["a"].send([heartbeat("a", to, 1) for to in "bcabcb"])
         self.assertEqual(sorted(writes), [("b", 3), ("c", 2)])
@@ -154,6 +154,7 @@ class DeliveryTests(PeerTestCase):
         self.nodes["a"].set_members(
             dataclasses.replace(configuration, members={**configuration.members, "b": of_another})
         )
+        self.network.flush()
         answer = AppendEntriesResponse(term=1, sender="b", to="a", success=True, match_index=9)
         self.nodes["b"].send([answer, heartbeat("b", "a")])
         self.network.flush()
@@ -347,11 +348,12 @@ class ReconnectTests(PeerTestCase):
         everything."""
         self.cluster("a", "b")
         link = self.nodes["a"]._links.by_peer["b"]
-        connection = link._connection
+        connection = link.connection
         assert connection is not None
         written: list[bytes] = []
         connection.transport.write = written.append
         connection.pauseProducing()
+        self.nodes["a"]._incoming["b"].pauseProducing()
         for _ in range(1000):
             self.nodes["a"].send([heartbeat("a", "b")])
         self.assertTrue(1000 < sum(map(len, written)) < 1100)
@@ -528,7 +530,8 @@ class HostileMemberTests(PeerTestCase):
         self.assertEqual(node.connected_peers(), {"c"})
 
     def test_talk_on_our_connection(self) -> None:
-        """The other side of an outgoing connection may not send messages after the handshake."""
+        """In protocol version 1, the other side of an outgoing connection may not send messages."""
+        self.patch(handshake, "Hello", partial(Hello, max_version=1))
         self.cluster("a", "b")
         (incoming,) = self.nodes["b"]._port.connections
         incoming.send_packed([pack(encode(heartbeat("b", "a")))])

@@ -54,6 +54,17 @@ class ProgressTests(SynchronousTestCase):
         peer.heartbeat_answered(12)
         self.assertTrue(peer.may_send_entries)
 
+    def test_large_probe_is_repeated_empty(self) -> None:
+        """Large entries of a probe are sent again only after the response to an empty one shows that they were lost."""
+        peer = progress()
+        peer.sent(last_index=12, size=1_000_000, commit_index=0)
+        for _ in range(3):
+            peer.heartbeat_answered(12)
+            self.assertEqual((peer.may_send_probe, peer.contact_wanted, peer.may_send_entries), (True, True, False))
+            peer.sent(last_index=10, size=0, commit_index=0)
+        peer.acknowledged(10, first_index=1)
+        self.assertEqual((peer.may_send_entries, peer.next_index), (True, 11))
+
     def test_probe_of_which_nothing_was_taken(self) -> None:
         """If a peer has no space for the entries of a probe, they are sent again only after its next message."""
         peer = progress()

@@ -78,6 +78,9 @@ class FakeForwarder:
     def prepare(self, rpc_addr: str) -> None:
         pass
 
+    def suspect(self, rpc_addr: str) -> None:
+        pass
+
     def problem(self, rpc_addr: str) -> str:
         return ""
 

@@ -20,6 +20,7 @@ from raftkv.errors import (
     TooLarge,
 )
 from raftkv.kvstore.commands import (
+    RATE_EXCEEDED,
     Command,
     delete,
     expire_sessions,
@@ -369,6 +370,38 @@ class FollowerTests(ProposalsTestCase):
         self.submit("d", transaction([], [range_of(b"", b"", 9)]))
         self.proposals.gather()
         self.assertEqual([len(commands) for _, commands, _ in self.forwarder.sent], [1, 1, 2])
+
+    def lose_leader(self) -> None:
+        """Forward the submitted writes, and lose the connection before their responses."""
+        self.proposals.gather()
+        sent, self.forwarder.sent = self.forwarder.sent, []
+        for _, _, done in sent:
+            done(OutcomeUnknown())
+        self.proposals.gather()
+
+    def test_repeats_only_harmless_writes(self) -> None:
+        """After a lost connection, keepalives and writes with a session are sent once more; others are unknown."""
+        once = in_session(b"c", 1, put(b"k", b"v"))
+        self.submit("plain")
+        self.submit("mixed", in_session(b"c", 2, put(b"k", b"v")), put(b"l", b"v"))
+        self.submit("session", once)
+        self.submit("keepalive", keepalive(7))
+        self.lose_leader()
+        self.assertEqual([commands for _, commands, _ in self.forwarder.sent], [[keepalive(7)], [once]])
+        self.assertEqual(set(self.answers), {"plain", "mixed"})
+        self.lose_leader()
+        self.assertEqual([answer.outcome for answer in self.answers.values()], ["unknown"] * 4)
+        self.assertEqual((self.forwarder.sent, self.proposals.pending_commands), ([], 0))
+
+    def test_refused_repeat_is_unknown(self) -> None:
+        """No failure of a repeat claims that the write was not applied, since the first attempt may have been."""
+        for number, refusal in enumerate((Overloaded("full"), NoLeader(), [(RATE_EXCEEDED, "user", 1, 1.0)])):
+            self.submit(str(number), in_session(b"c", number, put(b"k", b"v")))
+            self.lose_leader()
+            self.forwarder.sent.pop()[2](refusal)
+            self.clock.advance(5)
+            self.proposals.tick()
+            self.assertIsInstance(self.answers[str(number)], OutcomeUnknown)
 
     def test_forwards_to_the_leader(self) -> None:
         """A turn's writes go to the leader in one request, and the results are shared out."""

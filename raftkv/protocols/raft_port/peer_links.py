@@ -1,8 +1,6 @@
 """The outgoing connections of a node to the other members.
 
-A node sends Raft messages only on connections that it has dialed, and receives them only on those that others have
-dialed. Each connection is dialed again after it is lost. A message that cannot be sent now is dropped, since Raft
-repeats it.
+Each connection is dialed again after it is lost. A message that cannot be sent now is dropped, since Raft repeats it.
 """
 
 from __future__ import annotations
@@ -10,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ConnectError
@@ -18,14 +16,15 @@ from twisted.internet.interfaces import IProtocol, IProtocolFactory, IReactorTim
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity
 from raftkv.protocols.connecting import Reconnector, ReconnectPolicy, connection_problem
 from raftkv.protocols.framing import MIB, FrameLimits, MessageLineReceiver
-from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
+from raftkv.protocols.handshake import DUPLEX_VERSION, Hello, Purpose, Refused
 from raftkv.protocols.raft_port.known_peers import KnownPeers, PeerLiveness
+from raftkv.protocols.raft_port.raft_connection import RaftConnection
 from raftkv.protocols.raft_port.snapshot_transfer import TransferSettings
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.raft.messages import Message
 
 _AVOID_SECONDS: Final = 10.0
 
@@ -115,19 +114,19 @@ class PeerEndpoint:
         self._avoided_until.clear()
 
 
-class OutgoingPeerProtocol(HandshakeProtocol):
-    """A connection to one member, on which only this node sends."""
+class OutgoingPeerProtocol(RaftConnection):
+    """A connection that this node has dialed to one member."""
 
-    def __init__(
-        self, link: PeerLink, *, identity: Identity, clock: IReactorTime, limits: FrameLimits, warnings: RateLimitedLog
-    ) -> None:
+    def __init__(self, link: PeerLink, links: PeerLinks) -> None:
         super().__init__(
-            identity=identity,
+            received=links.received,
+            history_changed=links.history_changed,
+            identity=links.identity,
             dials_for=Purpose.RAFT,
             accepts=(Purpose.RAFT,),
-            clock=clock,
-            limits=limits,
-            warnings=warnings,
+            clock=links.clock,
+            limits=links.settings.limits,
+            warnings=links.warnings,
         )
         self._link = link
         self._met_another = False
@@ -151,11 +150,8 @@ class OutgoingPeerProtocol(HandshakeProtocol):
 
     def handshake_done(self, hello: Hello) -> None:
         """Begin to send."""
+        self.receives_raft = self.version >= DUPLEX_VERSION
         self._link.connected(self, hello)
-
-    def handle_message(self, message: Any) -> None:
-        """Refuse any message, since the member sends on its own connection."""
-        raise ProtocolViolation("a message on a connection that only the dialing side may use")
 
     def output_drained(self) -> None:
         """Reset the count of unsent bytes."""
@@ -163,7 +159,10 @@ class OutgoingPeerProtocol(HandshakeProtocol):
 
 
 class PeerLink:
-    """Sends to one member, over a connection that is dialed again after it is lost."""
+    """Sends to one member, over a connection that is dialed again after it is lost.
+
+    :ivar connection: the present one, after its handshake.
+    """
 
     def __init__(self, links: PeerLinks, *, peer: str, address: str, endpoint: PeerEndpoint) -> None:
         """Create a link; :meth:`start` connects it.
@@ -177,7 +176,7 @@ class PeerLink:
         self.may_receive = links.known_peers.may_receive
         self.check_level = links.known_peers.check_level
         self._links = links
-        self._connection: OutgoingPeerProtocol | None = None
+        self.connection: OutgoingPeerProtocol | None = None
         self._unsent_bytes = 0  # written since the transport became full
         self._reported = False  # Raft knows that messages to this member are lost
         self._reconnector = Reconnector(
@@ -201,11 +200,11 @@ class PeerLink:
     @property
     def is_connected(self) -> bool:
         """Whether messages can be sent."""
-        return self._connection is not None and not self._connection.closing
+        return self.connection is not None and not self.connection.closing
 
     def check_again(self) -> None:
         """Disconnect if a new configuration shows that the other side is not the member."""
-        connection = self._connection
+        connection = self.connection
         if (
             connection is not None
             and connection.peer_hello is not None
@@ -213,20 +212,14 @@ class PeerLink:
         ):
             connection.close()
 
-    def repeat_hello(self) -> None:
-        """Send the hello again if the history in it has changed. Older programs would close the connection."""
-        connection = self._connection
-        if connection is not None and connection.peer_hello and connection.peer_hello.identity.history_id is not None:
-            connection.send_hello(Purpose.RAFT)
-
     def reconnect(self) -> None:
         """Close the connection, so that a new handshake decides about the member."""
-        if self._connection is not None:
-            self._connection.abort()
+        if self.connection is not None:
+            self.connection.abort()
 
     def send(self, lines: bytes) -> None:
         """Send packed messages in one write, or drop them."""
-        connection = self._connection
+        connection = self.connection
         if connection is None or connection.closing:
             self._report()
             return
@@ -241,13 +234,13 @@ class PeerLink:
 
     def connected(self, connection: OutgoingPeerProtocol, hello: Hello) -> None:
         """Use a connection after its handshake."""
-        self._connection = connection
+        self.connection = connection
         self._reconnector.succeeded()
         self.endpoint.succeeded()
         self._links.liveness.opened(self.peer, connection)
         self.drained()
         self._links.known_peers.learn(hello.identity)
-        self.repeat_hello()
+        connection.repeat_hello()
 
     def drained(self) -> None:
         """Note that the connection has sent everything."""
@@ -255,16 +248,13 @@ class PeerLink:
         self._reported = False
 
     def _build(self) -> MessageLineReceiver:
-        links = self._links
-        connection = OutgoingPeerProtocol(
-            self, identity=links.identity, clock=links.clock, limits=links.settings.limits, warnings=links.warnings
-        )
+        connection = OutgoingPeerProtocol(self, self._links)
         connection.when_closed(lambda: self._closed(connection))
         return connection
 
     def _closed(self, connection: OutgoingPeerProtocol) -> None:
-        if connection is self._connection:
-            self._connection = None
+        if connection is self.connection:
+            self.connection = None
             self._report()
         elif self.endpoint.address not in self.endpoint.problems:
             self.endpoint.refused("the connection was closed before the handshake", by_another_member=False)
@@ -281,6 +271,7 @@ class PeerLinks:
 
     :param connect: creates an endpoint for a ``host:port``, or raises :exc:`ValueError`.
     :param unreachable: called with a peer when a connection breaks, or messages to it begin to be dropped.
+    :param received: as for :class:`RaftConnection`; likewise ``history_changed``.
     :ivar by_peer: the link to each peer.
     """
 
@@ -296,6 +287,8 @@ class PeerLinks:
         warnings: RateLimitedLog,
         unreachable: Callable[[str], None],
         liveness: PeerLiveness,
+        received: Callable[[Identity, Sequence[Message]], None],
+        history_changed: Callable[[], None],
     ) -> None:
         self.by_peer: dict[str, PeerLink] = {}
         self.identity = identity
@@ -306,6 +299,8 @@ class PeerLinks:
         self.warnings = warnings
         self.unreachable = unreachable
         self.liveness = liveness
+        self.received = received
+        self.history_changed = history_changed
         self._connect = connect
         self._closing: set[Deferred[None]] = set()
 

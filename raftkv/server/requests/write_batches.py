@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final, TypeVar
 
-from raftkv.errors import RaftKVError
+from raftkv.errors import OutcomeUnknown, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
 from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS
@@ -20,6 +20,7 @@ from raftkv.kvstore.commands import (
     KEEPALIVE,
     LOCK,
     PUT,
+    REFUSALS,
     SESSION,
     SET_FEATURE_LEVEL,
     TXN,
@@ -57,6 +58,7 @@ class PendingWrite:
     :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
     :ivar counted: the rates that its commands have counted against.
+    :ivar is_repeated: whether it was forwarded before, with an unknown outcome.
     """
 
     commands: Sequence[Command]
@@ -73,6 +75,7 @@ class PendingWrite:
     client_results: Callable[[Sequence[Result]], Sequence[Result]] | None = None
     has_passed_barrier: bool = False
     counted: Sequence[Counted] = ()
+    is_repeated: bool = False
 
 
 def batches(writes: Sequence[PendingWrite], *, max_bytes: int, max_commands: int) -> Iterator[list[PendingWrite]]:
@@ -155,6 +158,19 @@ def only_reads(operation: Command) -> bool:
     """Return whether no branch of a transaction, or one of its operations, can change anything."""
     code = operation[0]
     return all(map(only_reads, (*operation[3], *operation[4]))) if code == TXN else code in READ_CODES
+
+
+def may_repeat(write: PendingWrite) -> bool:
+    """Return whether a write with an unknown outcome is forwarded again: once, and only if that is harmless."""
+    return not write.is_repeated and all(command[0] in (SESSION, KEEPALIVE) for command in write.commands)
+
+
+def outcome_of_repeat(outcome: Sequence[Result] | RaftKVError) -> Sequence[Result] | RaftKVError:
+    """Return the outcome of a repeated write. A refusal of the repeat says nothing about the first attempt."""
+    unknown = "the leader did not answer, so the write may have been applied; a second attempt"
+    if isinstance(outcome, RaftKVError):
+        return outcome if outcome.outcome == "unknown" else OutcomeUnknown(f"{unknown} failed: {outcome}")
+    return OutcomeUnknown(f"{unknown} was refused") if any(result[0] in REFUSALS for result in outcome) else outcome
 
 
 def needs_room(commands: Sequence[Command]) -> bool:
