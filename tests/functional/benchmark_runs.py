@@ -32,6 +32,7 @@ LONG_RUNS = {
     "keeping_pace": ["--keys 1000 --seconds 1"],
     "key_value": ["--keys 1000"],
     "kubernetes": ["--scale 0.001 --rounds 1"],
+    "network": ["--only snapshot --only costs --scale 0.01"],
     "storage_engine": ["--keys 1000 --snapshots"],
 }
 
