@@ -1,7 +1,6 @@
 """Three processes of an application, one for each flavour of the client, through the failures of their cluster.
 
-Each node has a network namespace. The application has another one, with a bridge between all. The test itself uses the
-control sockets.
+Each node has a network namespace, and the application has another one. The test itself uses the control sockets.
 """
 
 from __future__ import annotations
@@ -16,11 +15,12 @@ from typing import Any
 
 from raftkv.client.sync import KVClient
 from raftkv.errors import Compacted, LockNotHeld
+from tests.acceptance.host_networks import make_network
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, environment
 
 FLAVOURS = ("blocking", "asyncio", "twisted")
-HOSTS = {f"n{number}": f"198.18.8.{number}" for number in (1, 2, 3)}
+NODES = ("n1", "n2", "n3")
 _OUTAGE_SECONDS = 12  # longer than the application's leases and calls
 
 
@@ -29,35 +29,22 @@ class ElectedApplicationTests(CommandTestCase):
 
     timeout = 600
 
-    def namespace(self, name: str) -> str:
-        return f"raftkv{os.getpid()}{name}"
-
-    def ip(self, name: str, *lines: str) -> None:
-        """Run commands of ``ip`` in a namespace."""
-        subprocess.run(["ip", "-n", self.namespace(name), "-batch", "-"], input="\n".join(lines).encode(), check=True)
-
     def setUp(self) -> None:
         super().setUp()
-        for name in ("app", *HOSTS):
-            subprocess.run(["ip", "netns", "add", self.namespace(name)], check=True)
-            self.addCleanup(subprocess.run, ["ip", "netns", "delete", self.namespace(name)], check=True)
-        bridge = "link add hub address 02:00:00:00:00:09 type bridge"
-        self.ip("app", bridge, "address add 198.18.8.9/24 dev hub", "link set hub up")
-        peers = {name: f"{host}:8082" for name, host in HOSTS.items()}
-        for name, host in HOSTS.items():
-            cable = f"link add {name} type veth peer name eth netns {self.namespace(name)}"
-            self.ip("app", cable, f"link set {name} master hub up")
-            self.ip(name, f"address add {host}/24 dev eth", "link set eth up", "link set lo up")
+        self.network = make_network(self, *NODES, "app")
+        hosts = {name: self.network.addresses[name] for name in NODES}
+        peers = {name: f"{host}:8082" for name, host in hosts.items()}
+        for name, host in hosts.items():
             timing = {"electionTimeout": 1.0, "heartbeatInterval": 0.1}
             node = self.make_node(name, peers=peers, httpAddr=f"{host}:8080", rpcAddr=f"{host}:8081", **timing)
-            node.wrapper = ("ip", "netns", "exec", self.namespace(name))
+            node.wrapper = self.network.wrapper(name)
             node.start()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.tokens: set[int] = set()
         self.wait_for_all()
         for name in FLAVOURS:
-            command = ["ip", "netns", "exec", self.namespace("app"), sys.executable, "-m"]
-            command += ["tests.acceptance.elected_application", name, *(f"http://{h}:8080" for h in HOSTS.values())]
+            command = [*self.network.wrapper("app"), sys.executable, "-m"]
+            command += ["tests.acceptance.elected_application", name, *(f"http://{h}:8080" for h in hosts.values())]
             with (self.folder / f"{name}.out").open("wb") as out, (self.folder / f"{name}.err").open("wb") as errors:
                 process = self.processes[name] = subprocess.Popen(command, env=environment(), stdout=out, stderr=errors)
             self.addCleanup(process.wait)
@@ -127,20 +114,19 @@ class ElectedApplicationTests(CommandTestCase):
         self.check("revoked leases")
 
         cut_off = self.leave_leader().name
-        others = [host for name, host in HOSTS.items() if name != cut_off]
-        self.ip(cut_off, *(f"route add blackhole {host}" for host in others))
+        self.network.cut([cut_off], NODES)
         self.ask("GET", "/v1/status", until=lambda status: status["leader"] not in (None, cut_off))
         self.release()
         self.check("node cut off")
-        self.ip(cut_off, *(f"route delete blackhole {host}" for host in others))
+        self.network.heal()
         self.wait_for_all()
 
         silent = self.leave_leader().name
-        self.ip("app", f"link set {silent} nomaster")
+        self.network.silence(silent)
         self.ask("GET", "/v1/status", until=lambda status: status["leader"] not in (None, silent))
         self.release()
         self.check("silent host")
-        self.ip("app", f"link set {silent} master hub")
+        self.network.heal()
 
         *majority, survivor = self.nodes
         while self.elected()["value"] != "blocking":  # whose job is not cancelled, and fails in a call
