@@ -59,7 +59,10 @@ components: ## Install programs that some tests need (as root)
 	@test -x .components/kubernetes/bin/kube-apiserver || micromamba create -qy -p "$(CURDIR)/.components/kubernetes" \
 		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34
 
-acceptance: $(VENV)/.installed components ## Run the full suites: upgrades, other programs, browsers
+.components/etcd-newest:
+	@tests/unpack_etcd.sh $@ sid
+
+acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
 	@$(APT_INSTALL) iproute2 nftables postgresql wine wine64 >/dev/null
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
@@ -85,7 +88,7 @@ rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
-bench: $(VENV)/.installed ## Compare with etcd in 25 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
+bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 20 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(INSTALL) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data

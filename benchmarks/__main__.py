@@ -46,7 +46,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
     "--etcd",
     type=click.Path(exists=True, dir_okay=False, executable=True, path_type=Path),
     metavar="PATH",
-    help="The etcd to compare with, instead of that from make components.",
+    help="The etcd to compare with, instead of Debian's newest, which make bench unpacks.",
 )
 @click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.8]")
 @click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.4]")

@@ -68,6 +68,6 @@ def _measure(cluster: Cluster, apiserver: Apiserver, work: Workload) -> dict[str
     return {
         "per_second": requests / (time.monotonic() - began),
         "server_cpu_seconds": used,
-        "leader_cpu_us": 1e6 * used / requests,
+        "cpu_us": 1e6 * used / requests,
         "errors": 0.0,
     }

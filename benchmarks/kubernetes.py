@@ -1,7 +1,7 @@
 """Compares raftkv and etcd as the store of a real kube-apiserver: ``python -m benchmarks.kubernetes``.
 
 At the scale 1 it has Kubernetes' published limits: 150,000 objects of 4 KB, and 5,000 Leases that are renewed every ten
-seconds. Each store has three nodes. ``make components`` installs the programs.
+seconds. Each store has three nodes. It needs the programs that ``make components`` and ``make bench`` install.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.processes import wait_until
 from raftkv.cli.printing import json_line, print_table
 from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, version_of
-from tests.functional.processes import etcd_program
 
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/default/leases"
 _CLIENTS: Final = 8
@@ -160,7 +159,6 @@ class Run:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON document for each scale.")
 def main(scales: Sequence[float], rounds: int, engine: str, as_json: bool) -> None:
     """Measure time, and the CPU time and memory of the store."""
-    os.environ["PATH"] = f"{Path(etcd_program('etcd', '3.5')).parent}{os.pathsep}{os.environ['PATH']}"
     stores: dict[str, Callable[[Path], Cluster]] = {
         "raftkv": lambda folder: RaftKVCluster(folder, 3, engine=engine),
         "etcd": lambda folder: EtcdCluster(folder, 3, tls=False, with_v2=False),

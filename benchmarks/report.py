@@ -16,22 +16,10 @@ from benchmarks.results import HOME, Line, Session
 BUSY: Final = 0.7  # a load average before the first run that affects the results
 UNOPTIMISED: Final = "This Python is built without optimisations, so raftkv is slower than it can be."
 
-_UNITS = {
-    "per_second": "/s",
-    "p50_ms": "ms",
-    "failover_seconds": "s",
-    "restart_seconds": "s",
-    "memory_mib": "MiB",
-    "connection_kib": "KiB",
-    "leader_cpu_us": "µs",
-    "server_cpu_seconds": "s",
-    "pause_cpu_ms": "ms",
-    "rate_to_plain": "",
-    "rate_during_to_before": "",
-    "p99_during_to_before": "",
-}
+#: By the last word of a figure's name.
+_UNITS = {"second": "/s", "seconds": "s", "ms": "ms", "us": "µs", "mib": "MiB", "kib": "KiB", "percent": "%"}
 
-_DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "leader µs", "MiB")
+_DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "CPU µs", "MiB")
 _COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv is")
 _NAMES = {"pysyncobj": "PySyncObj", "redis": "Redis"}
 
@@ -47,7 +35,7 @@ def number(value: float | None) -> str:
 
 def median_text(line: Line) -> str:
     """Return the median with its unit."""
-    return f"{number(line.value)} {_UNITS[line.measure.figure]}".strip()
+    return f"{number(line.value)} {_UNITS.get(line.measure.figure.rpartition('_')[2], '')}".strip()
 
 
 def title(line: Line) -> str:
@@ -68,7 +56,7 @@ def ratios_text(line: Line) -> str:
 
 def details(line: Line) -> tuple[str, ...]:
     """Return the spread, the latencies, and the use of processor and memory."""
-    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_seconds", "leader_cpu_us", "memory_mib")
+    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_seconds", "cpu_us", "memory_mib")
     spread = f"{100 * line.spread:.0f} %" if line.spread == line.spread else "-"
     return (spread, *(number(line.medians.get(name)) for name in names))
 
@@ -123,7 +111,7 @@ def page(session: Session, chart: str) -> str:
         f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, {python_text(session)}, {versions}.",
         *remarks(session),
         *(f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`." for line in _failed(lines)),
-        "Figures are medians. In parentheses are the leader's CPU time for a request, and the quartiles of the ratios.",
+        "Figures are medians. In parentheses are all nodes' CPU time for a request, and the quartiles of the ratios.",
     )
     rivals = [*dict.fromkeys(line.contestant.rival for line in lines if line.contestant.peer != HOME)]
     head = ("workload", HOME, *(_NAMES.get(name, name) for name in rivals), "raftkv : etcd")
@@ -157,7 +145,7 @@ def _cell(line: Line | None) -> str:
     if line is None or not line.rounds:
         return "-"
     text = median_text(line).replace(" /", "/").replace(" ", "\u00a0")
-    cpu = line.medians.get("leader_cpu_us") if line.measure.figure in ("per_second", "p50_ms") else None
+    cpu = line.medians.get("cpu_us") if line.measure.figure in ("per_second", "p50_ms") else None
     return f"{text} ({number(cpu)}\u00a0µs)" if cpu else text
 
 

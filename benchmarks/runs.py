@@ -240,8 +240,8 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
 
 
 def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
-    """Run a generator; add the CPU time of all servers, the leader's for a request, and the memory of the largest."""
-    servers, leader = cluster.servers, cluster.leader()
+    """Run a generator; add the CPU time of all servers, also for one request, and the memory of the largest."""
+    servers = cluster.servers
     generator = Generator(load)
     generator.wait_until_begun()
     before = [server.cpu_seconds() for server in servers]
@@ -249,7 +249,7 @@ def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
     used = [server.cpu_seconds() - old for server, old in zip(servers, before, strict=True)]
     result["server_cpu_seconds"] = sum(used)
     # The requests that are outstanding at the end are served, but not counted.
-    result["leader_cpu_us"] = 1e6 * used[leader] / (result["requests"] + load.outstanding)
+    result["cpu_us"] = 1e6 * sum(used) / (result["requests"] + load.outstanding)
     result["memory_mib"] = max(server.memory_bytes() for server in servers) / MIB
     return result
 
@@ -298,6 +298,17 @@ def _grpc(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: 
     load = _http_load(cluster, work, LIKE_GO, lengths)
     load = replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS, hosts=work.hosts)
     return _generate_during_writes(load, peer, cluster, work)
+
+
+def mix_load(cluster: Cluster, work: Workload, lengths: Lengths) -> Load:
+    """Return the load for :class:`benchmarks.load.mix.Mix`, with two connections to each node, the leader first."""
+    addresses = _leader_first(cluster, cluster.http_address)
+    load = replace(_http_load(cluster, work, "", lengths), generator="mix", protocol="grpc", rate=work.rate)
+    return replace(load, addresses=addresses, connections=2 * len(addresses))
+
+
+def _mix(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return generate(mix_load(cluster, work, lengths), cluster)
 
 
 def _pages(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -438,6 +449,7 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "http": _http,
     "gateway": _gateway,
     "grpc": _grpc,
+    "mix": _mix,
     "pages": _pages,
     "connections": _connections,
     "growth": _growth,

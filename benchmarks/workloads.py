@@ -9,7 +9,7 @@ from typing import Final, Literal
 Better = Literal["higher", "lower"]
 Kind = Literal[
     "native", "client", "threads", "http", "gateway", "grpc", "watch", "failover", "footprint", "snapshot",
-    "kubernetes", "pages", "connections", "growth",
+    "mix", "kubernetes", "pages", "connections", "growth",
 ]  # fmt: skip
 Operation = Literal["put", "get", "get-stale", "mixed", "range", "txn", "cas", "grant", "keepalive", "watch"]
 
@@ -48,6 +48,7 @@ class Workload:
     :ivar connections: 0 for as many as are the fastest for each system.
     :ivar hosts: number of addresses that the connections come from.
     :ivar writes_per_second: puts to the same keys, which a second generator sends meanwhile.
+    :ivar rate: requests a second of the mix.
     :ivar freezes: whether the leader of a failover is stopped instead of killed.
     :ivar seconds: the least duration of a run.
     :ivar weight: factor for the session's number of rounds: more for noisy workloads, less for slow or minor ones.
@@ -69,6 +70,7 @@ class Workload:
     connections: int = 0
     hosts: int = 1
     writes_per_second: int = 0
+    rate: int = 0
     freezes: bool = False
     seconds: float = 0.0
     weight: float = 1.0
@@ -122,6 +124,20 @@ _CHECKED: Final = (
 )
 
 
+_CPU: Final = Measure(figure="cpu_us", better="lower", label="CPU time of a request")
+_MIX: Final = Workload(name="", title="", kind="mix", tls=True, keys=2000, value_bytes=3000, measures=(_CPU,))
+
+
+def _mix_works() -> Iterator[Workload]:
+    delays = [
+        Measure(figure=f"{name}_p50_ms", better="lower", label=f"median delay of {label}")
+        for name, label in (("swap", "a swap"), ("get", "a get"), ("event", "an event"))
+    ]
+    for rate in (50, 500, 2000):
+        measures = (_CPU, *delays) if rate == 500 else (_CPU,)
+        yield replace(_MIX, name=f"mix-{rate}", title=f"the mix at {rate:,}/s", rate=rate, measures=measures)
+
+
 def _etcd_works() -> Iterator[Workload]:
     yield Workload(
         name="kubernetes",
@@ -132,7 +148,7 @@ def _etcd_works() -> Iterator[Workload]:
         keys=200,
         value_bytes=2000,
         outstanding=8,
-        measures=(Measure(figure="leader_cpu_us", better="lower"),),
+        measures=(Measure(figure="cpu_us", better="lower"),),
     )
     for work in (replace(_native("compare-and-swap from 8 hosts", "cas", 64), hosts=8, weight=_MAJOR), *_CHECKED):
         yield _with_protocol("grpc", "gRPC", work)
@@ -296,7 +312,15 @@ _PAUSE: Final = Workload(
     weight=0,
     measures=(Measure(figure="pause_cpu_ms", better="lower"),),
 )
-WORKLOADS: Final = (*_etcd_works(), *_main_works(), *_node_works(), *_engine_works(), *_growing_works(), _PAUSE)
+WORKLOADS: Final = (
+    *_mix_works(),
+    *_etcd_works(),
+    *_main_works(),
+    *_node_works(),
+    *_engine_works(),
+    *_growing_works(),
+    _PAUSE,
+)
 #: For a brief run: the main workloads, large values, and five nodes.
 BRIEF: Final = tuple(
     work

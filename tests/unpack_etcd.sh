@@ -1,9 +1,9 @@
 #!/bin/sh
-# unpack_etcd.sh FOLDER: put etcd, etcdctl and etcdutl 3.5 from Debian 13's packages into a new folder.
-# Debian 12 has only etcd 3.4.
+# unpack_etcd.sh FOLDER [RELEASE]: put etcd, etcdctl and etcdutl of a Debian release into a new folder.
+# The default is Debian 13, with etcd 3.5; Debian 12 has only 3.4.
 set -eu
 
-release=trixie
+release=${2:-trixie}
 # shellcheck source=tests/private_apt.sh
 . "$(dirname "$0")/private_apt.sh"
 private_apt download etcd-server etcd-client

@@ -15,11 +15,10 @@ from typing import Any, Final
 
 import msgpack
 
-from benchmarks.load.grpc import PATHS, GrpcCodec, GrpcStream, field
+from benchmarks.load.grpc import PATHS, GrpcCodec, GrpcStream, swap_body
 from raftkv.bench.codecs import Codec, RpcCodec
 from raftkv.bench.load import Load
 from raftkv.etcd.etcd_messages import METHODS, CompareResult
-from raftkv.etcd.protobuf_schema import varint
 from raftkv.kvstore import commands
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import HELLO
@@ -187,10 +186,7 @@ class SwapCodec(GrpcCodec):
     def _swap(self, load_key: bytes) -> bytes:
         key, revision = self._revisions.popleft()
         self._sent[self._next - 1] = key
-        compare = b"\x10\x02%b\x30%b" % (field(3, key), bytes(varint(revision)))  # MOD, key, mod_revision
-        named = field(1, key)
-        put = named + field(2, self._value_of(load_key))
-        return field(1, compare) + field(2, field(2, put)) + field(3, field(1, named))
+        return swap_body(key, revision, self._value_of(load_key))
 
     def decode(self, data: bytes) -> tuple[list[int], list[int], bytes]:
         """Decode responses, and remember the new revisions."""

@@ -18,7 +18,7 @@ from raftkv.bench.load import Load
 LIMIT_SECONDS: Final = 60.0  #: after which a generator hangs, beside the time that its load needs
 
 _PROCESSES: Final = multiprocessing.get_context("forkserver")
-_PROCESSES.set_forkserver_preload([f"benchmarks.load.{name}" for name in ("closed", "clients", "fanout", "threads")])
+_PROCESSES.set_forkserver_preload([f"benchmarks.load.{name}" for name in ("closed", "mix", "fanout", "threads")])
 
 
 class Generator:

@@ -22,14 +22,14 @@ from raftkv.bench.codecs import put_encoder
 from raftkv.bench.load import Load
 from raftkv.etcd.protobuf_schema import varint
 
-_DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
-_END_STREAM, _END_HEADERS, _ACK = 0x1, 0x4, 0x1
-_ENABLE_PUSH, _INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 2, 4, 5
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+END_STREAM, END_HEADERS, ACK = 0x1, 0x4, 0x1
+_ENABLE_PUSH, INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 2, 4, 5
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _LARGE_WINDOW: Final = 2**31 - 1
-_FIRST_WINDOW: Final = 65535  # of a connection, until it is raised (RFC 9113, 6.9.2)
-_RAISE_AFTER_BYTES: Final = 2**24
-_FRAME_HEAD = struct.Struct(">BHBBI")
+FIRST_WINDOW: Final = 65535  # of a connection, until it is raised (RFC 9113, 6.9.2)
+RAISE_AFTER_BYTES: Final = 2**24
+FRAME_HEAD = struct.Struct(">BHBBI")
 
 PATHS: Final = {
     "put": b"/etcdserverpb.KV/Put",
@@ -47,7 +47,15 @@ PATHS: Final = {
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     """Return one frame of HTTP/2."""
     size = len(payload)
-    return _FRAME_HEAD.pack(size >> 16, size & 0xFFFF, kind, flags, stream) + payload
+    return FRAME_HEAD.pack(size >> 16, size & 0xFFFF, kind, flags, stream) + payload
+
+
+#: Starts a connection, and removes all limits on what the server may send.
+GREETING: Final = (
+    _PREFACE
+    + frame(SETTINGS, 0, 0, struct.pack(">HIHI", _ENABLE_PUSH, 0, INITIAL_WINDOW_SIZE, _LARGE_WINDOW))
+    + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", _LARGE_WINDOW - FIRST_WINDOW))
+)
 
 
 @cache
@@ -65,6 +73,13 @@ def body(operation: str, key: bytes, value: bytes) -> bytes:
     if operation == "put":
         return field(1, key) + field(2, value)
     return field(1, key) + (b"\x38\x01" if operation == "get-stale" else b"")
+
+
+def swap_body(key: bytes, revision: int, value: bytes) -> bytes:
+    """Return Kubernetes' update: if the key was last written at the revision, put it, or else get it."""
+    compare = b"\x10\x02%b\x30%b" % (field(3, key), bytes(varint(revision)))  # MOD, key, mod_revision
+    named = field(1, key)
+    return field(1, compare) + field(2, field(2, named + field(2, value))) + field(3, field(1, named))
 
 
 _PUT_BODY: Final = partial(body, "put")
@@ -127,8 +142,8 @@ class GrpcCodec:
         self._buffer = b""
         self._unconfirmed = 0  # bytes that came since the window was last raised
         self._answered: set[int] = set()  # streams of which a message has come
-        self._window = _FIRST_WINDOW  # what the other side takes on this connection
-        self._stream_window = _FIRST_WINDOW  # what it takes on a new stream
+        self._window = FIRST_WINDOW  # what the other side takes on this connection
+        self._stream_window = FIRST_WINDOW  # what it takes on a new stream
         self._stream_windows: dict[int, int] = {}  # only of those that wait
         self._max_frame_bytes = 16384
         self._waiting: deque[tuple[int, bytes]] = deque()  # bodies that wait for room, in order
@@ -138,10 +153,8 @@ class GrpcCodec:
             self._headers = cycle(headers_like_go(self._path, self._authority))
 
     def greeting(self) -> bytes:
-        """Start the connection, and remove all limits on what etcd may send."""
-        settings = struct.pack(">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _LARGE_WINDOW)
-        raised = struct.pack(">I", _LARGE_WINDOW - _FIRST_WINDOW)
-        return _PREFACE + frame(_SETTINGS, 0, 0, settings) + frame(_WINDOW_UPDATE, 0, 0, raised)
+        """Start the connection."""
+        return GREETING
 
     def encode(self, keys: Sequence[bytes]) -> bytes:
         """Return a stream for each key."""
@@ -149,13 +162,13 @@ class GrpcCodec:
         for key in keys:
             stream = 2 * self._next + 1
             self._next += 1
-            frames.append(frame(_HEADERS, _END_HEADERS, stream, next(self._headers)))
+            frames.append(frame(HEADERS, END_HEADERS, stream, next(self._headers)))
             message = self._body(key)
             message = b"\0" + struct.pack(">I", len(message)) + message
             fits = len(message) <= min(self._window, self._stream_window, self._max_frame_bytes)
             if fits and not self._waiting:
                 self._window -= len(message)
-                frames.append(frame(_DATA, _END_STREAM, stream, message))
+                frames.append(frame(DATA, END_STREAM, stream, message))
             else:
                 self._waiting.append((stream, message))
         frames.append(self._send_waiting())
@@ -170,7 +183,7 @@ class GrpcCodec:
             if room <= 0:
                 break
             piece, rest = rest[:room], rest[room:]
-            frames.append(frame(_DATA, 0 if rest else _END_STREAM, stream, piece))
+            frames.append(frame(DATA, 0 if rest else END_STREAM, stream, piece))
             self._window -= len(piece)
             if rest:
                 self._waiting[0] = (stream, rest)
@@ -196,17 +209,17 @@ class GrpcCodec:
         at, end = 0, len(buffer)
         answered = self._answered
         while end - at >= 9:
-            high, low, kind, flags, stream = _FRAME_HEAD.unpack_from(buffer, at)
+            high, low, kind, flags, stream = FRAME_HEAD.unpack_from(buffer, at)
             after = at + 9 + (high << 16 | low)
             if after > end:
                 break
-            if kind == _DATA:
+            if kind == DATA:
                 answered.add(stream)
                 self._unconfirmed += after - at - 9
                 if payloads is not None:
                     payloads[stream].append(buffer[at + 9 : after])
-            elif kind == _HEADERS:
-                if flags & _END_STREAM:
+            elif kind == HEADERS:
+                if flags & END_STREAM:
                     if stream in answered:
                         answered.discard(stream)
                         good.append(stream >> 1)
@@ -217,36 +230,36 @@ class GrpcCodec:
                 reply.append(self._other_frame(kind, flags, stream, buffer[at + 9 : after], bad))
             at = after
         self._buffer = buffer[at:]
-        if self._unconfirmed > _RAISE_AFTER_BYTES:
-            reply.append(frame(_WINDOW_UPDATE, 0, 0, struct.pack(">I", self._unconfirmed)))
+        if self._unconfirmed > RAISE_AFTER_BYTES:
+            reply.append(frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", self._unconfirmed)))
             self._unconfirmed = 0
         return good, bad, b"".join(reply)
 
     def _other_frame(self, kind: int, flags: int, stream: int, payload: bytes, bad: list[int]) -> bytes:
-        if kind == _SETTINGS and not flags & _ACK:
+        if kind == SETTINGS and not flags & ACK:
             for at in range(0, len(payload), 6):
                 name, value = struct.unpack_from(">HI", payload, at)
-                if name == _INITIAL_WINDOW_SIZE:
+                if name == INITIAL_WINDOW_SIZE:
                     for each in self._stream_windows:
                         self._stream_windows[each] += value - self._stream_window
                     self._stream_window = value
                 elif name == _MAX_FRAME_SIZE:
                     self._max_frame_bytes = value
-            return frame(_SETTINGS, _ACK, 0, b"") + self._send_waiting()
-        if kind == _PING and not flags & _ACK:
-            return frame(_PING, _ACK, 0, payload)
-        if kind == _WINDOW_UPDATE:
+            return frame(SETTINGS, ACK, 0, b"") + self._send_waiting()
+        if kind == PING and not flags & ACK:
+            return frame(PING, ACK, 0, payload)
+        if kind == WINDOW_UPDATE:
             (added,) = struct.unpack(">I", payload)
             if stream == 0:
                 self._window += added
             elif stream in self._stream_windows:
                 self._stream_windows[stream] += added
             return self._send_waiting()
-        if kind == _RST_STREAM:
+        if kind == RST_STREAM:
             self._answered.discard(stream)
             bad.append(stream >> 1)
             self.codes["reset"] += 1
-        elif kind == _GOAWAY:
+        elif kind == GOAWAY:
             raise RuntimeError(f"the server closes the connection: {payload[8:]!r:.200}")
         return b""
 
@@ -256,7 +269,7 @@ class GrpcStream(GrpcCodec):
 
     def __init__(self, load: Load) -> None:
         super().__init__(load)
-        self._stream_windows[1] = _FIRST_WINDOW
+        self._stream_windows[1] = FIRST_WINDOW
         self._unsent = b""
 
     @staticmethod
@@ -266,7 +279,7 @@ class GrpcStream(GrpcCodec):
 
     def greeting(self) -> bytes:
         """Start the connection and the call."""
-        return super().greeting() + frame(_HEADERS, _END_HEADERS, 1, next(self._headers))
+        return super().greeting() + frame(HEADERS, END_HEADERS, 1, next(self._headers))
 
     def send(self, messages: bytes) -> bytes:
         """Return the frames that can be sent now."""
@@ -276,7 +289,7 @@ class GrpcStream(GrpcCodec):
     def _send_waiting(self) -> bytes:
         frames = []
         while (size := min(len(self._unsent), self._window, self._stream_windows[1], self._max_frame_bytes)) > 0:
-            frames.append(frame(_DATA, 0, 1, self._unsent[:size]))
+            frames.append(frame(DATA, 0, 1, self._unsent[:size]))
             self._unsent = self._unsent[size:]
             self._window -= size
             self._stream_windows[1] -= size

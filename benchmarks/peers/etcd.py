@@ -11,8 +11,8 @@ from benchmarks.peers.cluster import ClusterTls, several
 from benchmarks.processes import Server, free_ports, version_of, wait_until
 from benchmarks.workloads import Workload
 
-#: Debian's etcd 3.5, which ``make components`` unpacks. Older ones are slower, and would flatter raftkv.
-PROGRAM: Final = Path(__file__).resolve().parents[2] / ".components" / "etcd-3.5" / "etcd"
+#: The etcd of Debian unstable, which ``make bench`` unpacks. An older one could flatter raftkv.
+PROGRAM: Final = Path(__file__).resolve().parents[2] / ".components" / "etcd-newest" / "etcd"
 
 
 class Etcd:
@@ -30,7 +30,7 @@ class Etcd:
 
     def missing(self) -> str:
         """Look for the server."""
-        return "" if self.program.exists() else "no etcd: run make components, or give --etcd PATH"
+        return "" if self.program.exists() else "no etcd: run make bench, or give --etcd PATH"
 
     def version(self) -> str:
         """Return the installed version."""

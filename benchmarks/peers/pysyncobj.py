@@ -28,7 +28,7 @@ class PySyncObj:
 
     def refusal(self, work: Workload) -> str:
         """Return what it does not support."""
-        if work.kind in ("http", "gateway", "grpc"):
+        if work.kind in ("http", "gateway", "grpc") or work.tls:
             return "speaks no HTTP"
         if work.kind in ("kubernetes", "pages", "connections", "growth"):
             return "only raftkv and etcd are measured"
