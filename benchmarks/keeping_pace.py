@@ -23,7 +23,7 @@ from rich.table import Table
 
 from benchmarks.peers.raftkv import Baseline, RaftKV, RaftKVCluster
 from benchmarks.processes import wait_until
-from raftkv.config import NodeConfig
+from raftkv.snapshot.snapshot_policy import SnapshotRule
 
 MIB: Final = 1024 * 1024
 _RAFTKV: Final = (sys.executable, "-m", "raftkv.cli")
@@ -100,7 +100,7 @@ class Run:
         self._node.kill()
         loading.kill()
         killed_seconds = self._start()
-        threshold_bytes = NodeConfig(node_id="", data_dir="").snapshot_threshold_bytes
+        threshold_bytes = SnapshotRule(threshold_bytes=0, state_bytes=state_bytes).due_bytes
         return cost | {
             "idle_save_seconds": idle_seconds,
             "busy_save_seconds": busy_seconds,

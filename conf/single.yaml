@@ -24,7 +24,8 @@ raft:
   # Seconds between two checks whether a snapshot is due.
   snapshotInterval: 30
 
-  # Size of the log since the last snapshot that makes one due.
+  # Size of the changes since the last snapshot that makes one due. Remove this setting if the state may exceed
+  # 100 MB: without it, the threshold begins at 64MiB and grows with the state.
   snapshotThreshold: 64MiB
 
   # Number of snapshots to keep.

@@ -15,6 +15,7 @@ HISTORY_ADVICE: Final = (
     "log. Save each other history with raftkv export, stop its nodes, empty their data directories, and start them "
     "with the RPC address of a kept node in raft.join"
 )
+THRESHOLD_ADVICE: Final = "remove raft.snapshotThreshold and restart the node; the default grows with the state"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -75,7 +75,7 @@ class DefaultTests(SynchronousTestCase):
         )
         self.assertEqual(
             [config.log_level, config.snapshot_interval_seconds, config.snapshot_threshold_bytes, config.max_snapshots],
-            ["info", 30.0, 64 * 1024 * 1024, 5],
+            ["info", 30.0, 0, 5],
         )
         self.assertEqual([config.election_timeout_seconds, config.heartbeat_interval_seconds], [1.0, 0.1])
         self.assertEqual([config.election_ticks, config.tick_interval_seconds], [10, 0.1])

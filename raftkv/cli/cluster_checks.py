@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftkv.alarms import ALARMS, HISTORY_ADVICE
+from raftkv.alarms import ALARMS, HISTORY_ADVICE, THRESHOLD_ADVICE
 from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, TO_DO
 from raftkv.persistence.key_file import needs_keys
 
@@ -84,6 +84,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield _versions(cluster, answers)
     yield from _ports(answers, silent)
     yield from _alarms(answers)
+    yield from _snapshots(answers)
     yield from _encryption(answers)
     yield from _machines({name: status["machine"] for name, status in answers.items() if status.get("machine")})
 
@@ -152,6 +153,13 @@ def _alarms(answers: Statuses) -> Iterator[Finding]:
             yield problem("alarms", f"{name}: {alarm}", "see the manual of that node's version")
     if not raised:
         yield ok("alarms", "none")
+
+
+def _snapshots(answers: Statuses) -> Iterator[Finding]:
+    for name, status in answers.items():
+        if hourly_bytes := status.get("costly_snapshot_bytes_per_hour"):
+            found = f"{name} writes {hourly_bytes / _GIB:.1f} GiB of them an hour, since its threshold is small"
+            yield warning("snapshots", found, THRESHOLD_ADVICE)
 
 
 def _encryption(answers: Statuses) -> Iterator[Finding]:

@@ -146,7 +146,7 @@ class NodeConfig:
     http_advertised_addr: str = ""
     log_level: LogLevel = "info"
     snapshot_interval_seconds: float = 30.0
-    snapshot_threshold_bytes: int = 64 * MIB
+    snapshot_threshold_bytes: int = 0  # not set: it grows with the state
     max_snapshots: int = 5
     engine: str = "memory"
     engine_cache_bytes: int = 256 * MIB

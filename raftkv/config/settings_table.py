@@ -269,14 +269,15 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="snapshot_interval_seconds",
         kind=Seconds(0.01, 86_400 * 365),
         unit="seconds",
-        doc="Time in which each node checks once whether a snapshot is due. The members take turns, the leader last.",
+        doc="A node takes at most one periodic snapshot in this time, unless its log outgrows its limit.",
     ),
     Setting(
         key="raft.snapshotThreshold",
         field="snapshot_threshold_bytes",
         kind=Size(1, 2**50),
         unit="bytes",
-        doc="A snapshot is due when the log since the last one has this size, or would take four seconds to replay.",
+        derived="0.6 of the state, at least `64MiB`",
+        doc="A snapshot is due when the changes since the last one take this much of the log. Keepalives do not count.",
     ),
     Setting(
         key="raft.maxSnapshots",

@@ -11,7 +11,9 @@ and the entry continues in later steps. All other commands are plain calls, whic
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
+
+import msgpack
 
 from raftkv.errors import InvariantViolation
 from raftkv.kvstore import digest
@@ -79,6 +81,23 @@ _SETTING_CODES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL, SET_ALARM}
 _Sums = tuple[int, int, int, int, int, int, int]
 
 
+class AppliedWork(NamedTuple):
+    """What a store has applied since it was created or restored. It is not part of the state.
+
+    :ivar operations: commands, and the keys that transactions, ranges and leases have visited.
+    :ivar change_entries: the entries with more than keepalives and time marks.
+    :ivar change_bytes: the size of their payloads, without the keepalives and time marks in them.
+    """
+
+    operations: int = 0
+    change_entries: int = 0
+    change_bytes: int = 0
+
+    def since(self, earlier: AppliedWork) -> AppliedWork:
+        """Return what was added to earlier figures."""
+        return AppliedWork(*(now - then for now, then in zip(self, earlier, strict=True)))
+
+
 class _Paused(Exception):
     """The current command needs further steps."""
 
@@ -130,6 +149,15 @@ class EntryExecution:
         self._signature: Signature = ("", "", "")
         self._quota: Quota | None = None
         self._known_authors: dict[Author, tuple[Signature, Quota | None]] = {}
+        # Likewise the figures of applied_work, and the keepalives and time marks of the current entry.
+        self._commands = self._change_entries = self._change_bytes = 0
+        self._renewals: list[Command] = []
+
+    @property
+    def applied_work(self) -> AppliedWork:
+        """The work so far."""
+        operations = self._commands + self._leases_and_locks.budget.spent_keys
+        return AppliedWork(operations, self._change_entries, self._change_bytes)
 
     # -- entries -------------------------------------------------------------------------------------------------
 
@@ -139,6 +167,12 @@ class EntryExecution:
             raise InvariantViolation(f"entry {index} was applied before: the state includes entry {self.applied_index}")
         if self.remaining_steps is not None:
             raise InvariantViolation(f"entry {index} cannot be applied in the middle of another one")
+
+    def skip(self, index: int) -> None:
+        """Note an entry without commands."""
+        self.check_next(index)
+        self.applied_index = index
+        self._change_entries += 1
 
     def begin(self, index: int, payload: bytes) -> list[Result] | None:
         """Run the first step of an entry; return its results if it is complete."""
@@ -294,6 +328,12 @@ class EntryExecution:
     def _end_entry(self, index: int, size_bytes: int, commands: int) -> None:
         records = self._records
         self.applied_index = index
+        self._commands += commands
+        renewals = self._renewals
+        if commands > len(renewals):
+            self._change_entries += 1
+            self._change_bytes += size_bytes - len(msgpack.packb(renewals)) if renewals else size_bytes
+        renewals.clear()
         if records.revision > self._grown_revision:  # the history retains nothing of other entries
             records.history.grow(size_bytes)
             records.make_room()
@@ -347,7 +387,11 @@ class EntryExecution:
         if code == SESSION:
             return self._in_session(command)
         if code == EXPIRE:
-            return _first_step(self._leases_and_locks.expire(command, self.cluster_time_ms))
+            result = _first_step(self._leases_and_locks.expire(command, self.cluster_time_ms))
+            _, ended, _ = result
+            if not ended:  # a time mark
+                self._renewals.append(command)
+            return result
         if code == EXPIRE_SESSIONS:
             return self._expire_sessions(command)
         if code not in _SETTING_CODES:
@@ -373,6 +417,7 @@ class EntryExecution:
         if code == TXN:
             return _first_step(self._execute_transaction(command))
         if code == KEEPALIVE:
+            self._renewals.append(command)
             return self._leases_and_locks.keep_alive(command, self.cluster_time_ms)
         if code == DELETE:
             return self._records.delete(command)

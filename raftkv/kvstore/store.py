@@ -17,7 +17,7 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.commands import MAX_RANGE_BYTES, Command, Result
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.entry_execution import EntryExecution
+from raftkv.kvstore.entry_execution import AppliedWork, EntryExecution
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
@@ -115,8 +115,7 @@ class Store:
 
         :raises InvariantViolation: the entry was applied before (B39).
         """
-        self._state.check_next(index)
-        self._state.applied_index = index
+        self._state.skip(index)
 
     def scale_down(self, *, first_table_keys: int, block_keys: int) -> None:
         """Give a few keys the many tables and blocks of a large store; the simulator calls it after each entry."""
@@ -148,6 +147,8 @@ class Store:
     compact_revision: int = _read_only("_state.compact_revision")
     #: The last applied entry of the log.
     applied_index: int = _read_only("_state.applied_index")
+    #: How much this store has applied, which decides when the next snapshot is due.
+    applied_work: AppliedWork = _read_only("_state.applied_work")
     #: The cluster time in milliseconds, from the log; it never decreases.
     cluster_time_ms: int = _read_only("_state.cluster_time_ms")
     #: The level of the replicated format, see :mod:`raftkv.kvstore.feature_levels`.

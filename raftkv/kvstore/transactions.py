@@ -159,9 +159,10 @@ class TransactionExecution:
             raise Compacted(compact_revision)
 
     def _run(self, command: Command, depth: int) -> Steps[tuple[bool, Result]]:
-        _, _, _, success, failure = command
+        _, _, compares, success, failure = command
         succeeded = self._decisions.pop(0) if self._has_etcd_rules else (yield from self._succeeds(command, depth))
         operations = success if succeeded else failure
+        self._budget.note_unsplit(len(compares) + len(operations))
         results: list[Result] = []
         for operation in operations:
             if self._records.reads_much:

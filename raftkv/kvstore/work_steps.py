@@ -25,11 +25,17 @@ class WorkBudget:
     :ivar left: may be negative.
     """
 
-    __slots__ = ("_read_work", "left", "step_keys")
+    __slots__ = ("_earlier_keys", "_read_work", "left", "step_keys")
 
     def __init__(self, step_keys: int = STEP_KEYS) -> None:
         self.left = self.step_keys = step_keys
         self._read_work: int | None = None
+        self._earlier_keys = 0
+
+    @property
+    def spent_keys(self) -> int:
+        """The work of all steps so far."""
+        return self._earlier_keys + self.step_keys - self.left
 
     @property
     def portion_keys(self) -> int:
@@ -37,9 +43,14 @@ class WorkBudget:
         return min(self.step_keys, PORTION_KEYS)
 
     def begin_step(self, step_keys: int) -> None:
-        """Forget the work so far."""
+        """Begin a step with a full budget."""
+        self._earlier_keys += self.step_keys - self.left
         self.left = self.step_keys = step_keys
         self._read_work = None
+
+    def note_unsplit(self, keys: int) -> None:
+        """Count work that ends no step, for :attr:`spent_keys`."""
+        self._earlier_keys += keys
 
     def note_reads(self, read_work: int) -> None:
         """Count the reads from the disk since the last call in this step.

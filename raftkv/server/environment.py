@@ -24,6 +24,7 @@ from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
+from raftkv.snapshot.snapshot_policy import MIN_LOG_BYTES
 
 NewestSnapshot = Callable[[], SnapshotMeta | None]
 TransportFactory = Callable[[Identity, ISnapshotSource, ISnapshotSink, Callable[[], int]], IPeerTransport]
@@ -54,6 +55,7 @@ class Environment:
     :ivar fatal: called once, with an error after which the process must stop.
     :ivar progress: called while the log is read, with the bytes read and the total.
     :ivar log_settings: settings of the log on disk; tests use small segments.
+    :ivar min_log_bytes: the floor of the log's limit; small in tests.
     :ivar trailing_entries: entries before a snapshot's index that stay in the log; few in tests.
     :ivar digest_interval: number of indexes between two digests of the state; equal on all nodes, smaller in tests.
     :ivar step_keys: keys that a long command reads or deletes in one turn; few in tests.
@@ -85,6 +87,7 @@ class Environment:
     progress: Callable[[int, int], None]
     log_settings: LogSettings
     unreadable: Callable[[CorruptData], None]
+    min_log_bytes: int = MIN_LOG_BYTES
     trailing_entries: int = 1024
     digest_interval: int = DIGEST_INTERVAL
     step_keys: int = STEP_KEYS

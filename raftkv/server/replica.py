@@ -425,6 +425,7 @@ class Replica(Service):
             "alarms": [*alarms, *tls.get("alarms", ())],
             "unreachable": self._parts.reachability.problems(),
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
+            **self.snapshotter.status(),
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }

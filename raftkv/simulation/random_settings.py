@@ -55,6 +55,7 @@ def draw_cluster(rng: random.Random) -> ClusterSettings:
         election_timeout_seconds=rng.choice((0.5, 0.8)),
         snapshot_interval_seconds=rng.choice((0.3, 0.3, 1.0, 5.0)),
         snapshot_threshold_bytes=rng.choice((512, 512, 2048, 65536)),
+        min_log_bytes=1024,
         trailing_entries=rng.choice((0, 2, 10, 1024)),
         max_snapshots=rng.choice((1, 2)),
         segment_bytes=rng.choice((4096, 16384)),

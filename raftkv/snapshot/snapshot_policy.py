@@ -7,47 +7,85 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
-#: A restart replays the log after the newest snapshot. Small writes take longer to replay than their bytes suggest.
-MAX_REPLAY_SECONDS: Final = 4.0
-_GRACE: Final = 0.25  # share of a limit by which the last member may exceed it
+MIN_LOG_BYTES: Final = 4 * 1024 * 1024  #: the floor of the log's limit
+_MIN_DEFAULT_BYTES: Final = 64 * 1024 * 1024
 _STATE_SHARE: Final = 0.6
+_GRACE: Final = 0.25  # share of a limit by which the last member may exceed it
 _HELD_LOGS: Final = 3
+# A restart replays the log after the newest snapshot. Small commands take longer than their bytes suggest.
+_MIN_OPERATIONS: Final = 800_000  # of about 5 µs
+_OPERATION_BYTES: Final = 128  # of the log's limit allow one operation
+_ENTRY_OPERATIONS: Final = 5  # take as long as reading and unpacking an entry
 
 
-def snapshot_is_due(
-    *, log_bytes: int, threshold_bytes: int, replay_seconds: float, stable_applied_index: int, snapshot_index: int
-) -> bool:
-    """Return whether to take a snapshot now; asked once in each interval.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnsavedLog:
+    """The applied entries after the newest snapshot.
 
-    :param log_bytes: size of the log after the newest snapshot.
-    :param threshold_bytes: the size at which a snapshot is due.
-    :param replay_seconds: how long a restart would need to apply that part of the log.
-    :param stable_applied_index: the last entry that has been applied and is on this node's own disk.
-    :param snapshot_index: of the newest snapshot, 0 if there is none.
+    :ivar change_bytes: their size without keepalives and time marks.
+    :ivar operations: their commands, and the keys that these have visited.
     """
-    is_long = log_bytes >= threshold_bytes or replay_seconds >= MAX_REPLAY_SECONDS
-    return is_long and stable_applied_index > snapshot_index
+
+    entries: int
+    size_bytes: int
+    change_bytes: int
+    operations: int
 
 
-def snapshot_is_overdue(
-    *, log_bytes: int, threshold_bytes: int, replay_seconds: float, state_bytes: int, turn: SnapshotTurn
-) -> bool:
-    """Return whether a snapshot can wait neither for the node's turn nor for idle time.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotRule:
+    """Weighs the log against the state that a snapshot or a commit would write.
 
-    The log reaches back two snapshots, and grows while the next one is written. So it stays below three times the
-    larger of threshold and state.
-
-    :param log_bytes: size of the applied entries after the newest snapshot.
-    :param state_bytes: of that snapshot, before compression. A large state is not written for a little log.
-    :param turn: of the member. The limits differ by it, so that members do not always write at the same time.
+    :ivar threshold_bytes: ``raft.snapshotThreshold``; 0 if it is not set.
+    :ivar state_bytes: of the newest snapshot or commit, before compression.
     """
-    fill = max(log_bytes / max(threshold_bytes, _STATE_SHARE * state_bytes, 1), replay_seconds / MAX_REPLAY_SECONDS)
-    return fill >= 1 + _GRACE * (turn.place + 1) / turn.count
 
+    threshold_bytes: int
+    state_bytes: int
+    min_log_bytes: int = MIN_LOG_BYTES
 
-def max_held_bytes(*, threshold_bytes: int, state_bytes: int) -> int:
-    """Return how much log is kept for a member that catches up from a snapshot. Beyond it, another one is cheaper."""
-    return _HELD_LOGS * max(threshold_bytes, state_bytes)
+    @property
+    def default_bytes(self) -> int:
+        """The threshold if none is set. It grows with the state, so the cost of snapshots follows the changes."""
+        return max(_MIN_DEFAULT_BYTES, int(_STATE_SHARE * self.state_bytes))
+
+    @property
+    def due_bytes(self) -> int:
+        """The threshold in effect."""
+        return self.threshold_bytes or self.default_bytes
+
+    @property
+    def limit_bytes(self) -> int:
+        """The limit of the log after the newest snapshot, whatever its entries are.
+
+        The whole log reaches back two snapshots, and grows while the next one is written. So it stays below three
+        times the largest of threshold, state and floor.
+        """
+        return max(self.due_bytes, int(_STATE_SHARE * self.state_bytes), self.min_log_bytes)
+
+    @property
+    def held_bytes(self) -> int:
+        """How much log is kept for a member that catches up from a snapshot. Beyond it, another one is cheaper."""
+        return _HELD_LOGS * max(self.limit_bytes, self.state_bytes)
+
+    def is_due(self, log: UnsavedLog) -> bool:
+        """Return whether a node takes a snapshot in its turn, which comes once in each interval."""
+        return log.change_bytes >= self.due_bytes or self._fill(log) >= 1
+
+    def is_overdue(self, log: UnsavedLog, turn: SnapshotTurn) -> bool:
+        """Return whether a snapshot can wait neither for the node's turn nor for idle time.
+
+        :param turn: of the member. The limits differ by it, so that members do not always write at the same time.
+        """
+        return self._fill(log) >= 1 + _GRACE * (turn.place + 1) / turn.count
+
+    def replay_fill(self, log: UnsavedLog) -> float:
+        """Return the work of replaying the log, as a share of its limit."""
+        limit = max(_MIN_OPERATIONS, self.limit_bytes // _OPERATION_BYTES)
+        return (log.operations + _ENTRY_OPERATIONS * log.entries) / limit
+
+    def _fill(self, log: UnsavedLog) -> float:
+        return max(log.size_bytes / self.limit_bytes, self.replay_fill(log))
 
 
 def trailing_count(*, snapshot_index: int, max_entries: int, max_bytes: int, bytes_after: Callable[[int], int]) -> int:

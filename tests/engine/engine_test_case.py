@@ -18,10 +18,16 @@ from raftkv.testing.network import NetworkSettings
 
 
 class EngineTestCase(SynchronousTestCase):
+    min_log_bytes = 0
+
     def begin(self, nodes: int = 1, disk: MemoryDisk | None = None, **config: Any) -> None:
         """Start a cluster; the disk is that of ``n1``."""
         settings = ClusterSettings(
-            nodes=nodes, trailing_entries=0, snapshot_interval_seconds=0.3, snapshot_threshold_bytes=200
+            nodes=nodes,
+            trailing_entries=0,
+            snapshot_interval_seconds=0.3,
+            snapshot_threshold_bytes=200,
+            min_log_bytes=self.min_log_bytes,
         )
         self.cluster = SimulatedCluster(settings=settings, network_settings=NetworkSettings(), seed=1)
         self.config = {"engine": "rocksdb", **config}

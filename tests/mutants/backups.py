@@ -330,7 +330,11 @@ MUTANTS = (
         name="leader-does-not-wait",
         rule="The leader takes its snapshot last.",
         reference="our design",
-        edits=(Edit(ROTA, "return is_due and (was_due or self._node.leader != self._node.node_id)", "return is_due"),),
+        edits=(
+            Edit(
+                ROTA, "may_take = is_due and (was_due or self._node.leader != self._node.node_id)", "may_take = is_due"
+            ),
+        ),
         hints=ROTA_TESTS,
     ),
     Mutant(

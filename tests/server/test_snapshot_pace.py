@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import globalLogPublisher
 
 from raftkv.errors import SnapshotFailed
+from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete_range, put, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.offline.archive_replay import ReplayTarget, rebuild_state
@@ -55,20 +56,6 @@ class OverdueTests(PaceTestCase):
         """The same with commits."""
         self.check_log("lmdb")
 
-    def test_slow_commit(self):
-        """The longer the last commit took, the earlier the next one starts, since a start replays that time too."""
-        self.begin(snapshot_interval_seconds=600, snapshot_threshold_bytes=10**6)
-        replica = self.replica()
-        self.write(1)
-        replica.snapshotter.take()
-        replica.state_machine.apply_seconds += 2
-        for more_seconds, taken in ((0, 1), (0.75, 1), (0.5, 2)):
-            self.advance(0.5)
-            self.write(1)
-            replica.state_machine.apply_seconds += more_seconds
-            self.advance(0.5)
-            self.assertEqual(replica.snapshotter.taken, taken)
-
     def test_share_follows_replay(self):
         """A snapshot gets more of the time as the replay after a crash grows, but never all of it."""
         self.begin(snapshot_interval_seconds=600, snapshot_threshold_bytes=10**6)
@@ -79,9 +66,10 @@ class OverdueTests(PaceTestCase):
         self.write(1)
         replica.snapshotter.take()
         self.until(lambda: shares)
-        for seconds, share in ((1, 0), (6, 1 / 2), (60, 2 / 3)):
-            replica.state_machine.apply_seconds = seconds
-            self.assertAlmostEqual(shares[0](), share)
+        work = replica.state_machine.store.applied_work
+        for operations, share in ((200_000, 0), (1_200_000, 1 / 2), (12_000_000, 2 / 3)):
+            self.patch(Store, "applied_work", work._replace(operations=operations))
+            self.assertAlmostEqual(shares[0](), share, places=3)
 
 
 class FullOverlayTests(PaceTestCase):

@@ -58,7 +58,7 @@ class RotaTests(SynchronousTestCase):
         self.assertAlmostEqual(wait, 0.5)
         self.clock.advance(wait + 0.001)
         self.assertTrue(rota.may_take(500, is_due=True))
-        self.assertAlmostEqual(rota.seconds_until_turn(500), INTERVAL_SECONDS - 0.001)
+        self.assertAlmostEqual(rota.seconds_until_turn(500), INTERVAL_SECONDS)
 
     def test_alone(self) -> None:
         """A node alone takes one whenever it is due, and looks once in an interval."""

@@ -4,29 +4,35 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.snapshot.snapshot_policy import SnapshotTurn, compaction_index, snapshot_is_due, turn_of
+from raftkv.snapshot.snapshot_policy import SnapshotRule, SnapshotTurn, UnsavedLog, compaction_index, turn_of
+
+MIB = 1024 * 1024
 
 
 class PolicyTests(SynchronousTestCase):
     """Plain arithmetic."""
 
-    def test_due(self) -> None:
-        """A snapshot is due if the log is large or slow to replay, and the snapshot holds something new."""
-        for log_bytes, replay_seconds, applied, due in (
-            (99, 3.9, 10, False),
-            (100, 0.0, 10, True),
-            (500, 9.0, 5, False),
-            (500, 0.0, 6, True),
-            (99, 4.0, 6, True),
-        ):
-            found = snapshot_is_due(
-                log_bytes=log_bytes,
-                threshold_bytes=100,
-                replay_seconds=replay_seconds,
-                stable_applied_index=applied,
-                snapshot_index=5,
-            )
-            self.assertEqual(found, due)
+    def verdict(self, threshold_bytes: int, state_mib: int, **figures: int) -> str:
+        rule = SnapshotRule(threshold_bytes=threshold_bytes, state_bytes=state_mib * MIB)
+        log = UnsavedLog(**{"entries": 1, "size_bytes": 0, "change_bytes": 0, "operations": 1} | figures)
+        return "overdue" if rule.is_overdue(log, SnapshotTurn(place=0, count=1)) else "due" * rule.is_due(log)
+
+    def test_threshold(self) -> None:
+        """A threshold that is set holds for any state; the default grows with the state."""
+        for threshold, state_mib, due in ((1024, 300, 1024), (2**30, 0, 2**30), (0, 1, 64 * MIB), (0, 300, 180 * MIB)):
+            found = [self.verdict(threshold, state_mib, size_bytes=size, change_bytes=size) for size in (due - 1, due)]
+            self.assertEqual(found, ["", "due"])
+
+    def test_limit(self) -> None:
+        """A log without changes is limited by the largest of floor, threshold and 0.6 of the state."""
+        for threshold, state_mib, limit in ((1024, 0, 4 * MIB), (8 * MIB, 0, 8 * MIB), (1024, 300, 180 * MIB)):
+            found = [self.verdict(threshold, state_mib, size_bytes=size) for size in (limit - 1, limit, limit * 5 // 4)]
+            self.assertEqual(found, ["", "due", "overdue"])
+
+    def test_replay(self) -> None:
+        """Many entries or operations fill the log before their bytes do; a large state allows more of them."""
+        for figures in ({"entries": 200_000}, {"operations": 1_000_000}):
+            self.assertEqual([self.verdict(0, state_mib, **figures) for state_mib in (1, 300)], ["overdue", ""])
 
     def test_compaction(self) -> None:
         """Some entries before the snapshot are kept, and all since the previous snapshot if that may be needed."""

@@ -30,9 +30,10 @@ class SnapshotSchedule:
         self._cluster_ms = 0
         self._seen = seconds()
         self._was_due = False  # at this node's previous turn
+        self._earliest = self._seen  # for the next snapshot; a new leader or member moves the turns
 
     def seconds_until_turn(self, cluster_time_ms: int) -> float:
-        """Return the time until our next turn.
+        """Return the time until our next turn, which is at least an interval after our last snapshot in a turn.
 
         :param cluster_time_ms: of the state.
         """
@@ -40,6 +41,7 @@ class SnapshotSchedule:
         if turn.count == 1:
             return interval
         wait = turn.seconds_until(now_seconds=self._now(cluster_time_ms), interval_seconds=interval)
+        wait = max(wait, self._earliest - self._seconds())
         return max(wait, _SHORTEST_WAIT * interval)
 
     def may_take(self, cluster_time_ms: int, *, is_due: bool) -> bool:
@@ -53,7 +55,10 @@ class SnapshotSchedule:
         if not turn.is_now(now_seconds=self._now(cluster_time_ms), interval_seconds=self._interval_seconds):
             return False
         was_due, self._was_due = self._was_due, is_due
-        return is_due and (was_due or self._node.leader != self._node.node_id)
+        may_take = is_due and (was_due or self._node.leader != self._node.node_id)
+        if may_take:
+            self._earliest = self._seconds() + self._interval_seconds
+        return may_take
 
     def turn(self) -> SnapshotTurn:
         """Return this node's place among the members."""

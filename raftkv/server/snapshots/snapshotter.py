@@ -20,8 +20,10 @@ from twisted.python.failure import Failure
 from raftkv.errors import Conflict, Fenced, InvariantViolation, RaftKVError, ShuttingDown, SnapshotFailed
 from raftkv.interfaces import IStorage
 from raftkv.kvstore import Store
+from raftkv.kvstore.entry_execution import AppliedWork
 from raftkv.kvstore.history import WrongHistory
 from raftkv.kvstore.snapshot_chunks import LaterFormat, SnapshotError
+from raftkv.persistence.log_record import HEADER_BYTES
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
@@ -29,16 +31,10 @@ from raftkv.raft.progress import ProgressState
 from raftkv.server.background_work import BackgroundWork
 from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
 from raftkv.server.snapshots.state_store import StateStore
+from raftkv.server.snapshots.threshold_cost import ThresholdCost
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.snapshot.snapshot_file import SnapshotInfo
-from raftkv.snapshot.snapshot_policy import (
-    MAX_REPLAY_SECONDS,
-    compaction_index,
-    max_held_bytes,
-    snapshot_is_due,
-    snapshot_is_overdue,
-    trailing_count,
-)
+from raftkv.snapshot.snapshot_policy import MIN_LOG_BYTES, SnapshotRule, UnsavedLog, compaction_index, trailing_count
 
 DISCARDED_AT_ONCE = 5_000  # records of a replaced store that are freed in one turn: a few milliseconds of work
 _DISCARDED_BYTES = 64 * 1024 * 1024  # likewise, for large records
@@ -57,7 +53,8 @@ class SnapshotSettings:
     """When snapshots are taken, and how much log is kept.
 
     :ivar interval_seconds: between two checks whether a snapshot is due.
-    :ivar threshold_bytes: size of the log since the last snapshot that makes the next one due.
+    :ivar threshold_bytes: size of the changes since the last snapshot that makes the next one due; 0 for the default.
+    :ivar min_log_bytes: the floor of the log's limit.
     :ivar trailing_entries: entries before a snapshot's index that stay in the log, for followers that lag slightly
         behind. Fewer stay if they are larger than the threshold.
     :ivar relief_bytes: like ``threshold_bytes``, if the disk is full or the node stops.
@@ -65,6 +62,7 @@ class SnapshotSettings:
 
     interval_seconds: float
     threshold_bytes: int
+    min_log_bytes: int = MIN_LOG_BYTES
     trailing_entries: int = 1024
     relief_bytes: int = 1024 * 1024
 
@@ -125,9 +123,9 @@ class Snapshotter(Service):
         self.wrong_state: WrongState | None = None
         self._loaded_meta: SnapshotMeta | None = None
         self._state_bytes = 0  # of the newest snapshot, before compression
-        self._covered_apply_seconds = 0.0  # time that it took to apply the entries in the newest snapshot
-        self._meanwhile_seconds = 0.0  # and those that arrived while it was written
-        self._covered_forgotten_bytes = 0  # of the store, when that snapshot was captured
+        self._covered_work = AppliedWork()  # of the store, when that snapshot was captured
+        self._covered_forgotten_bytes = 0  # likewise
+        self._cost = ThresholdCost(node_id=node.node_id, seconds=clock.seconds)
         self._lacked_room = False  # for the last snapshot
         self._is_lean = False  # only one snapshot and the log after it are left
         self._relief_seconds = 0.0  # earliest time of the next snapshot because of a full disk
@@ -162,6 +160,11 @@ class Snapshotter(Service):
     def counters(self) -> dict[str, float]:
         """Return counters for the metrics."""
         return {"snapshots_taken": self.taken, "snapshots_failed": self.failed}
+
+    def status(self) -> dict[str, int]:
+        """Return figures for the node's status."""
+        hourly_bytes = self._cost.bytes_per_hour()
+        return {"costly_snapshot_bytes_per_hour": hourly_bytes} if hourly_bytes else {}
 
     # -- life ----------------------------------------------------------------------------------------------------
 
@@ -235,17 +238,12 @@ class Snapshotter(Service):
         """Take a snapshot if one is due and it is this node's turn."""
         if not self.can_take:
             return
-        state_machine = self._state_machine()
-        due = snapshot_is_due(
-            log_bytes=self._storage.log_bytes(),
-            # Only a successful snapshot ends the alarm, so retry as soon as the disk has space.
-            threshold_bytes=0 if self.has_failed and not self._node.disk_is_full else self._settings.threshold_bytes,
-            replay_seconds=state_machine.apply_seconds - self._covered_apply_seconds,
-            stable_applied_index=min(state_machine.store.applied_index, self._node.stable_index),
-            snapshot_index=self._node.snapshot_index,
-        )
-        if self._schedule.may_take(state_machine.store.cluster_time_ms, is_due=due):
-            self._take_quietly()
+        store, node = self._state_machine().store, self._node
+        is_new = min(store.applied_index, node.stable_index) > node.snapshot_index
+        # Only a successful snapshot ends the alarm, so retry as soon as the disk has space.
+        is_due = (self.has_failed and not node.disk_is_full) or self._rule(self._state_bytes).is_due(self._unsaved())
+        if self._schedule.may_take(store.cluster_time_ms, is_due=is_new and is_due):
+            self._take_periodic()
 
     def soft_state_changed(self, state: object) -> None:
         """Nothing to do."""
@@ -259,24 +257,37 @@ class Snapshotter(Service):
             # A node that catches up would save each part of the log.
             is_behind = 2 * storage.log_bytes_behind(applied_index) > storage.log_bytes()
             if applied_index > node.snapshot_index and not is_behind:
-                self._take_quietly()
+                self._take_periodic()
+
+    def _rule(self, state_bytes: int) -> SnapshotRule:
+        settings = self._settings
+        return SnapshotRule(
+            threshold_bytes=settings.threshold_bytes, state_bytes=state_bytes, min_log_bytes=settings.min_log_bytes
+        )
+
+    def _unsaved(self) -> UnsavedLog:
+        store, storage = self._state_machine().store, self._storage
+        work = store.applied_work.since(self._covered_work)
+        return UnsavedLog(
+            entries=store.applied_index - self._node.snapshot_index,
+            size_bytes=storage.log_bytes() - storage.log_bytes_behind(store.applied_index),
+            change_bytes=work.change_bytes + HEADER_BYTES * work.change_entries,
+            operations=work.operations,
+        )
 
     def _is_overdue(self) -> bool:
-        state_machine, storage = self._state_machine(), self._storage
-        return not self.is_replaying and snapshot_is_overdue(
-            log_bytes=storage.log_bytes() - storage.log_bytes_behind(state_machine.store.applied_index),
-            threshold_bytes=self._settings.threshold_bytes,
-            # A start also replays what arrives until the next snapshot is complete.
-            replay_seconds=state_machine.apply_seconds - self._covered_apply_seconds + self._meanwhile_seconds,
-            state_bytes=self._state_bytes,
-            turn=self._schedule.turn(),
-        )
+        rule = self._rule(self._state_bytes)
+        return not self.is_replaying and rule.is_overdue(self._unsaved(), self._schedule.turn())
 
     def _share(self) -> float:
         least = _AWAITED_SHARE if self._exporting.locked else _OVERDUE_SHARE if self._is_overdue() else 0.0
         # With a fixed share, the replay after a crash would grow with the time that a snapshot takes.
-        replay_seconds = self._state_machine().apply_seconds - self._covered_apply_seconds
-        return least and max(least, min(_OVERDUE_SHARE * replay_seconds / MAX_REPLAY_SECONDS, _MAX_SHARE))
+        fill = self._rule(self._state_bytes).replay_fill(self._unsaved())
+        return least and max(least, min(_OVERDUE_SHARE * fill, _MAX_SHARE))
+
+    def _take_periodic(self) -> None:
+        note = partial(self._cost.note, rule=self._rule(self._state_bytes), log=self._unsaved())
+        self.take().addCallbacks(lambda info: note(size_bytes=info.size_bytes), self._note_refusal)
 
     def take_out_of_turn(self) -> None:
         """Take a snapshot now, unless one has just failed for lack of space."""
@@ -371,10 +382,11 @@ class Snapshotter(Service):
                 self._take_quietly()
 
     def _take_quietly(self, *, renews: bool = False) -> None:
+        self.take(renews=renews).addErrback(self._note_refusal)
+
+    def _note_refusal(self, failure: Failure) -> None:
         # The failure has already been logged, or has stopped the node.
-        self.take(renews=renews).addErrback(
-            lambda failure: self._log.debug("no snapshot: {reason}", reason=failure.value)
-        )
+        self._log.debug("no snapshot: {reason}", reason=failure.value)
 
     def take(self, *, renews: bool = False) -> Deferred[SnapshotInfo]:
         """Take a snapshot of the current state.
@@ -414,7 +426,6 @@ class Snapshotter(Service):
             view, revision = self.states.capture(store), store.revision
         except WrongHistory:
             return fail(self._not_taken(Failure()))
-        apply_seconds = self._state_machine().apply_seconds
 
         def write(_: None) -> Deferred[SnapshotInfo]:
             return self.states.write(view, meta, revision, self._share)
@@ -424,7 +435,7 @@ class Snapshotter(Service):
             return failure
 
         taking: Deferred[SnapshotInfo] = self._when_stable(index).addCallbacks(write, give_up)
-        taking.addCallback(self._took, apply_seconds, store.forgotten_bytes)
+        taking.addCallback(self._took, store.applied_work, store.forgotten_bytes)
         return taking.addErrback(self._not_taken).addBoth(self._ended)
 
     def take_postponed(self) -> None:
@@ -457,11 +468,10 @@ class Snapshotter(Service):
             call.cancel()
             stable.errback(CancelledError("the snapshot was given up"))
 
-    def _took(self, info: SnapshotInfo, apply_seconds: float, forgotten_bytes: int) -> SnapshotInfo:
+    def _took(self, info: SnapshotInfo, work: AppliedWork, forgotten_bytes: int) -> SnapshotInfo:
         self.taken += 1
         self._covered_forgotten_bytes = forgotten_bytes
-        self._meanwhile_seconds = self._state_machine().apply_seconds - apply_seconds
-        self._covered_apply_seconds, self._state_bytes = apply_seconds, info.raw_bytes
+        self._covered_work, self._state_bytes = work, info.raw_bytes
         index = info.meta.index
         self._log.info(
             "{node_id}: {what} at index {index}, revision {revision}, {size_bytes} bytes",
@@ -519,7 +529,7 @@ class Snapshotter(Service):
         index, size_bytes = (newest.meta.index, newest.raw_bytes) if newest else (0, 0)
         if index >= self._node.snapshot_index or self._exporting.locked or self._clock.seconds() < self._next_export:
             return False
-        is_long = self._storage.log_bytes_behind(index) >= max(self._settings.threshold_bytes, size_bytes // 4)
+        is_long = self._storage.log_bytes_behind(index) >= self._rule(size_bytes).limit_bytes
         return is_long or self._is_short or index < self.min_snapshot_index
 
     def send_at_least(self, index: int) -> None:
@@ -660,7 +670,7 @@ class Snapshotter(Service):
         trailing_entries = trailing_count(
             snapshot_index=snapshot_index,
             max_entries=0 if is_short else self._settings.trailing_entries,
-            max_bytes=max(self._settings.threshold_bytes, _MIN_TRAILING_BYTES),
+            max_bytes=max(self._rule(self._state_bytes).due_bytes, _MIN_TRAILING_BYTES),
             bytes_after=self._storage.log_bytes_behind,
         )
         index = compaction_index(
@@ -684,7 +694,7 @@ class Snapshotter(Service):
         A transfer can last for several snapshots. Without the log after it, the member would need the next one.
         """
         state_bytes = max(self._state_bytes, self.states.size_bytes or 0)
-        max_bytes = max_held_bytes(threshold_bytes=self._settings.threshold_bytes, state_bytes=state_bytes)
+        max_bytes = self._rule(state_bytes).held_bytes
         needed = {
             name: max(peer.match_index, self.min_snapshot_index)
             for name, peer in self._node.progress().items()
@@ -732,6 +742,7 @@ class Snapshotter(Service):
         return loading.addCallbacks(self._loaded, self._not_loaded)
 
     def _loaded(self, store: Store) -> Store:
+        self._covered_work = store.applied_work
         self._background_work.add(partial(self._load_history, store, self._loaded_meta))
         return store
 

@@ -45,7 +45,6 @@ class StateMachine:
     :param step_seconds: time between two such turns; only simulations wait, so that faults can happen meanwhile.
     :ivar store: the current state; replaced as a whole when a snapshot is restored.
     :ivar throttle: if set, it returns for how many seconds further entries wait; asked after each slice and pause.
-    :ivar apply_seconds: time spent applying entries since the start.
     """
 
     _log = Logger()
@@ -65,7 +64,6 @@ class StateMachine:
         self.store = store
         self.applied_entries = 0
         self.applied_commands = 0
-        self.apply_seconds = 0.0
         self.throttle: Callable[[], float] | None = None
         self._clock = clock
         self._load = load
@@ -172,7 +170,7 @@ class StateMachine:
 
     def _apply_slice(self) -> None:
         """Apply some of the waiting entries, and schedule the rest."""
-        began, left_bytes, last_command = self._clock.seconds(), _SLICE_BYTES, self.applied_commands + _SLICE_COMMANDS
+        left_bytes, last_command = _SLICE_BYTES, self.applied_commands + _SLICE_COMMANDS
         was_paused, step_keys = self._is_paused, self._step_keys
         while self._backlog and left_bytes > 0 and self.applied_commands < last_command:
             entry = self._backlog.popleft()
@@ -181,7 +179,6 @@ class StateMachine:
             step_keys = 0
             if was_paused or self._is_paused:
                 break  # also at its end: reads and snapshots must get their turn between two long entries
-        self.apply_seconds += self._clock.seconds() - began
         if self._readers and self.store.is_readable:
             self._serve_readers()
         if was_paused and not self._is_paused:

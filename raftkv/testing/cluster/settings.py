@@ -21,7 +21,8 @@ class ClusterSettings:
     :ivar heartbeat_interval_seconds: also the length of a tick.
     :ivar election_timeout_seconds: the shortest one.
     :ivar snapshot_interval_seconds: time between two checks whether a snapshot is due.
-    :ivar snapshot_threshold_bytes: size of the log at which a snapshot is due.
+    :ivar snapshot_threshold_bytes: size of the changes at which a snapshot is due.
+    :ivar min_log_bytes: the floor of the log's limit, beyond which a snapshot does not wait for the interval.
     :ivar trailing_entries: number of entries that the log keeps before a snapshot.
     :ivar log_cache_bytes: how much of the log is kept in memory.
     :ivar history_max_revisions: number of past revisions that can be read.
@@ -47,6 +48,7 @@ class ClusterSettings:
     election_timeout_seconds: float = 0.6
     snapshot_interval_seconds: float = 2.0
     snapshot_threshold_bytes: int = 4096
+    min_log_bytes: int = 0
     trailing_entries: int = 20
     max_snapshots: int = 2
     log_cache_bytes: int = 32 * 1024 * 1024

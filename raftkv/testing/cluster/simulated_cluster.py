@@ -195,6 +195,7 @@ class SimulatedCluster:
             log_settings=LogSettings(
                 segment_bytes=settings.segment_bytes, max_batch_bytes=settings.segment_bytes // 2, zero_ahead_bytes=0
             ),
+            min_log_bytes=settings.min_log_bytes,
             trailing_entries=settings.trailing_entries,
             digest_interval=settings.digest_interval,
             step_keys=settings.step_keys,
