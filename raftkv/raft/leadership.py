@@ -43,7 +43,7 @@ class LeaderState:
         self._state = state
         self._step_down = step_down
         self.replication = Replication(state)
-        self._reads = ReadRounds()
+        self.reads = ReadRounds()
         self._heartbeat_elapsed_ticks = 0
         self._quorum_elapsed_ticks = 0
         self._transfer_elapsed_ticks = 0
@@ -131,7 +131,7 @@ class LeaderState:
         """Process a peer's response to an AppendEntries or InstallSnapshot."""
         self.replication.answered(message)
         self.advance_commit()
-        if self._reads.under_way or self.transferring_to is not None:
+        if self.reads.under_way or self.transferring_to is not None:
             self._confirm_reads()
             self._help_successor()
 
@@ -167,7 +167,7 @@ class LeaderState:
             # "The leader steps down once it has committed the C_new log entry" (section 6). Another server is asked to
             # campaign at once, rather than after an election timeout (B22).
             self.replication.announce_commit()
-            self.replication.flush(read_round=self._reads.number)
+            self.replication.flush(read_round=self.reads.number)
             if (successor := self._best_successor()) is not None:
                 self._send_timeout_now(successor)
             self._step_down("this server is no longer a voter")
@@ -182,13 +182,24 @@ class LeaderState:
         self._read(ReadRequest(peer=None, context=context), lease=lease)
 
     def on_read_index_request(self, message: ReadIndexRequest) -> None:
-        """Process a read of a follower in the same way."""
-        self._read(ReadRequest(peer=message.sender, context=message.context), lease=message.lease)
+        """Process a read of a follower: in the same way, or at once if the follower and we are a majority.
+
+        The request proves what a response to a heartbeat would: its sender was in our term after the read began. It
+        proves nothing for other reads, which may have begun after it was sent.
+        """
+        reader = ReadRequest(peer=message.sender, context=message.context)
+        if self._confirms_itself(message):
+            self._answer_read(reader, self._state.commit_index)
+        else:
+            self._read(reader, lease=message.lease)
+
+    def _confirms_itself(self, request: ReadIndexRequest) -> bool:
+        return self._may_start_round and self.replication.is_quorum({request.sender})
 
     def _read(self, reader: ReadRequest, *, lease: bool) -> None:
         index = self.lease_index() if lease else None
         if index is None:
-            self._reads.add(reader)
+            self.reads.add(reader)
         else:
             self._answer_read(reader, index)
 
@@ -225,17 +236,16 @@ class LeaderState:
         return self._has_committed_in_term()
 
     def _start_round(self) -> None:
-        self._reads.start(self._state.commit_index)
+        self.reads.start(self._state.commit_index)
         # Heartbeats, since responses to AppendEntries wait for a disk.
-        self.replication.broadcast_heartbeat(read_round=self._reads.number, lease=self._lease_sought)
+        self.replication.broadcast_heartbeat(read_round=self.reads.number, lease=self._lease_sought)
         self._confirm_reads()
 
     def _confirm_reads(self) -> None:
-        if not self._reads.under_way or not self.replication.echoed(self._reads.number):
-            return
-        index, readers = self._reads.confirmed()
-        for reader in readers:
-            self._answer_read(reader, index)
+        while self.reads.under_way and self.replication.echoed(self.reads.oldest):
+            index, readers = self.reads.confirmed()
+            for reader in readers:
+                self._answer_read(reader, index)
 
     def _answer_read(self, reader: ReadRequest, index: int) -> None:
         state = self._state
@@ -252,7 +262,7 @@ class LeaderState:
     def end(self) -> None:
         """Fail the waiting reads of this node; followers notice the end of our leadership themselves."""
         self.transferring_to = None
-        own = (reader for reader in self._reads.abandon() if reader.peer is None)
+        own = (reader for reader in self.reads.abandon() if reader.peer is None)
         self._state.reads.extend(ReadState(context=reader.context, index=None) for reader in own)
 
     # -- transfer of leadership --------------------------------------------------------------------------------------
@@ -382,23 +392,23 @@ class LeaderState:
         self._heartbeat_elapsed_ticks += 1
         if self._heartbeat_elapsed_ticks >= settings.heartbeat_ticks:
             self._heartbeat_elapsed_ticks = 0
-            self.replication.broadcast_heartbeat(read_round=self._reads.number, lease=self._lease_sought)
+            self.replication.broadcast_heartbeat(read_round=self.reads.number, lease=self._lease_sought)
 
     @property
     def flush_wanted(self) -> bool:
         """Whether :meth:`flush` may have something to send."""
-        return self.replication.wanted or (self._reads.wanted and self._may_start_round)
+        return self.replication.wanted or (self.reads.wanted and self._may_start_round)
 
     def flush(self) -> None:
         """Send everything that has accumulated since the last call."""
-        if self._reads.wanted and self._may_start_round:
+        if self.reads.wanted and self._may_start_round:
             self._start_round()
         if self.replication.wanted:
-            self.replication.flush(read_round=self._reads.number)
+            self.replication.flush(read_round=self.reads.number)
 
     def entries_read(self, wanted: EntriesWanted, entries: Sequence[Entry]) -> None:
         """Process entries that were read from the disk."""
-        self.replication.entries_read(wanted, entries, read_round=self._reads.number)
+        self.replication.entries_read(wanted, entries, read_round=self.reads.number)
 
     def unreachable(self, peer: str) -> None:
         """Note that messages to a peer may have been lost."""

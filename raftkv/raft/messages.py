@@ -202,7 +202,7 @@ class ReadIndexRequest(Message):
 
 @quick_value
 class ReadIndexResponse(Message):
-    """The read index, after the leader has confirmed that it still led when the request arrived."""
+    """The read index, after the leader has confirmed that it still led when the request was sent."""
 
     context: int
     index: int

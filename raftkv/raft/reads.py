@@ -2,7 +2,7 @@
 
 In a read round, the leader sends heartbeats, and responses of a majority confirm that it still leads. A read that
 arrives during a round must wait for the next one, since the round may only prove that the leader led before the read
-began.
+began. Rounds may overlap; ``docs/decisions/short-reads.md`` has the argument.
 
 With a lease the leader answers without a round, because a majority has promised not to vote for others for some time.
 Unlike in the thesis, a promise is independent of the election timer: a follower keeps it even if it forgets its leader
@@ -13,8 +13,14 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
 
 from raftkv.raft.messages import HeartbeatResponse
+
+#: The most rounds, or requests of a follower, that are unanswered at once.
+MAX_UNDER_WAY: Final = 256
+
+_Read = TypeVar("_Read")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,57 +35,84 @@ class ReadRequest:
     context: int
 
 
-class ReadRounds:
-    """The read rounds of one leader in one term.
+class ReadBatches(Generic[_Read]):
+    """Reads in numbered batches, each of which is confirmed by messages that are sent after its last read began.
 
-    :ivar number: the newest round; when a majority has echoed it, all rounds up to it are confirmed.
-    :ivar wanted: whether a round should be started: reads are waiting, and no round is under way.
-    :ivar under_way: whether a round is waiting for its confirmation.
+    While a batch is under way, new reads wait for its end, so that many share the next one. :meth:`overlap` ends the
+    wait earlier.
+
+    :ivar number: the newest batch.
+    :ivar wanted: whether messages should be sent now.
+    :ivar under_way: the unconfirmed batches by number, oldest first.
     """
 
-    def __init__(self) -> None:
-        self.number = 0
-        self.wanted = self.under_way = False
-        self._index = 0
-        self._current: dict[ReadRequest, None] = {}
-        self._waiting: dict[ReadRequest, None] = {}
+    def __init__(self, *, first_number: int = 0) -> None:
+        self.number = first_number
+        self.wanted = False
+        self.under_way: dict[int, list[_Read]] = {}
+        self._waiting: dict[_Read, None] = {}
 
-    def add(self, reader: ReadRequest) -> None:
-        """Add a read to the next round; a duplicate changes nothing."""
-        self._waiting[reader] = None
-        self.wanted = not self.under_way
+    def add(self, read: _Read) -> None:
+        """Add a read to the next batch; a duplicate changes nothing."""
+        self._waiting[read] = None
+        self.wanted = self.wanted or not self.under_way
+
+    @property
+    def may_overlap(self) -> bool:
+        """Whether reads wait for the end of a batch, and another one may begin before."""
+        return bool(self._waiting) and 0 < len(self.under_way) < MAX_UNDER_WAY
+
+    def overlap(self) -> None:
+        """Let the next batch begin although others are under way."""
+        self.wanted = self.wanted or self.may_overlap
+
+    def abandon(self) -> list[_Read]:
+        """Remove and return all reads."""
+        reads = [*(read for batch in self.under_way.values() for read in batch), *self._waiting]
+        self.under_way, self._waiting, self.wanted = {}, {}, False
+        return reads
+
+    @property
+    def oldest(self) -> int:
+        """The number of the oldest batch that is under way."""
+        return self.number - len(self.under_way) + 1
+
+    def _begin_batch(self) -> None:
+        self.number += 1
+        self.under_way[self.number] = list(self._waiting)
+        self._waiting, self.wanted = {}, False
+
+    def _end_oldest(self) -> list[_Read]:
+        reads = self.under_way.pop(self.oldest)
+        if not self.under_way:
+            self.wanted = bool(self._waiting)
+        return reads
+
+
+class ReadRounds(ReadBatches[ReadRequest]):
+    """The read rounds of one leader in one term. When a majority has echoed a round, all up to it are confirmed."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._indexes: dict[int, int] = {}
 
     def start(self, commit_index: int) -> None:
         """Start a round for all waiting reads.
 
         :param commit_index: of the leader, which must have committed an entry of its own term (B29).
         """
-        self.number += 1
-        self._index = commit_index
-        self._current, self._waiting = self._waiting, {}
-        self.wanted, self.under_way = False, True
+        self._begin_batch()
+        self._indexes[self.number] = commit_index
 
     def confirmed(self) -> tuple[int, list[ReadRequest]]:
-        """End the round, and return the read index and its reads."""
-        readers = list(self._current)
-        self.under_way = False
-        self._current = {}
-        self.wanted = bool(self._waiting)
-        return self._index, readers
-
-    def abandon(self) -> list[ReadRequest]:
-        """Remove and return all waiting reads."""
-        readers = [*self._current, *self._waiting]
-        self.wanted = self.under_way = False
-        self._current, self._waiting = {}, {}
-        return readers
+        """End the oldest round, and return its read index and its reads."""
+        return self._indexes.pop(self.oldest), self._end_oldest()
 
 
-class ForwardedReads:
-    """The reads of a follower. It sends one request to the leader at a time, for all reads that are waiting.
+class ForwardedReads(ReadBatches[tuple[int, bool]]):
+    """The requests of a follower to its leader. A read is its context, and whether a lease is sufficient for it.
 
-    :ivar number: number of the newest request.
-    :ivar wanted: whether a request should be sent: the last one again, or a new one, since none is under way.
+    A response also answers all earlier requests, since their reads began earlier. So only the newest one is repeated.
     """
 
     def __init__(self, *, first_number: int, retry_ticks: int) -> None:
@@ -87,58 +120,32 @@ class ForwardedReads:
         :param first_number: a random number, so that late responses from before a restart match no request.
         :param retry_ticks: after how long a request is sent again; it or its response may have been lost.
         """
-        self.number = first_number
+        super().__init__(first_number=first_number)
         self._retry_ticks = retry_ticks
         self._elapsed_ticks = 0
-        self._sent: list[int] = []
-        self._waiting: list[int] = []
-        self.wanted = False
-        self._lease_suffices = True
-        self._sent_lease_suffices = True
-
-    def add(self, context: int, *, lease: bool = False) -> None:
-        """Add a read to the next request.
-
-        :param lease: whether a lease of the leader is sufficient. If it is not for one read, the request asks for a
-            round.
-        """
-        self._waiting.append(context)
-        self.wanted = self.wanted or not self._sent
-        self._lease_suffices = self._lease_suffices and lease
 
     def request(self) -> tuple[int, bool]:
         """Return the request to send now: a new one for all waiting reads, or the last one again.
 
-        :return: its number, and whether a lease of the leader is sufficient.
+        :return: its number, and whether a lease of the leader is sufficient for all reads that it answers.
         """
-        if not self._sent:
-            self.number += 1
-            self._sent, self._waiting = self._waiting, []
-            self._sent_lease_suffices, self._lease_suffices = self._lease_suffices, True
+        if self.may_overlap or not self.under_way:
+            self._begin_batch()
         self._elapsed_ticks = 0
         self.wanted = False
-        return self.number, self._sent_lease_suffices
+        return self.number, all(lease for batch in self.under_way.values() for _, lease in batch)
 
     def tick(self) -> None:
         """Count one tick."""
         self._elapsed_ticks += 1
-        if self._sent and self._elapsed_ticks >= self._retry_ticks:
+        if self.under_way and self._elapsed_ticks >= self._retry_ticks:
             self.wanted = True
 
     def answered(self, number: int) -> list[int]:
-        """Return the reads that a response belongs to; none for a late response."""
-        if number != self.number:
-            return []
-        contexts, self._sent = self._sent, []
-        self.wanted = bool(self._waiting)
-        return contexts
-
-    def abandon(self) -> list[int]:
-        """Remove and return all waiting reads."""
-        contexts = self._sent + self._waiting
-        self._sent, self._waiting = [], []
-        self.wanted = False
-        self._lease_suffices = True
+        """Return the contexts of the reads that a response answers; none if its request is not under way."""
+        contexts: list[int] = []
+        while number in self.under_way:
+            contexts += (context for context, _ in self._end_oldest())
         return contexts
 
 

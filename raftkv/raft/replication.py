@@ -142,7 +142,7 @@ class Replication:
     def echoed(self, read_round: int) -> bool:
         """Return whether a majority has confirmed a read round."""
         present = {peer for peer, progress in self.peers.items() if progress.read_round >= read_round}
-        return self._is_quorum(present)
+        return self.is_quorum(present)
 
     def promised_until(self) -> float:
         """Return the time on our clock until which no other leader can be elected."""
@@ -173,9 +173,10 @@ class Replication:
         }
         for progress in self.peers.values():
             progress.recent_active = False
-        return self._is_quorum(present)
+        return self.is_quorum(present)
 
-    def _is_quorum(self, present: set[str]) -> bool:
+    def is_quorum(self, present: set[str]) -> bool:
+        """Return whether these peers and this server include a majority of the voters, of both sides if joint."""
         configuration = self._state.configuration
         present.add(self._state.node_id)
         return quorum.has_quorum(configuration.voters, configuration.outgoing_voters, present)

@@ -31,6 +31,10 @@ from raftkv.transport.reactor_calls import reactor_calls
 #: write.
 ANNOUNCEMENT_SECONDS: Final = 0.002
 
+#: Reads wait at most twice this time for the confirmation of earlier reads. On a fast network that arrives sooner, and
+#: all reads that have waited share one round. On a slow network, waiting for it would add up to a round trip.
+READ_OVERLAP_SECONDS: Final = 0.002
+
 
 class Participant(Protocol):
     """A service that the driver calls at each tick. The calls run in the reactor thread and must not block."""
@@ -128,6 +132,7 @@ class Driver(Service):
         self._announcement: IDelayedCall | None = None
         self._announcement_index = 0  # commit index when ``_announcement`` was scheduled
         self._early_campaign: IDelayedCall | None = None
+        self._read_overlap: IDelayedCall | None = None
         self._draining = False
         self._disk_is_done = False  # a write became durable during this turn
         self._wanted_again = False
@@ -215,11 +220,11 @@ class Driver(Service):
     def _stop_turning(self) -> None:
         if self._ticking.running:
             self._ticking.stop()
-        for call in (self._announcement, self._early_campaign):
+        for call in (self._announcement, self._early_campaign, self._read_overlap):
             if call is not None:
                 call.cancel()
         self._turn_is_due = False
-        self._announcement = self._early_campaign = None
+        self._announcement = self._early_campaign = self._read_overlap = None
 
     # -- what arrives --------------------------------------------------------------------------------------------
 
@@ -263,6 +268,8 @@ class Driver(Service):
                 self.wake()
             else:
                 self._run_turn()
+        elif self._read_overlap is None:
+            self._schedule_read_overlap()
 
     def peer_unreachable(self, peer: str) -> None:
         self._feed(self.node.report_unreachable, peer)
@@ -381,6 +388,20 @@ class Driver(Service):
             self.wake()
         if self._announcement is None and node.has_unannounced_commit:
             self._schedule_announcement()
+        if self._read_overlap is None:
+            self._schedule_read_overlap()
+
+    def _schedule_read_overlap(self) -> None:
+        batch = self.node.blocking_read_batch
+        if batch is not None and self.failure is None and self.running:
+            self._read_overlap = self._clock.callLater(READ_OVERLAP_SECONDS, self._overlap_reads, batch)
+
+    def _overlap_reads(self, batch: int) -> None:
+        self._read_overlap = None
+        if self.node.blocking_read_batch == batch:
+            self._feed(self.node.overlap_reads)
+        else:
+            self._schedule_read_overlap()
 
     def _schedule_announcement(self) -> None:
         if self.running and self.failure is None:

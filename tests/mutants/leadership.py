@@ -156,7 +156,7 @@ MUTANTS = (
         edits=(
             Edit(
                 LEADERSHIP,
-                "            self.replication.flush(read_round=self._reads.number)\n            if (successor",
+                "            self.replication.flush(read_round=self.reads.number)\n            if (successor",
                 "            if (successor",
             ),
         ),

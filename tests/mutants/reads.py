@@ -23,8 +23,8 @@ MUTANTS = (
         edits=(
             Edit(
                 LEADERSHIP,
-                "if not self._reads.under_way or not self.replication.echoed(self._reads.number):",
-                "if not self._reads.under_way:",
+                " and self.replication.echoed(self.reads.oldest):",
+                ":",
             ),
         ),
         hints=BUGS,
@@ -50,8 +50,9 @@ MUTANTS = (
         edits=(
             Edit(
                 READS,
-                "        self._waiting[reader] = None\n",
-                "        (self._current if self.under_way else self._waiting)[reader] = None\n",
+                "        self._waiting[read] = None\n",
+                "        if self.under_way:\n            return self.under_way[self.number].append(read)\n"
+                "        self._waiting[read] = None\n",
             ),
         ),
         hints=BUGS,
@@ -84,7 +85,7 @@ MUTANTS = (
         reference="thesis 6.4",
         edits=(
             Edit(
-                LEADERSHIP, "self._reads.start(self._state.commit_index)", "self._reads.start(self._state.last_applied)"
+                LEADERSHIP, "self.reads.start(self._state.commit_index)", "self.reads.start(self._state.last_applied)"
             ),
         ),
         hints=(*BUGS, *PAPER),
@@ -96,7 +97,7 @@ MUTANTS = (
         edits=(
             Edit(
                 NODE,
-                "self._forwarded_reads.add(context, lease=lease)",
+                "self._forwarded_reads.add((context, lease))",
                 "self._state.reads.append(ReadState(context=context, index=self._state.commit_index))",
             ),
         ),
@@ -106,7 +107,7 @@ MUTANTS = (
         name="late-response-fits-any-request",
         rule="A late response to an earlier request does not answer the pending reads.",
         reference="thesis 6.4, B28",
-        edits=(Edit(READS, "        if number != self.number:\n            return []\n", ""),),
+        edits=(Edit(READS, "while number in self.under_way:", "while self.under_way:"),),
         hints=(*PAPER, *BUGS),
     ),
     Mutant(
@@ -183,8 +184,8 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/raft/reads.py",
-                "self.wanted = bool(self._waiting)\n        return contexts",
-                "self.wanted = False\n        return contexts",
+                "self.wanted = bool(self._waiting)\n        return reads",
+                "self.wanted = False\n        return reads",
             ),
         ),
         hints=("tests.interaction.test_scripts",),

@@ -23,6 +23,7 @@ from raftkv.raft.messages import (
     EntryKind,
     Heartbeat,
     InstallSnapshot,
+    ReadIndexRequest,
     SnapshotMeta,
 )
 from tests.protocols.peer_test_case import SETTINGS, PeerTestCase, RawDialer, hello, members
@@ -156,7 +157,8 @@ class DeliveryTests(PeerTestCase):
         )
         self.network.flush()
         answer = AppendEntriesResponse(term=1, sender="b", to="a", success=True, match_index=9)
-        self.nodes["b"].send([answer, heartbeat("b", "a")])
+        request = ReadIndexRequest(term=1, sender="b", to="a", context=1)  # it counts like a response
+        self.nodes["b"].send([answer, request, heartbeat("b", "a")])
         self.network.flush()
         self.assertEqual(self.receivers["a"].messages, [heartbeat("b", "a")])
 

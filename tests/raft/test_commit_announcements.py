@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.raft.messages import AppendEntries, Heartbeat, TimeoutNow
+from raftkv.raft.messages import AppendEntries, TimeoutNow
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role
 from tests.raft.cluster import Cluster, configuration
@@ -87,7 +87,7 @@ class CommitAnnouncementTests(SynchronousTestCase):
         self.assertEqual(self.cluster["b"].commit_index, 2)
 
     def test_read_of_a_follower_that_is_behind(self) -> None:
-        """The same for a follower that did not have the entry when the read round began."""
+        """The same for a follower that did not have the entry when its request was answered."""
         self.cluster.propose("a", b"x")
         late = [message for message in self.cluster.network if message.to == "b"]
         self.cluster.network = [message for message in self.cluster.network if message.to != "b"]
@@ -95,7 +95,7 @@ class CommitAnnouncementTests(SynchronousTestCase):
         context = self.cluster.read("b")
         request = self.cluster.network.pop()
         self.cluster.deliver(request)
-        self.assertTrue(any(type(m) is Heartbeat and m.to == "b" and m.commit_index == 1 for m in self.cluster.network))
+        self.assertEqual(self.cluster["b"].last_index, 1)
         self.cluster.network[:0] = late
         self.cluster.stabilize()
         self.assertEqual(self.cluster.servers["b"].reads[context], 2)

@@ -42,6 +42,8 @@ class ScriptedNode:
         self.commit_index = self.announced_index = 0
         self.role = Role.LEADER
 
+    blocking_read_batch = None
+
     @property
     def has_unannounced_commit(self) -> bool:
         return self.announced_index < self.commit_index

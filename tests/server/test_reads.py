@@ -39,7 +39,7 @@ class ReadsTests(SynchronousTestCase):
             state_age=StateAge(steady_seconds=self.clock.seconds, drift_bound=0.2),
             wake=lambda: None,
             limits=Limits(request_timeout_seconds=5, leader_wait_seconds=2, max_pending_writes=3),
-            ask_again_seconds=1,
+            full_disk_wait_seconds=1,
             first_context=40,
         )
 
@@ -138,14 +138,15 @@ class ReadsTests(SynchronousTestCase):
         self.reads.resolved((ReadState(context=41, index=0),))
         self.assertEqual(self.answers, {"x": None})
 
-    def test_no_answer(self) -> None:
-        """A question that got no answer is asked again: messages get lost."""
+    def test_slow_answer(self) -> None:
+        """An answer counts although it took longer than an election timeout."""
         self.barrier("x")
         self.reads.gather()
-        self.clock.advance(1)
+        self.clock.advance(4)
         self.reads.tick()
         self.reads.gather()
-        self.assertEqual(self.node.contexts, [40, 41])
+        self.reads.resolved((ReadState(context=40, index=0),))
+        self.assertEqual((self.node.contexts, self.answers), ([40], {"x": None}))
 
     def test_new_leader(self) -> None:
         """After a change of leader, all pending reads are sent again."""

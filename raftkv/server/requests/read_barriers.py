@@ -90,8 +90,7 @@ class Reads:
     :param seconds: the monotonic clock for time-outs.
     :param state_age: tracks the age of the state.
     :param wake: requests a turn of the driver.
-    :param ask_again_seconds: time after which an unanswered request to the leader is repeated, since messages can be
-        lost.
+    :param full_disk_wait_seconds: how long a read waits for missing entries while the disk of this node is full.
     :param first_context: a random number for each start of the process, so that a response to a request of the previous
         process is not taken for one of this process.
     :param no_leader: returns the error for reads that did not find a leader in time.
@@ -108,7 +107,7 @@ class Reads:
         state_age: StateAge,
         wake: Callable[[], None],
         limits: Limits,
-        ask_again_seconds: float,
+        full_disk_wait_seconds: float,
         first_context: int,
         no_leader: Callable[[], NoLeader] = NoLeader,
     ) -> None:
@@ -118,7 +117,7 @@ class Reads:
         self._state_age = state_age
         self._wake = wake
         self._limits = limits
-        self._ask_again_seconds = ask_again_seconds
+        self._full_disk_wait_seconds = full_disk_wait_seconds
         self._no_leader = no_leader
         self._arrived: list[_Read] = []
         self._asked: dict[int, _Asked] = {}
@@ -287,12 +286,8 @@ class Reads:
             self._wake()
 
     def tick(self) -> None:
-        """Fail the reads whose time is over, and repeat unanswered requests."""
+        """Fail the reads whose time is over. The core repeats unanswered requests."""
         now = self._seconds()
-        for context, asked in list(self._asked.items()):
-            if now - asked.asked >= self._ask_again_seconds:
-                del self._asked[context]
-                self._arrived.extend(asked.reads)
         self._expire(now)
         self._keep_fresh(now)
         if self._arrived or self._refresh_due:
@@ -320,6 +315,12 @@ class Reads:
             elif self._node.leader is None and now - read.arrived >= limits.leader_wait_seconds:
                 self._answer(read, self._no_leader())
         self._arrived = [read for read in self._arrived if not read.answered]
+        for context, asked in list(self._asked.items()):
+            for read in asked.reads:
+                if now - read.arrived >= limits.request_timeout_seconds:
+                    self._answer(read, RequestTimeout(message, "not_applied"))
+            if now - asked.asked >= limits.request_timeout_seconds:
+                self._asked.pop(context, None)
         for index, asked in self._applying.items():
             # The leader sends no entries to a node with a full disk, so this index may not arrive for a long time.
             is_spared = self._node.disk_is_full and self._node.last_index < index
@@ -327,7 +328,7 @@ class Reads:
             for read in asked.reads:
                 if now - read.arrived >= limits.request_timeout_seconds:
                     self._answer(read, RequestTimeout(message, "not_applied"))
-                elif is_spared and now - read.arrived >= self._ask_again_seconds:
+                elif is_spared and now - read.arrived >= self._full_disk_wait_seconds:
                     self._answer(read, StateBehind())
                 elif needs_leader and now - read.arrived >= limits.leader_wait_seconds:
                     self._answer(read, self._no_leader())
