@@ -8,9 +8,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
 from dataclasses import replace
-from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 
@@ -25,7 +23,7 @@ from benchmarks.peers.raftkv import Baseline
 from benchmarks.processes import settle
 from benchmarks.results import Session, machine, shuffled
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, contestants_of
-from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quick
+from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quick, shortened
 
 
 @click.command()
@@ -33,6 +31,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
 @click.option(
     "--only", "names", multiple=True, metavar="NAME", help="Only workloads that start with NAME. Can be repeated."
 )
+@click.option("--skip", multiple=True, metavar="NAME", help="Not the workloads that start with NAME. Can be repeated.")
 @click.option(
     "--peer", "peers", multiple=True, type=click.Choice(list(PEERS)), help="Only this contestant. Can be repeated."
 )
@@ -48,10 +47,10 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
     metavar="PATH",
     help="The etcd to compare with, instead of Debian's newest, which make bench unpacks.",
 )
-@click.option("--seconds", type=float, help="Duration of each measurement.  [default: 5; brief: 0.8]")
-@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.4]")
-@click.option("--rounds", default=5, show_default=True, help="Runs of each contestant in most workloads.")
-@click.option("--brief", "is_brief", is_flag=True, help="The main workloads beside etcd, in short rounds.")
+@click.option("--seconds", type=float, help="Duration of each run, also of the long ones.  [default: 5; brief: 3]")
+@click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.5]")
+@click.option("--rounds", default=3, show_default=True, help="Runs of each contestant in most workloads.")
+@click.option("--brief", "is_brief", is_flag=True, help="Only the manual's table, beside etcd.")
 @click.option("--quick", "is_quick", is_flag=True, help="One short round with few keys, to test the benchmark.")
 @click.option(
     "--data",
@@ -68,6 +67,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
 def main(
     only_list: bool,
     names: tuple[str, ...],
+    skip: tuple[str, ...],
     peers: tuple[str, ...],
     baseline: str | None,
     etcd: Path | None,
@@ -90,17 +90,18 @@ def main(
         list_all(console, list(known.values()))
         return
     try:
-        works = chosen(names)
+        works, skipped = BRIEF if is_brief and not names else chosen(names), chosen(skip) if skip else ()
     except KeyError as error:
         raise click.UsageError(f"unknown workload {error.args[0]!r}; see --list") from None
     if update and not (json_path and Path(json_path).exists()):
         raise click.UsageError("--update needs --json with the file of an earlier run")
+    works = tuple(work if seconds is None else shortened(work) for work in works if work not in skipped)
     if seconds is None:
-        seconds = 0.4 if is_quick else 0.8 if is_brief else 5.0
+        seconds = 0.4 if is_quick else 3.0 if is_brief else 5.0
     if warmup is None:
-        warmup = 0.15 if is_quick else 0.4 if is_brief else 1.0
+        warmup = 0.15 if is_quick else 0.5 if is_brief else 1.0
     if is_brief:
-        works, peers = tuple(map(brief, works if names else BRIEF)), peers or ("raftkv", "etcd")
+        works, peers = tuple(map(brief, works)), peers or ("raftkv", "etcd")
     if is_quick:
         works, rounds = tuple(map(quick, works)), 1
     contestants = [known[name] for name in peers or known]
@@ -119,19 +120,25 @@ def main(
     try:
         lengths = Lengths(seconds=seconds, warmup_seconds=warmup)
         for _ in measure(session, works, contestants, lengths, folder, Path(states or folder).resolve()):
-            if json_path:  # after each workload, so that nothing is lost if this process is killed
-                Path(json_path).write_text(json.dumps(session.to_dict(), indent=1) + "\n")
+            save(session, json_path, chart_path, page)  # so that nothing is lost if this process is killed
     except KeyboardInterrupt:
         session.failed.append("interrupted; the rest was not measured")
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     report.show(session, console)
+    save(session, json_path, chart_path, page)
+    if session.failed:
+        raise SystemExit(1)
+
+
+def save(session: Session, json_path: str | None, chart_path: str | None, page: str | None) -> None:
+    """Write the results so far to the files that are given."""
+    if json_path:
+        Path(json_path).write_text(json.dumps(session.to_dict(), indent=1) + "\n")
     if chart_path:
         Path(chart_path).write_text(chart.draw(session))
     if page:
         report.write_figures(Path(page), report.page(session, Path(chart_path or "performance.svg").name))
-    if session.failed:
-        raise SystemExit(1)
 
 
 def list_all(console: Console, peers: Sequence[Peer]) -> None:
@@ -146,8 +153,6 @@ def list_all(console: Console, peers: Sequence[Peer]) -> None:
 
 def missing_tool(work: Workload) -> str:
     """Return what the load of a workload needs and is not installed."""
-    if work.kind == "pages" and find_spec("grpc") is None:
-        return "no grpcio: pip install 'raftkv[bench]'"
     return apiserver_load.missing() if work.kind == "kubernetes" else ""
 
 
@@ -186,48 +191,38 @@ def measure(
     click.echo(f"{versions}, {report.python_text(session)}", err=True)
     if not session.machine["optimisation"]:
         click.echo(f"warning: {report.UNOPTIMISED}", err=True)
-    if any(work.kind in ("http", "gateway") for work in works) and not wrk.is_installed():
+    if any(work.kind == "http" for work in works) and not wrk.is_installed():
         session.missing.append("wrk (apt-get install wrk): a slower loop in Python sends the HTTP requests")
         click.echo(f"warning: no {session.missing[-1]}", err=True)
-    for first in works:
-        if first.plain:
-            continue
-        click.echo(f"{first.name} ", nl=False, err=True)
+    for work in works:
+        click.echo(f"{work.name} ", nl=False, err=True)
         began = time.monotonic()
         try:
-            with ExitStack() as stack:
-                runs = {
-                    work: stack.enter_context(Runs(work, lengths, folder, states, keeps_clusters=session.is_brief))
-                    for work in (first, *(each for each in works if each.plain == first.name))
-                }
-                take_turns(session, runs, contestants, 1 if session.is_quick else first.rounds(session.rounds))
+            with Runs(work, lengths, folder, states, keeps_clusters=session.is_brief) as runs:
+                take_turns(session, work, runs, contestants)
         except Exception as error:
-            session.failed.append(f"{first.name}: {error!r}")
+            session.failed.append(f"{work.name}: {error!r}")
         click.echo(f" {time.monotonic() - began:.0f} s", err=True)
         yield
 
 
-def take_turns(session: Session, runs: dict[Workload, Runs], contestants: list[Peer], rounds: int) -> None:
-    """Run the rounds of a workload; each run is followed by that with TLS. A contestant that fails drops out."""
-    turns: dict[Contestant, list[tuple[Workload, Peer]]] = {}
-    launched = []
-    for work, each in runs.items():
-        for peer, contestant in entrants(session, contestants, work):
-            turns.setdefault(contestant, []).append((work, peer))
-            launched.append(each.launch(peer, contestant))
-    for cluster in filter(None, launched):
+def take_turns(session: Session, work: Workload, runs: Runs, contestants: list[Peer]) -> None:
+    """Run the rounds of a workload. A contestant that fails drops out."""
+    peers = {contestant: peer for peer, contestant in entrants(session, contestants, work)}
+    for cluster in filter(None, [runs.launch(peer, contestant) for contestant, peer in peers.items()]):
         cluster.wait_until_ready()
-    for number, contestant in shuffled(rounds, list(turns), Random()):
-        for work, peer in turns[contestant]:
-            settle([server for each in runs.values() for server in each.kept_servers])
-            try:
-                sample = same_run(session, work, contestant, number) or runs[work].run(peer, contestant, number)
-            except Exception as error:
-                session.failed.append(f"{work.name}: round {number}, {contestant}: {error!r}")
-                turns[contestant] = []
-                click.echo("F", nl=False, err=True)
-                break
-            session.add(work, sample)
+    for number, contestant in shuffled(1 if session.is_quick else work.rounds(session.rounds), list(peers), Random()):
+        if contestant not in peers:
+            continue
+        settle(runs.kept_servers)
+        try:
+            sample = same_run(session, work, contestant, number) or runs.run(peers[contestant], contestant, number)
+        except Exception as error:
+            session.failed.append(f"{work.name}: round {number}, {contestant}: {error!r}")
+            del peers[contestant]
+            click.echo("F", nl=False, err=True)
+        else:
+            session.samples.append(sample)
             click.echo(".", nl=False, err=True)
 
 

@@ -35,7 +35,7 @@ def missing() -> str:
 
 @contextmanager
 def rounds(cluster: Cluster, work: Workload, folder: Path) -> Iterator[Callable[[], dict[str, float]]]:
-    """Run an apiserver on a cluster of one, and yield the function that measures a round."""
+    """Run an apiserver on all nodes of a cluster, and yield the function that measures a round."""
 
     def is_ready() -> bool:
         time.sleep(0.2)
@@ -43,7 +43,7 @@ def rounds(cluster: Cluster, work: Workload, folder: Path) -> Iterator[Callable[
 
     with tempfile.TemporaryDirectory(dir=folder) as own:
         apiserver = Apiserver(Path(own).resolve() / "apiserver")
-        apiserver.start([f"http://{cluster.http_address(0)}"])
+        apiserver.start([f"http://{cluster.http_address(which)}" for which in range(work.nodes)])
         try:
             wait_until("kube-apiserver", is_ready, cluster.servers, 180.0)
             yield partial(_measure, cluster, apiserver, work)
@@ -60,11 +60,11 @@ def _measure(cluster: Cluster, apiserver: Apiserver, work: Workload) -> dict[str
                     path = CONFIG_MAPS if method == "POST" else f"{CONFIG_MAPS}/{name}"
                     apiserver.call(method, path, document if method in ("POST", "PATCH") else None, over=connection)
 
-    store, requests = cluster.servers[0], len(_METHODS) * work.keys
-    began, before = time.monotonic(), store.cpu_seconds()
+    requests = len(_METHODS) * work.keys
+    began, before = time.monotonic(), sum(each.cpu_seconds() for each in cluster.servers)
     with ThreadPoolExecutor(work.outstanding) as threads:
         list(threads.map(client, range(work.outstanding)))
-    used = store.cpu_seconds() - before
+    used = sum(each.cpu_seconds() for each in cluster.servers) - before
     return {
         "per_second": requests / (time.monotonic() - began),
         "server_cpu_seconds": used,

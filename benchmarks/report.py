@@ -69,7 +69,7 @@ def remarks(session: Session) -> Iterator[str]:
         yield UNOPTIMISED
     for revision in dict.fromkeys(session.repeated.values()):
         names = ", ".join(f"`{name}`" for name, each in session.repeated.items() if each == revision)
-        yield f"Measured later, with `{revision}`: {names}."
+        yield f"Measured separately, with `{revision}`: {names}."
     if session.is_quick:
         yield "This was a quick run, which only shows that everything works; do not use its results."
     if session.foreign_load > BUSY:
@@ -111,7 +111,7 @@ def page(session: Session, chart: str) -> str:
         f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, {python_text(session)}, {versions}.",
         *remarks(session),
         *(f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`." for line in _failed(lines)),
-        "Figures are medians. In parentheses are all nodes' CPU time for a request, and the quartiles of the ratios.",
+        "Figures are medians. In parentheses are the CPU time of a request and the quartiles of the ratios.",
     )
     rivals = [*dict.fromkeys(line.contestant.rival for line in lines if line.contestant.peer != HOME)]
     head = ("workload", HOME, *(_NAMES.get(name, name) for name in rivals), "raftkv : etcd")

@@ -9,7 +9,7 @@ import statistics
 import subprocess
 import sysconfig
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
@@ -50,7 +50,7 @@ class Session:
     :ivar versions: of the systems, by name.
     :ivar missing: which contestants did not take part in which workload, and why.
     :ivar failed: which runs failed, and why; each text starts with the workload and a colon.
-    :ivar repeated: the revision of each workload that a later session has measured again.
+    :ivar repeated: the revision of each workload that was not measured together with most others.
     """
 
     works: Sequence[Workload]
@@ -69,15 +69,7 @@ class Session:
     @property
     def foreign_load(self) -> float:
         """The load average before the first run, which other programs caused; later ones include the benchmark."""
-        return self.samples[0].load_average if self.samples else 0.0
-
-    def add(self, work: Workload, sample: Sample) -> None:
-        """Add a sample; with TLS, also its rate relative to the same contestant and round without TLS."""
-        for plain in self.samples:
-            if (plain.work, plain.contestant, plain.round) == (work.plain, sample.contestant, sample.round):
-                relative = ratio(sample.figures["per_second"], plain.figures["per_second"])
-                sample = replace(sample, figures={**sample.figures, "rate_to_plain": relative})
-        self.samples.append(sample)
+        return next((each.load_average for each in self.samples if each.work not in self.repeated), 0.0)
 
     def continue_from(self, earlier: Mapping[str, Any], works: Sequence[Workload]) -> None:
         """Take the results of all other workloads from the JSON of an earlier session.
@@ -85,10 +77,15 @@ class Session:
         :param works: all that either session may have, in the order of the table.
         """
         again = {work.name for work in self.works}
-        self.repeated = earlier["repeated"] | dict.fromkeys(sorted(again), self.machine["revision"])
-        self.machine, self.versions = earlier["machine"], earlier["versions"] | dict(self.versions)
-        self.samples = [Sample.from_dict(each) for each in earlier["samples"] if each["work"] not in again]
         others = {work.name for work in works} - again
+        self.samples = [Sample.from_dict(each) for each in earlier["samples"] if each["work"] in others]
+        self.versions = earlier["versions"] | dict(self.versions)
+        kept = dict.fromkeys((each.work for each in self.samples), earlier["machine"]["revision"])
+        if len(kept) < len(again):
+            self.repeated = {name: earlier["repeated"].get(name, revision) for name, revision in kept.items()}
+        else:
+            self.repeated = earlier["repeated"] | dict.fromkeys(sorted(again), self.machine["revision"])
+            self.machine = earlier["machine"]
         self.failed = [text for text in earlier["failed"] if text.partition(":")[0] in others]
         names = again | {sample.work for sample in self.samples}
         self.works = [work for work in works if work.name in names]
@@ -257,8 +254,3 @@ def best(figures: Mapping[T, float], better: Better) -> T | None:
     if not known:
         return None
     return (max if better == "higher" else min)(known, key=lambda name: known[name])
-
-
-def ratio(ours: float, theirs: float) -> float:
-    """Return ours divided by theirs; ``nan`` if either is missing."""
-    return ours / theirs if theirs else float("nan")

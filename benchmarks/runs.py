@@ -16,11 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import apiserver_load, large_state
+from benchmarks import apiserver_load, large_state, written_bytes
 from benchmarks.load import wrk
-from benchmarks.load.closed import make_codec
 from benchmarks.load.fanout import WATCHERS
-from benchmarks.load.generator import LIMIT_SECONDS, Generator
+from benchmarks.load.generator import Generator
 from benchmarks.load.grpc import LIKE_GO
 from benchmarks.peers.cluster import Cluster, Peer, running
 from benchmarks.peers.etcd import Etcd
@@ -28,13 +27,11 @@ from benchmarks.peers.raftkv import RaftKV
 from benchmarks.processes import Server, wait_until
 from benchmarks.workloads import Workload
 from raftkv.bench.load import Load
-from raftkv.bench.socket_load import LoadConnection
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
 _LARGE_START_SECONDS: Final = 900.0
 _GRPC_CONNECTIONS: Final = 16
-_PROBE_SECONDS: Final = 0.002
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
 
@@ -187,13 +184,13 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
     addresses = _leader_first(cluster, cluster.native_address)
     is_library = not peer.protocol
     return Load(
-        generator="clients" if is_library or work.kind == "client" else "closed",
-        protocol=_library(peer) if is_library or work.kind == "client" else peer.protocol,
+        generator="clients" if is_library else "closed",
+        protocol=peer.protocol or peer.name,
         # All connections go to the leader, which is the fastest for all systems. PySyncObj's client needs all members.
         addresses=addresses if is_library else addresses[:1],
         operation=work.operation,
         outstanding=work.outstanding,
-        connections=work.connections or peer.connections(work),
+        connections=peer.connections(work),
         prefix=large_state.PREFIX if work.is_large else "",
         value_bytes=work.value_bytes,
         random_values=True,
@@ -222,15 +219,18 @@ def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Length
     )
 
 
+def _grpc_load(cluster: Cluster, work: Workload, lengths: Lengths) -> Load:
+    load = _http_load(cluster, work, LIKE_GO, lengths)
+    return replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS, hosts=work.hosts)
+
+
 def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant) -> None:
     """Write every key once."""
     puts, quiet = replace(work, kind="native", operation="put", engine=""), Lengths(warmup_seconds=0.0)
     if work.operation == "keepalive":
-        puts = replace(puts, operation="grant")
-    if contestant.interface == "retired v2 API":  # it has a store of its own
+        load = _grpc_load(cluster, replace(puts, operation="grant"), quiet)
+    elif contestant.interface == "retired v2 API":  # it has a store of its own
         load = replace(_http_load(cluster, puts, contestant.interface, quiet), generator="closed")
-    elif work.tls:  # the generator does not negotiate HTTP/2
-        load = replace(_http_load(cluster, puts, peer.interfaces(puts)[0], quiet), generator="closed")
     else:
         outstanding = max(1, min(_PRELOAD_OUTSTANDING, _PRELOAD_BYTES // work.value_bytes))
         load = replace(_native_load(peer, cluster, puts, quiet), outstanding=outstanding)
@@ -249,28 +249,16 @@ def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
     used = [server.cpu_seconds() - old for server, old in zip(servers, before, strict=True)]
     result["server_cpu_seconds"] = sum(used)
     # The requests that are outstanding at the end are served, but not counted.
-    result["cpu_us"] = 1e6 * sum(used) / (result["requests"] + load.outstanding)
+    result["cpu_us"] = 1e6 * sum(used) / max(1, result["requests"] + load.outstanding)
     result["memory_mib"] = max(server.memory_bytes() for server in servers) / MIB
     return result
-
-
-def _generate_during_writes(load: Load, peer: Peer, cluster: Cluster, work: Workload) -> Figures:
-    """Run a generator, and a second one if the workload has writes meanwhile."""
-    if not work.writes_per_second:
-        return generate(load, cluster)
-    # The other generator takes longer to prepare its requests.
-    lengths = Lengths(seconds=load.warmup_seconds + load.seconds + 0.3, warmup_seconds=0.0)
-    puts = _native_load(peer, cluster, replace(work, kind="native", operation="put"), lengths)
-    writer = Generator(replace(puts, rate=work.writes_per_second, outstanding=work.writes_per_second))
-    figures, writes = generate(load, cluster), writer.result()
-    return figures | {"writes_per_second": writes["per_second"], "errors": figures["errors"] + writes["errors"]}
 
 
 # -- kinds of work -----------------------------------------------------------------------------------------------
 
 
 def _native(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    return _generate_during_writes(_native_load(peer, cluster, work, lengths), peer, cluster, work)
+    return generate(_native_load(peer, cluster, work, lengths), cluster)
 
 
 def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -290,21 +278,15 @@ def _http(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, 
     return generate(_http_load(cluster, work, contestant.interface, lengths), cluster)
 
 
-def _gateway(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    return generate(_http_load(cluster, work, "v3 gateway", lengths), cluster)
-
-
 def _grpc(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    load = _http_load(cluster, work, LIKE_GO, lengths)
-    load = replace(load, generator="closed", protocol="grpc", connections=_GRPC_CONNECTIONS, hosts=work.hosts)
-    return _generate_during_writes(load, peer, cluster, work)
+    return generate(_grpc_load(cluster, work, lengths), cluster)
 
 
 def mix_load(cluster: Cluster, work: Workload, lengths: Lengths) -> Load:
     """Return the load for :class:`benchmarks.load.mix.Mix`, with two connections to each node, the leader first."""
     addresses = _leader_first(cluster, cluster.http_address)
     load = replace(_http_load(cluster, work, "", lengths), generator="mix", protocol="grpc", rate=work.rate)
-    return replace(load, addresses=addresses, connections=2 * len(addresses))
+    return replace(load, addresses=addresses, connections=2 * len(addresses), outstanding=0)
 
 
 def _mix(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -312,48 +294,11 @@ def _mix(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: L
 
 
 def _pages(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    return generate(replace(_http_load(cluster, work, "", lengths), generator="pages", protocol="grpc"), cluster)
+    return generate(replace(mix_load(cluster, work, lengths), generator="pages"), cluster)
 
 
-def _ask(connection: LoadConnection, key: bytes) -> None:
-    """Send one request, and wait for its response."""
-    connection.socket.settimeout(LIMIT_SECONDS)
-    connection.request([key])
-    while not any(connection.receive()):
-        pass
-    connection.sent.clear()
-
-
-def _connections(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    """Measure the memory of open connections with the system's own protocol, each of which has read a key."""
-    load, server = _native_load(peer, cluster, replace(work, operation="get-stale"), lengths), cluster.servers[0]
-    before = server.memory_bytes()
-    with ExitStack() as stack:
-        for key in map(load.key, range(work.keys)):
-            connection = LoadConnection(load.addresses[0], make_codec(load))
-            stack.enter_context(connection.socket)
-            _ask(connection, key)
-        return {"connection_kib": (server.memory_bytes() - before) / work.keys / 1024, "errors": 0.0}
-
-
-def _growth(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    """Write all keys once, and measure the most CPU time of the reactor's thread between two answers to stale reads.
-
-    This is an upper bound of the longest pause: it includes the work of some milliseconds between the reads.
-    """
-    load, server = _native_load(peer, cluster, work, lengths), cluster.servers[0]
-    probe = LoadConnection(load.addresses[0], make_codec(replace(load, operation="get-stale")))
-    generator = Generator(replace(load, requests=work.keys))
-    generator.wait_until_begun()
-    used, now, most_cpu, longest = server.main_thread_seconds(), time.monotonic(), 0.0, 0.0
-    with probe.socket:
-        while generator.is_running:
-            time.sleep(_PROBE_SECONDS)
-            _ask(probe, load.key(0))
-            used_before, before, used, now = used, now, server.main_thread_seconds(), time.monotonic()
-            most_cpu, longest = max(most_cpu, used - used_before), max(longest, now - before)
-    pauses = {"pause_cpu_ms": 1000 * most_cpu, "pause_ms": 1000 * longest}
-    return generator.result() | pauses | {"memory_mib": server.memory_bytes() / MIB}
+def _written(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return written_bytes.measure(cluster, mix_load(cluster, work, lengths), work.snapshots)
 
 
 def _watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -444,15 +389,12 @@ def _snapshot(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengt
 
 _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Lengths], Figures]]] = {
     "native": _native,
-    "client": _native,
     "threads": _threads,
     "http": _http,
-    "gateway": _gateway,
     "grpc": _grpc,
     "mix": _mix,
     "pages": _pages,
-    "connections": _connections,
-    "growth": _growth,
+    "written": _written,
     "watch": _watch,
     "failover": _failover,
     "footprint": _footprint,

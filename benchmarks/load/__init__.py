@@ -2,9 +2,11 @@
 
 - ``closed``: a fixed number of outstanding requests over sockets, in the protocol of each system; ``grpc`` has etcd's.
 - ``paced``: writes at a fixed rate, to measure a failover.
-- ``clients``: each system's asynchronous client for Python.
+- ``clients``: PySyncObj's client; ``threads``: the blocking clients of raftkv and etcd.
 - ``wrk``: HTTP by ``wrk``; ``interfaces`` has the requests of each HTTP interface.
-- ``pages``: all pages of an older revision.
+- ``mix``: swaps, gets and keepalives at a fixed rate, with watches; ``channel`` is its connection.
+- ``visitors``: clients that come and go.
+- ``pages``: all keys, page by page.
 
 Each has a function ``run``, which reports the end of its warm-up and returns its figures.
 """

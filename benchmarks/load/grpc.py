@@ -34,9 +34,7 @@ FRAME_HEAD = struct.Struct(">BHBBI")
 PATHS: Final = {
     "put": b"/etcdserverpb.KV/Put",
     "get": b"/etcdserverpb.KV/Range",
-    "get-stale": b"/etcdserverpb.KV/Range",
     "range": b"/etcdserverpb.KV/Range",
-    "txn": b"/etcdserverpb.KV/Txn",
     "cas": b"/etcdserverpb.KV/Txn",
     "grant": b"/etcdserverpb.Lease/LeaseGrant",
     "keepalive": b"/etcdserverpb.Lease/LeaseKeepAlive",
@@ -69,10 +67,10 @@ def field(number: int, value: bytes) -> bytes:
 
 
 def body(operation: str, key: bytes, value: bytes) -> bytes:
-    """Return a PutRequest or a RangeRequest; a stale read is what etcd calls a serializable one."""
+    """Return a PutRequest or a RangeRequest."""
     if operation == "put":
         return field(1, key) + field(2, value)
-    return field(1, key) + (b"\x38\x01" if operation == "get-stale" else b"")
+    return field(1, key)
 
 
 def swap_body(key: bytes, revision: int, value: bytes) -> bytes:

@@ -36,26 +36,24 @@ def request(load: Load, key: bytes) -> Request:
     name = key.decode()
     value = load.values()(key)
     is_put = load.operation == "put"
-    is_stale = load.operation == "get-stale"
     if load.interface == "PUT /v1/kv/" and is_put:
         return Request(method="PUT", path=f"/v1/kv/{name}", body=value)
     if load.interface == "POST /set" and is_put:
         body = b'{"key":"%b","value":"%b"}' % (key, value)
         return Request(method="POST", path="/set", body=body, content_type="application/json")
     if load.interface in ("GET /v1/kv/", "GET /get") and not is_put:
-        level = "stale" if is_stale else "linearizable"
         path = f"/v1/kv/{name}?" if load.interface == "GET /v1/kv/" else f"/get?key={name}&"
-        return Request(method="GET", path=f"{path}consistency={level}")
+        return Request(method="GET", path=f"{path}consistency=linearizable")
     if load.interface == "v3 gateway":
         encoded = base64.b64encode(key)
         if is_put:
             body = b'{"key":"%b","value":"%b"}' % (encoded, base64.b64encode(value))
             return Request(method="POST", path="/v3/kv/put", body=body, content_type="application/json")
-        body = b'{"key":"%b"%b}' % (encoded, b',"serializable":true' if is_stale else b"")
+        body = b'{"key":"%b"}' % encoded
         return Request(method="POST", path="/v3/kv/range", body=body, content_type="application/json")
     if load.interface == "retired v2 API":
         if is_put:
             form = "application/x-www-form-urlencoded"
             return Request(method="PUT", path=f"/v2/keys/{name}", body=b"value=" + value, content_type=form)
-        return Request(method="GET", path=f"/v2/keys/{name}{'' if is_stale else '?quorum=true'}")
+        return Request(method="GET", path=f"/v2/keys/{name}?quorum=true")
     raise ValueError(f"no {load.operation} by {load.interface!r}")

@@ -20,7 +20,6 @@ from benchmarks.load.interfaces import request
 from raftkv.bench.load import Load
 
 _MAX_PREPARED: Final = 10_000  # requests that the script holds
-_HANDSHAKE_SECONDS: Final = 0.005  # added to the warm-up for each connection with TLS
 
 _SCRIPT: Final = """
 local ffi = require("ffi")
@@ -72,7 +71,7 @@ def script(load: Load) -> str:
         )
     return _SCRIPT % {
         "requests": "\n  ".join(lines),
-        "warmup": load.warmup_seconds + load.tls * load.outstanding * _HANDSHAKE_SECONDS,
+        "warmup": load.warmup_seconds,
         "connections": load.outstanding,
         "seconds": load.seconds,
     }
@@ -102,7 +101,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
 def _wrk(load: Load, path: str, begun: Callable[[], None]) -> dict[str, Any]:
     limit_seconds = math.ceil(load.warmup_seconds + load.seconds) + 20
     command = ["wrk", "-t1", f"-c{load.outstanding}", f"-d{limit_seconds}s", "--timeout", "10s", "-s", path]
-    command.append(f"{'https' if load.tls else 'http'}://{load.addresses[0]}/")
+    command.append(f"http://{load.addresses[0]}/")
     result: dict[str, Any] = {}
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         for line in process.stdout or ():

@@ -37,9 +37,9 @@ class ClusterTls:
         self._certificates.add_node(name, [])
         return self._certificates.node_path(name)
 
-    def get(self, address: str, path: str, data: bytes | None = None) -> bytes | None:
+    def get(self, address: str, path: str, data: bytes | None = None, seconds: float = 1.0) -> bytes | None:
         """Return the body of a successful response; with ``data`` it is a POST."""
-        return http_get(f"{self.scheme}://{address}{path}", data, tls=self._context)
+        return http_get(f"{self.scheme}://{address}{path}", data, seconds, tls=self._context)
 
 
 class Cluster(Protocol):

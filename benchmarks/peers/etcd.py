@@ -37,10 +37,8 @@ class Etcd:
         return version_of(str(self.program))
 
     def refusal(self, work: Workload) -> str:
-        """Return missing tools, and the workload that concerns only raftkv."""
-        if work.kind == "growth":
-            return "has no reactor, and takes minutes for so many keys"
-        if work.kind in ("client", "threads") and find_spec("grpc") is None:
+        """Return missing tools."""
+        if work.kind == "threads" and find_spec("grpc") is None:
             return "no grpcio, which its client in Python needs: pip install 'raftkv[bench]'"
         if work.kind == "snapshot" and not self.program.with_name("etcdctl").exists():
             return "no etcdctl, which takes the snapshot"
@@ -48,7 +46,7 @@ class Etcd:
 
     def interfaces(self, work: Workload) -> tuple[str, ...]:
         """Return the JSON gateway, and the retired API, which was faster and is gone in 3.6."""
-        has_v2 = not work.tls and self.version().startswith(("3.4.", "3.5."))
+        has_v2 = self.version().startswith(("3.4.", "3.5."))
         return ("v3 gateway", "retired v2 API") if has_v2 else ("v3 gateway",)
 
     def connections(self, work: Workload) -> int:

@@ -28,10 +28,8 @@ class PySyncObj:
 
     def refusal(self, work: Workload) -> str:
         """Return what it does not support."""
-        if work.kind in ("http", "gateway", "grpc") or work.tls:
+        if work.kind in ("http", "grpc", "kubernetes") or work.tls:
             return "speaks no HTTP"
-        if work.kind in ("kubernetes", "pages", "connections", "growth"):
-            return "only raftkv and etcd are measured"
         if work.operation != "put":
             return "has no linearizable reads, transactions, leases or watches"
         if work.kind in ("failover", "footprint", "snapshot"):

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
-import threading
-import time
-import urllib.error
-import urllib.request
-from http import HTTPStatus
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +19,7 @@ from benchmarks.workloads import Workload
 from raftkv import __version__
 
 _ENGINE_MODULES: Final = {"rocksdb": "rocksdict", "lmdb": "lmdb"}
+_PATIENCE_SECONDS: Final = 180.0
 _RUN_TWISTD: Final = "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"
 
 
@@ -95,8 +94,8 @@ class RaftKVCluster:
         self._names = [f"node{number + 1}" for number in range(nodes)]
         self._rpc = [f"127.0.0.1:{port}" for port in ports[1::3]]
         self._http = [f"127.0.0.1:{port}" for port in ports[2::3]]
-        self._snapshot: threading.Thread | None = None
-        self._refusal = ""  # why no snapshot is taken
+        self._snapshot: Future[int] | None = None
+        self._thread = ThreadPoolExecutor(1)
         peers = {name: f"127.0.0.1:{port}" for name, port in zip(self._names, ports[::3], strict=True)}
         self.servers = [self._server(folder, number, peers) for number in range(nodes)]
 
@@ -145,36 +144,32 @@ class RaftKVCluster:
         """``httpAddr``."""
         return self._http[which]
 
+    def snapshots_taken(self, which: int) -> int:
+        """Return how many snapshots a node has taken since its start."""
+        metrics = self._tls.get(self._http[which], "/metrics", seconds=_PATIENCE_SECONDS) or b""
+        found = re.search(rb"^raftkv_snapshots_taken_total\S* (\d+)", metrics, re.MULTILINE)
+        if not found:
+            raise RuntimeError(f"{self._names[which]} does not report its snapshots")
+        return int(found[1])
+
+    def take_snapshot(self, which: int) -> int:
+        """Let a node take a snapshot, after the one that it may be taking; return :meth:`snapshots_taken`."""
+        ask = partial(self._tls.get, self._http[which], "/v1/snapshots", b"", _PATIENCE_SECONDS)
+        wait_until("a snapshot", lambda: ask() is not None, self.servers, _PATIENCE_SECONDS)
+        return self.snapshots_taken(which)
+
     def begin_snapshot(self) -> None:
         """Request a snapshot of the leader, in a thread that waits for the response."""
-        url = f"http://{self._http[self.leader()]}/v1/snapshots"
-        self._snapshot = threading.Thread(target=self._take_snapshot, args=(url,), daemon=True)
-        self._snapshot.start()
-
-    def _take_snapshot(self, url: str) -> None:
-        while True:
-            try:
-                with urllib.request.urlopen(url, b"", timeout=600.0) as answer:
-                    answer.read()
-                return
-            except urllib.error.HTTPError as error:
-                if error.code != HTTPStatus.CONFLICT:
-                    self._refusal = f"{url} returned status {error.code}"
-                    return
-                time.sleep(0.1)  # the node is already taking a snapshot
-            except OSError:
-                return  # the node has ended
+        self._snapshot = self._thread.submit(self.take_snapshot, self.leader())
 
     def snapshot_is_done(self) -> bool:
         """Return whether the snapshot is complete.
 
         :raises RuntimeError: the leader refused to take one.
         """
-        if self._refusal:
-            raise RuntimeError(f"the leader did not take a snapshot: {self._refusal}")
-        return self._snapshot is not None and not self._snapshot.is_alive()
+        return self._snapshot is not None and self._snapshot.done() and self._snapshot.result() > 0
 
     def end_snapshot(self) -> None:
         """Wait for it, since it cannot be cancelled and would disturb the next run."""
         if self._snapshot is not None:
-            self._snapshot.join()
+            self._snapshot.result()

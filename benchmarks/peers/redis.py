@@ -28,13 +28,11 @@ class Redis:
 
     def refusal(self, work: Workload) -> str:
         """Return what it does not support."""
-        if work.kind in ("http", "gateway", "grpc") or work.tls:
+        if work.kind in ("http", "grpc", "kubernetes") or work.tls:
             return "speaks no HTTP"
-        if work.kind in ("kubernetes", "pages", "connections", "growth"):
-            return "only raftkv and etcd are measured"
-        if work.operation in ("range", "txn", "keepalive", "watch"):
+        if work.operation == "watch":
             return "only its puts and reads are measured"
-        if work.kind in ("client", "threads"):
+        if work.kind == "threads":
             return "its Python client is not measured"
         if work.engine:
             return "has no storage engine"

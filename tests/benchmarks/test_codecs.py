@@ -142,9 +142,9 @@ class GrpcTests(SynchronousTestCase):
         return codec
 
     def test_bodies(self) -> None:
-        """Keys and values are fields 1 and 2 of a PutRequest; a stale read is serializable, field 7."""
+        """Keys and values are fields 1 and 2 of a PutRequest."""
         self.assertEqual(body("put", b"k", b"v" * 200), b"\x0a\x01k\x12\xc8\x01" + b"v" * 200)
-        self.assertEqual((body("get", b"k", b""), body("get-stale", b"k", b"")), (b"\x0a\x01k", b"\x0a\x01k\x38\x01"))
+        self.assertEqual(body("get", b"k", b""), b"\x0a\x01k")
 
     def test_streams(self) -> None:
         """Each request has its own stream, and only the first has complete headers."""
@@ -194,32 +194,7 @@ class GrpcTests(SynchronousTestCase):
 
 
 class CheckedTests(SynchronousTestCase):
-    """Responses to ranges, transactions and keepalives count only if they are right."""
-
-    def test_rpc(self) -> None:
-        """A short range, a failed compare and a missing lease are errors."""
-        item = (b"k", (b"vvvv", 1, 1, 1, 0))
-        for operation, right, wrong in (
-            ("range", {"items": [item] * 1000}, {"items": [item] * 999}),
-            ("txn", [(0, 1, True, [(5, item[1])] * 10)], [(0, 1, False, [])]),
-            ("keepalive", [(0, 600_000)], [(4, 1)]),
-        ):
-            data = msgpack.packb((20, 0, wrong)) + b"\n" + msgpack.packb((20, 1, right))
-            self.assertEqual(heard(make_codec(load("rpc", operation)), data), ([1], [0], b""))
-
-    def test_grpc(self) -> None:
-        """The same holds for etcd's calls, whose responses may have several frames."""
-        found = [{"value": b"vvvv"}]
-        for operation, right, wrong in (
-            ("range", {"kvs": found * 1000}, {"kvs": found * 999}),
-            ("txn", {"responses": [{"response_range": {"kvs": found}}] * 10}, {"responses": [{}] * 10}),
-        ):
-            encode = MESSAGES[f"{operation.title()}Response"].encode
-            data = b"".join(
-                frame(0, 0, stream, len(message).to_bytes(5)) + frame(0, 0, stream, message) + frame(1, 5, stream, b"")
-                for stream, message in ((1, encode(wrong)), (3, encode(right)))
-            )
-            self.assertEqual(heard(make_codec(load("grpc", operation)), data), ([1], [0], b""))
+    """Responses to swaps and keepalives count only if they are right."""
 
     def test_compare_and_swap(self) -> None:
         """A key is created, and then compared with the revision of that write; a failed compare is an error."""

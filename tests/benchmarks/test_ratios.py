@@ -7,7 +7,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.results import best, median, quartiles, ratio, shuffled, spread
+from benchmarks.results import best, median, quartiles, shuffled, spread
 
 NAN = float("nan")
 
@@ -52,8 +52,3 @@ class RatioTests(SynchronousTestCase):
         figures = {"a": 3.0, "b": 5.0, "c": NAN}
         self.assertEqual((best(figures, "higher"), best(figures, "lower")), ("b", "a"))
         self.assertIsNone(best({"c": NAN}, "higher"))
-
-    def test_ratio(self) -> None:
-        """The ratio is ours divided by theirs, and not a number if theirs is missing."""
-        self.assertEqual(ratio(10.0, 4.0), 2.5)
-        self.assertTrue(math.isnan(ratio(1.0, 0.0)) and math.isnan(ratio(1.0, NAN)))

@@ -19,7 +19,7 @@ from benchmarks.__main__ import entrants, measure
 from benchmarks.peers import Etcd, RaftKV, Redis
 from benchmarks.results import Session, machine
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, failover_seconds
-from benchmarks.workloads import WORKLOADS, Measure, Workload, chosen, quick
+from benchmarks.workloads import BRIEF, WORKLOADS, Measure, Workload, chosen, quick
 
 RATE = Measure(figure="per_second", better="higher")
 PUT = Workload(name="put-1000", title="put", kind="native", measures=(RATE,))
@@ -83,14 +83,6 @@ class LineTests(SynchronousTestCase):
         """A round without a success is not part of the median, and the number of rounds shows it."""
         ours, _ = session({"raftkv": [60.0, float("nan")], "etcd": [10.0, 10.0]}).lines()
         self.assertEqual((ours.value, ours.rounds, ours.errors), (60.0, 1, 2.0))
-
-    def test_relative_to_plain(self) -> None:
-        """HTTPS is measured with HTTP, and relative to the same contestant and round."""
-        plain, secure = chosen(("https-put",))
-        made = session({"raftkv": [10.0, 20.0], "etcd": [4.0]}, plain)
-        for sample in session({"raftkv": [8.0, 10.0], "etcd": [1.0]}, secure).samples:
-            made.add(secure, sample)
-        self.assertEqual([each.figures["rate_to_plain"] for each in made.samples[3:]], [0.8, 0.5, 0.25])
 
     def test_own_ratio(self) -> None:
         """A figure that is a ratio already is not compared with the peers."""
@@ -169,7 +161,15 @@ class SessionTests(SynchronousTestCase):
         later.machine = {"revision": "new"}
         later.continue_from(json.loads(json.dumps(earlier.to_dict())), [other, PUT, replace(PUT, name="neither")])
         self.assertEqual((later.works, later.samples, later.failed), ([other, PUT], earlier.samples[1:], ["other: b"]))
-        self.assertIn("Measured later, with `new`: `put-1000`.", report.remarks(later))
+        self.assertIn("Measured separately, with `new`: `put-1000`.", report.remarks(later))
+
+    def test_update_of_most(self) -> None:
+        """If a later session measures most workloads, the page describes it, and names the kept ones."""
+        earlier, later = session({"raftkv": [1.0]}), session({})
+        earlier.machine, later.machine = {"revision": "old"}, {"revision": "new"}
+        later.works = [replace(PUT, name=name) for name in "ab"]
+        later.continue_from(earlier.to_dict(), [PUT, *later.works])
+        self.assertEqual((later.machine, later.repeated), ({"revision": "new"}, {"put-1000": "old"}))
 
 
 class ShownTests(SynchronousTestCase):
@@ -226,6 +226,10 @@ class WorksTests(SynchronousTestCase):
     def test_names(self) -> None:
         """All names are different."""
         self.assertEqual(len({work.name for work in WORKLOADS}), len(WORKLOADS))
+
+    def test_short_table(self) -> None:
+        """The manual's table has at most 25 rows."""
+        self.assertLessEqual(sum(len(work.measures) for work in BRIEF), 25)
 
     def test_chosen(self) -> None:
         """A name selects one workload or, as a prefix, several; an unknown one is an error."""

@@ -9,7 +9,7 @@ from tests.functional.processes import FunctionalTestCase, environment
 
 #: By module. ``make long`` runs these.
 SHORT_RUNS = {
-    "__main__": ["--quick --peer raftkv --only put-64"],
+    "__main__": ["--quick --peer raftkv --only put-1"],
     "authorized_put": [""],
     "bulk_work": ["--keys 1000 --nodes 1"],
     "concurrent_logins": ["--users 2 --seconds 0.1"],
@@ -27,6 +27,7 @@ SHORT_RUNS = {
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
     "encrypted_put": ["--rounds 1"],
+    "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
     "growth": ["keys --nodes 1 --first 1000 --last 1000", "clients --last 1"],
     "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 0.1"],
     "keeping_pace": ["--keys 1000 --seconds 1"],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.growth import run_load, time_restart
 from benchmarks.load import closed, fanout, wrk
+from benchmarks.load.mix import Mix
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
 from raftkv.bench.load import Load
@@ -19,18 +21,18 @@ class GeneratorTests(SynchronousTestCase):
     """The node serves both its own protocols and etcd's."""
 
     def test_answers_are_right(self) -> None:
-        """Ranges, transactions, keepalives and watches pass the generators' checks, and so does wrk if installed."""
+        """Swaps, keepalives and watches pass the generators' checks, and so does wrk if installed."""
         self.patch(fanout, "WATCHERS", 20)
         with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1)) as cluster:
             native, http = (cluster.native_address(0),), (cluster.http_address(0),)
             rpc = Load(generator="", protocol="rpc", addresses=native, keys=1000, warmup_seconds=0.0, seconds=0.2)
             rpc = replace(rpc, random_values=True)
-            runs = [(closed, replace(rpc, operation=name, requests=1000, outstanding=100)) for name in ("put", "grant")]
-            for load, streams in ((rpc, 20), (replace(rpc, protocol="grpc", addresses=http), 2)):
-                runs += [(closed, replace(load, operation=name, requests=3)) for name in ("range", "txn", "keepalive")]
+            grpc = replace(rpc, protocol="grpc", addresses=http)
+            runs = [(closed, replace(grpc, operation=name, requests=10)) for name in ("grant", "keepalive")]
+            for load, streams in ((rpc, 20), (grpc, 2)):
                 watch = replace(load, operation="watch", others=http, connections=streams, outstanding=10)
                 runs.append((fanout, watch))
-            swaps = replace(rpc, protocol="grpc", addresses=http, operation="cas", requests=100)
+            swaps = replace(grpc, operation="cas", requests=100)
             runs.append((closed, replace(swaps, outstanding=2, connections=2, hosts=2)))
             if wrk.is_installed():
                 runs.append((wrk, replace(rpc, addresses=http, interface="PUT /v1/kv/", outstanding=4)))
@@ -38,6 +40,23 @@ class GeneratorTests(SynchronousTestCase):
                 figures = generator.run(load, lambda: None)
                 self.assertEqual(figures["errors"], 0, load)
                 self.assertGreater(figures["requests"], 0, load)
+
+    def test_mix(self) -> None:
+        """With TLS, the mix has its shares and an event for each swap. A conflict and a refusal are no successes."""
+        with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1, tls=True)) as cluster:
+            load = Load(generator="mix", protocol="grpc", addresses=(cluster.http_address(0),), answer_seconds=60)
+            load = replace(load, ca_file=cluster.authority, keys=100, value_bytes=20_000)
+            with closing(Mix(load)) as mix, closing(Mix(load)) as outdated:
+                mix.watch()
+                mix.offer(1000, 0.25)
+                mix.finish()
+                counts = {name: len(found) for name, found in mix.delays.items()}
+                self.assertEqual(counts, {"swap": 100, "get": 100, "keepalive": 50, "event": 100})
+                outdated.offer(1000, 0.01, [outdated.swap])
+                outdated.finish()
+                self.assertEqual(outdated.errors, {"conflict": 10})
+                with self.assertRaisesRegex(RuntimeError, "status 11.*future revision"):
+                    mix.ask("get", key=b"key", revision=10**9)
 
     def test_growth(self) -> None:
         """The costs of a load are measured, and a restart is over only when the keys can be read."""
