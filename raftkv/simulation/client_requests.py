@@ -100,6 +100,7 @@ class SimulatedRequest:
             to=node,
             ask=self._ask,
             answered=lambda answer: self._received(node, attempt, answer),
+            size_bytes=len(self._operation.value),
         ).depart()
         workload.network.clock.callLater(workload.patience_seconds, self._handle, attempt, None)
 

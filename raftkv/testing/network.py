@@ -2,6 +2,9 @@
 
 Nodes are notified of broken connections. A blocked link loses everything silently, and nodes notice that only by their
 timeouts. What a node uses of the network is in :mod:`raftkv.testing.transport`.
+
+Rates and silent connections apply to requests, and to the TCP connections of :mod:`raftkv.testing.streams`. Raft's
+messages are subject to them if the nodes run their real protocols over such connections.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any
 
 from raftkv.interfaces import Identity, IKeyValue, INode, IPeerReceiver
@@ -20,7 +24,7 @@ from raftkv.testing.clock import NodeClock, VirtualClock
 
 _COUNTED = (
     *("delivered", "lost", "doubled", "reordered", "blocked", "refused", "broken", "closed"),
-    *("snapshots", "cut snapshots"),
+    *("snapshots", "cut snapshots", "retransmitted", "split", "full buffers", "silenced"),
 )
 
 
@@ -84,10 +88,12 @@ class _Link:
 
     :ivar generation: changes when the connection breaks.
     :ivar free_at: arrival time of the last message, before which no later one may arrive.
+    :ivar busy_until: when a link with a rate has transmitted all bytes that it has accepted.
     """
 
     generation: int = 0
     free_at: float = 0.0
+    busy_until: float = 0.0
     report_pending: bool = False
 
 
@@ -100,6 +106,8 @@ class SimulatedNetwork:
     :ivar on_delivery: called with each message that arrives.
     :ivar on_leave: called with the arguments of :meth:`leave`.
     :ivar on_break: called with the arguments of :meth:`break_connections`.
+    :ivar rates: by host, the bytes per second of each link from or to it; may be changed at any time.
+    :ivar pooled: by caller and node, the :meth:`epoch` of the connection that is kept for the next request.
     :ivar counts: number of messages, by what happened to them.
     """
 
@@ -113,6 +121,9 @@ class SimulatedNetwork:
         self.on_leave: Callable[[str, bool], None] | None = None
         self.on_break: Callable[[str, str], None] | None = None
         self.counts = dict.fromkeys(_COUNTED, 0)
+        self.rates: dict[str, float] = {}
+        self.pooled: dict[tuple[str, str], int] = {}
+        self._silences: dict[str, int] = {}
         self._random = random
         self._links: dict[tuple[str, str], _Link] = {}
         self._blocked: set[tuple[str, str]] = set()
@@ -140,6 +151,18 @@ class SimulatedNetwork:
     def is_blocked(self, sender: str, to: str) -> bool:
         """Return whether messages from ``sender`` to ``to`` are lost."""
         return (sender, to) in self._blocked
+
+    def silence(self, *hosts: str) -> None:
+        """Drop all further packets of the present connections of some hosts, as a firewall that has lost its state.
+
+        Neither side is notified, and new connections work.
+        """
+        for host in hosts:
+            self._silences[host] = self._silences.get(host, 0) + 1
+
+    def epoch(self, one: str, other: str) -> int:
+        """Return a number that changes whenever the connections between two hosts are silenced."""
+        return self._silences.get(one, 0) + self._silences.get(other, 0) if self._silences else 0
 
     def generation(self, sender: str, to: str) -> int:
         """Return a number that changes whenever the connection from one node to another breaks."""
@@ -201,6 +224,23 @@ class SimulatedNetwork:
         """Draw the delay of a message."""
         return self._random.uniform(self.settings.min_delay_seconds, self.settings.max_delay_seconds)
 
+    def is_lost(self) -> bool:
+        """Draw whether a packet is lost."""
+        return bool(self.settings.loss) and self._random.random() < self.settings.loss
+
+    def rate(self, sender: str, to: str) -> float:
+        """Return the bytes per second of a link; infinite without a limit."""
+        return min(self.rates.get(sender, inf), self.rates.get(to, inf)) if self.rates else inf
+
+    def transmit(self, sender: str, to: str, size_bytes: int) -> float:
+        """Queue bytes on a link, and return the seconds until the last of them has left."""
+        rate = self.rate(sender, to)
+        if rate == inf:
+            return 0.0
+        link, now = self._link(sender, to), self.clock.seconds()
+        link.busy_until = max(now, link.busy_until) + size_bytes / rate
+        return link.busy_until - now
+
     def notice_delay(self) -> float:
         """Draw the time until a broken connection is noticed."""
         return self._random.uniform(0.0, self.settings.notice_seconds)
@@ -226,7 +266,7 @@ class SimulatedNetwork:
         if self.is_blocked(sender, to):
             self.counts["blocked"] += 1
             return
-        if settings.loss and chance.random() < settings.loss:
+        if self.is_lost():
             self.counts["lost"] += 1
             return
         link, now = self._link(sender, to), self.clock.seconds()

@@ -1,7 +1,8 @@
 """Simulated TCP connections between processes, over which the real protocols run.
 
-They have the delays and partitions of a :class:`~raftkv.testing.network.SimulatedNetwork`, time out, and end with their
-processes.
+They have the delays, losses, rates and partitions of a :class:`~raftkv.testing.network.SimulatedNetwork`. Lost data is
+retransmitted at growing intervals, so a connection stays stalled for a while after its link has healed. The connections
+of a link take turns with small pieces, and a sender that is faster than the link or the reader is paused.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
+from math import ceil
 from typing import Any, Final
 
 from twisted.internet import error
@@ -26,55 +28,77 @@ from zope.interface import implementer
 
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.network import SimulatedNetwork
+from raftkv.transport.sending import SILENCE_SECONDS
 
 _DIAL_SECONDS: Final = 1.0
-_RETRANSMIT_SECONDS: Final = 0.1
-_TIMEOUT_SECONDS: Final = 5.0  #: after which a connection breaks if data does not arrive
+_RETRANSMIT_SECONDS: Final = 0.2  #: until the first retransmission, as on Linux; it doubles with each further one
+_PIECE_SECONDS: Final = 0.02  #: for which one connection occupies a link with a rate
+_WINDOW_BYTES: Final = 64 * 1024  #: of unread data, from which the other end sends no more
 
 
 class StreamEnd:
     """One end of a connection, as the transport of its protocol.
 
+    :param epoch: of the network when the connection was opened.
     :ivar peer: the other end.
     """
 
     peer: StreamEnd
     bufferSize = 65536  # protocols assign to it
 
-    def __init__(self, streams: StreamNetwork, clock: NodeClock, remote_address: str) -> None:
+    def __init__(self, streams: StreamNetwork, clock: NodeClock, remote_address: str, epoch: int) -> None:
         self.clock = clock
         self.protocol: IProtocol | None = None
         self._streams = streams
         self._remote_address = remote_address
-        self._outbox: deque[bytes | Exception] = deque()  # an error closes the other end
-        self._stalled_since: float | None = None
-        self._is_sending = False
+        self._epoch = epoch
+        self._unsent: deque[bytes | Exception] = deque()  # an error closes the other end
+        self._unsent_bytes = 0
+        self._in_transit: deque[tuple[float, bytes | Exception]] = deque()  # with the earliest time of arrival
+        self._stalled_seconds = 0.0  # from the first loss to the next retransmission
+        self._occupies_link = False
+        self._will_deliver = False
+        self._producer: Any = None
+        self._is_full = False
         self._is_closed = False  # by us
         self._is_over = False
         self._is_reading = True
         self._unread: list[bytes] = []
+        self._unread_bytes = 0  # also those that a paused process has not seen
 
     # -- what the protocol calls -----------------------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Send data."""
-        if not self._is_closed:
-            self._send(data)
+        """Send data, and pause the producer if too much of it has to wait."""
+        if self._is_closed:
+            return
+        self._unsent_bytes += len(data)
+        self._send(data)
+        if self._producer is not None and self._unsent_bytes > (self._streams.buffer_bytes or self.bufferSize):
+            self._streams.network.counts["full buffers"] += not self._is_full
+            self._is_full = True
+            self._producer.pauseProducing()
 
     def loseConnection(self) -> None:
         """Close the connection after all data has been sent."""
         self._close(error.ConnectionDone(), error.ConnectionDone())
 
     def abortConnection(self) -> None:
-        """Reset the connection."""
-        self._outbox.clear()
+        """Reset the connection; data that has left may still arrive, but is not retransmitted."""
+        if self._is_closed:
+            return
+        self._unsent.clear()
+        if self._stalled_seconds:
+            self._in_transit.clear()
         self._close(error.ConnectionLost(), error.ConnectionAborted())
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Do nothing: the send buffer is never full."""
+        """Pause a streaming producer while the send buffer is full."""
+        self._producer = producer
 
     def unregisterProducer(self) -> None:
-        """Do nothing."""
+        """Forget the producer."""
+        self._producer = None
 
     def pauseProducing(self) -> None:
         """Buffer the data that arrives."""
@@ -99,30 +123,95 @@ class StreamEnd:
         self.clock.callLater(0, self._end, ours)
 
     def _send(self, item: bytes | Exception) -> None:
-        self._outbox.append(item)
-        if not self._is_sending:
-            self._is_sending = True
-            self._streams.network.clock.callLater(self._streams.network.delay(), self._deliver)
+        self._unsent.append(item)
+        self._transmit()
+
+    def _transmit(self) -> None:
+        """Pass data to the link: all of it, or one piece if the link has a rate."""
+        network, unsent, peer = self._streams.network, self._unsent, self.peer
+        while unsent and not (self._occupies_link or self._stalled_seconds):
+            item, seconds = unsent[0], 0.0
+            if isinstance(item, Exception):
+                unsent.popleft()
+            elif peer._unread_bytes >= _WINDOW_BYTES:
+                break
+            else:
+                item = self._take(network.rate(self.clock.name, peer.clock.name) * _PIECE_SECONDS)
+                if seconds := network.transmit(self.clock.name, peer.clock.name, len(item)):
+                    self._occupies_link = True
+                    network.clock.callLater(seconds, self._transmitted)
+            seconds += network.delay()
+            self._in_transit.append((network.clock.seconds() + seconds, item))
+            if not self._will_deliver:
+                self._will_deliver = True
+                network.clock.callLater(seconds, self._deliver)
+        if self._is_full and not unsent:
+            self.clock.callLater(0, self._drained)
+
+    def _take(self, limit_bytes: float) -> bytes:
+        """Remove data from the send buffer, without regard to the boundaries of writes."""
+        unsent, data = self._unsent, b""
+        while unsent and len(data) < limit_bytes and not isinstance(first := unsent[0], Exception):
+            data += first
+            unsent.popleft()
+        if len(data) >= limit_bytes + 1:
+            self._streams.network.counts["split"] += 1
+            unsent.appendleft(data[ceil(limit_bytes) :])
+            data = data[: ceil(limit_bytes)]
+        self._unsent_bytes -= len(data)
+        return data
+
+    def _transmitted(self) -> None:
+        self._occupies_link = False
+        self._transmit()
+
+    def _drained(self) -> None:
+        if self._is_full and not self._unsent:
+            self._is_full = False
+            if self._producer is not None and not self._is_closed:
+                self._producer.resumeProducing()
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether no packet of this connection will arrive any more."""
+        return self._epoch != self._streams.network.epoch(self.clock.name, self.peer.clock.name)
 
     def _deliver(self) -> None:
-        """Deliver everything to the other end, or retry while the link is blocked."""
-        network, peer = self._streams.network, self.peer
-        if not network.is_blocked(self.clock.name, peer.clock.name) and not peer.clock.is_dead:
-            self._is_sending, self._stalled_since = False, None
-            while self._outbox:
-                item = self._outbox.popleft()
-                peer.clock.run(partial(peer._receive, item) if isinstance(item, bytes) else partial(peer._end, item))
+        """Deliver the data that is due at the other end, unless it is lost."""
+        network, peer, in_transit = self._streams.network, self.peer, self._in_transit
+        is_cut = network.is_blocked(self.clock.name, peer.clock.name) or peer.clock.is_dead or self.is_silent
+        if is_cut or network.is_lost():
+            self._back_off()
             return
-        now = network.clock.seconds()
-        self._stalled_since = now if self._stalled_since is None else self._stalled_since
-        if now - self._stalled_since < _TIMEOUT_SECONDS:
-            network.clock.callLater(_RETRANSMIT_SECONDS, self._deliver)
-        else:
-            self.break_off(error.TCPTimedOutError())
+        self._stalled_seconds, now = 0.0, network.clock.seconds()
+        while in_transit and in_transit[0][0] <= now:
+            item = in_transit.popleft()[1]
+            if isinstance(item, Exception):
+                peer.clock.run(partial(peer._end, item))
+            else:
+                peer._unread_bytes += len(item)
+                peer.clock.run(partial(peer._receive, item))
+        self._will_deliver = bool(in_transit)
+        if in_transit:
+            network.clock.callLater(in_transit[0][0] - now, self._deliver)
+        if self._unsent:
+            self._transmit()
+
+    def _back_off(self) -> None:
+        """Retransmit after twice the previous interval, or give up at the limit that nodes set for their sockets."""
+        if self._stalled_seconds >= SILENCE_SECONDS or self.clock.is_dead:
+            self.break_off(error.ConnectionLost())  # which is how Twisted reports a timeout of the kernel
+            return
+        network, waited = self._streams.network, self._stalled_seconds
+        network.counts["retransmitted"] += 1
+        network.counts["silenced"] += self.is_silent and not waited
+        self._stalled_seconds = min(2 * waited + _RETRANSMIT_SECONDS, SILENCE_SECONDS)
+        network.clock.callLater(self._stalled_seconds - waited, self._deliver)
 
     def break_off(self, reason: Exception) -> None:
         """Close only this end."""
-        self._outbox.clear()
+        self._unsent.clear()
+        self._in_transit.clear()
         self.clock.run(partial(self._end, reason))
 
     def _receive(self, data: bytes) -> None:
@@ -131,7 +220,11 @@ class StreamEnd:
 
     def _read_on(self) -> None:
         while self._unread and self._is_reading and not self._is_over and self.protocol is not None:
-            self.protocol.dataReceived(self._unread.pop(0))
+            data = self._unread.pop(0)
+            self._unread_bytes -= len(data)
+            self.protocol.dataReceived(data)
+        if self.peer._unsent:
+            self.peer._transmit()
 
     def _end(self, reason: Exception) -> None:
         self._is_closed = True
@@ -205,8 +298,9 @@ class StreamClient:
         elif listener is None or listener.clock.is_dead:
             network.clock.callLater(network.delay(), self._fail, connected, error.ConnectionRefusedError())
         elif not connected.called:
-            ours = StreamEnd(self.streams, self.clock, self.address)
-            theirs = StreamEnd(self.streams, listener.clock, self.clock.name)
+            epoch = network.epoch(self.clock.name, listener.clock.name)
+            ours = StreamEnd(self.streams, self.clock, self.address, epoch)
+            theirs = StreamEnd(self.streams, listener.clock, self.clock.name, epoch)
             ours.peer, theirs.peer = theirs, ours
             listener.clock.run(partial(_open, theirs, listener.factory))
             network.clock.callLater(network.delay(), self._opened, ours, factory, connected)
@@ -250,12 +344,14 @@ class StreamNetwork:
 
     :ivar listening: the ports, by address.
     :ivar ends: both ends of all open connections, in order of creation.
+    :ivar buffer_bytes: size of all send buffers, so that small messages fill them; 0 for what the protocols set.
     """
 
     def __init__(self, network: SimulatedNetwork) -> None:
         self.network = network
         self.listening: dict[str, _Listener] = {}
         self.ends: dict[StreamEnd, None] = {}
+        self.buffer_bytes = 0
         network.on_leave = self._left
         network.on_break = self._broken
 
@@ -281,4 +377,5 @@ class StreamNetwork:
                 self._later(end)
 
     def _later(self, end: StreamEnd) -> None:
-        self.network.clock.callLater(self.network.delay(), end.break_off, error.ConnectionLost())
+        if not end.is_silent:
+            self.network.clock.callLater(self.network.delay(), end.break_off, error.ConnectionLost())

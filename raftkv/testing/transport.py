@@ -23,6 +23,9 @@ from raftkv.raft.messages import InstallSnapshot, Message, SnapshotMeta
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.network import ProcessConnections, SimulatedNetwork
 
+_HEADER_BYTES: Final = 100  #: of each request and response
+_TIMEOUT_SECONDS: Final = 3.0  #: after which a caller or the sender of a snapshot gives up a silent connection
+
 
 class RemoteCall:
     """A request to a process, and its response.
@@ -31,7 +34,8 @@ class RemoteCall:
     :param clock: of the calling process; ``None`` for a caller outside of the cluster.
     :param ask: called in the other process, with a function that takes the response.
     :param answered: called once with the response. It is :exc:`NoLeader` if the request did not arrive, and
-        :exc:`OutcomeUnknown` if the connection broke afterwards.
+        :exc:`OutcomeUnknown` if the connection broke afterwards, or is silent.
+    :param size_bytes: of the request's body, for a link with a rate.
     """
 
     def __init__(
@@ -43,6 +47,7 @@ class RemoteCall:
         to: str,
         ask: Callable[[ProcessConnections, Callable[[Any], None]], None],
         answered: Callable[[Any], None],
+        size_bytes: int = 0,
     ) -> None:
         self._network = network
         self._origin = origin
@@ -50,6 +55,8 @@ class RemoteCall:
         self._to = to
         self._ask = ask
         self._answered = answered
+        self._size_bytes = size_bytes
+        self._epoch = network.pooled.setdefault((origin, to), network.epoch(origin, to))
         self._ended = False
 
     def depart(self) -> None:
@@ -58,9 +65,24 @@ class RemoteCall:
             # The request cannot have arrived, whether there was a connection or not.
             self._later(self._network.notice_delay(), NoLeader())
         else:
-            self._network.clock.callLater(self._network.delay(), self._arrive)
+            self._network.clock.callLater(self._travel(self._origin, self._to, self._size_bytes), self._arrive)
+
+    def _travel(self, sender: str, to: str, size_bytes: int) -> float:
+        return self._network.transmit(sender, to, _HEADER_BYTES + size_bytes) + self._network.delay()
+
+    def _times_out(self) -> bool:
+        """Return whether the connection is silent. If so, this call fails later, and the next one has a new one."""
+        network = self._network
+        if self._epoch == network.epoch(self._origin, self._to):
+            return False
+        network.counts["silenced"] += 1
+        network.pooled.pop((self._origin, self._to), None)
+        self._later(_TIMEOUT_SECONDS, OutcomeUnknown())
+        return True
 
     def _arrive(self) -> None:
+        if self._times_out():
+            return
         network = self._network
         process = network.processes.get(self._to)
         if process is None or process.key_value is None:
@@ -75,12 +97,12 @@ class RemoteCall:
         process.clock.run(lambda: self._ask(process, lambda answer: self._return(process, ticket, answer)))
 
     def _return(self, process: ProcessConnections, ticket: int, answer: Any) -> None:
-        if process.open_calls.pop(ticket, None) is None:
+        if process.open_calls.pop(ticket, None) is None or self._times_out():
             return
         if self._network.is_blocked(self._to, self._origin):
             self._broken()
         else:
-            self._later(self._network.delay(), answer)
+            self._later(self._travel(self._to, self._origin, 0), answer)
 
     def _broken(self) -> None:
         self._later(self._network.notice_delay(), OutcomeUnknown())
@@ -236,7 +258,6 @@ class SimulatedForwarder:
 
 
 _CHUNK_BYTES: Final = 512  #: so small that snapshots have several chunks
-_TIMEOUT_SECONDS: Final = 3.0
 _NO_SNAPSHOT_SECONDS: Final = 0.5  #: until the core is notified that there is no snapshot to send
 
 
