@@ -11,7 +11,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
-from raftkv.errors import NoLeader, RaftKVError
+from raftkv.errors import PROCESS_SILENT, NoLeader, RaftKVError
 from raftkv.interfaces import Consistency, IForwarder, IPeerTransport
 from raftkv.membership import MemberDirectory, NewerConfiguration
 from raftkv.raft.configuration import Configuration
@@ -102,7 +102,8 @@ class Reachability:
 
     def _check(self) -> None:
         problems, leader = self.problems(), self._node.leader
-        unreached = self._transport.problems()
+        # A member that is connected needs no newer address.
+        unreached = [peer for peer, why in self._transport.problems().items() if PROCESS_SILENT not in why]
         if unreached and (leader in (None, self._node.node_id) or leader in unreached):
             self._ask()
         if leader is None and problems:

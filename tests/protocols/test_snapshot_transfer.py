@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -11,7 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
-from raftkv.protocols.handshake import Purpose
+from raftkv.protocols import handshake
+from raftkv.protocols.handshake import Hello, Purpose
 from raftkv.protocols.raft_port.peer_links import PeerSettings
 from raftkv.protocols.raft_port.peer_service import PeerService
 from raftkv.protocols.raft_port.raft_codec import encode_snapshot_meta
@@ -240,6 +242,28 @@ class TransferTests(SynchronousTestCase):
             self.sink.release()
             self.network.flush()
         self.assert_delivered()
+
+    def test_window_of_each_version(self) -> None:
+        """A member with protocol version 1 gets the 4 chunks that it accepts, and a newer one 32."""
+        for version, chunks in ((1, 4), (2, 32)):
+            self.stop()
+            self.sink = Sink()
+            self.sink.hold = {"write"}
+            self.patch(handshake, "Hello", partial(Hello, max_version=version))
+            self.start(TransferSettings(chunk_bytes=100))
+            self.nodes["a"].send_snapshot("b")
+            self.network.flush()
+            self.assertEqual(self.nodes["b"]._receiving[1]._received_offset, chunks * 100)
+
+    def test_silent_connection(self) -> None:
+        """A transfer whose connection dies without being closed is reported as failed within seconds."""
+        self.sink.hold = {"write"}
+        self.nodes["a"].send_snapshot("b")
+        self.network.flush()
+        _, pump = self.network.pumps[-1]
+        pump.serverIO.write = lambda data: None
+        self.network.advance(4.2)
+        self.assertEqual(self.receivers["a"].snapshots, [("b", META.index, False)])
 
     def test_slow_member(self) -> None:
         """A member that is busy for long sends a message now and then, and the transfer continues."""
