@@ -26,6 +26,10 @@ T = TypeVar("T")
 
 #: In a request, the history that the server has to show on the same connection before the request is sent.
 HISTORY_HEADER: Final = "X-Raft-History"
+#: Marks a request that may wait for a lock, and the health check during such a wait. Only the pool of connections reads
+#: it; it is a header because nothing else passes through treq.
+WAIT_HEADER: Final = "X-Raft-Wait"
+WAIT_REQUEST, WAIT_CHECK = "request", "check"
 _ATTEMPTS: Final = 3  # that have to fit into a short call
 # Such an attempt lasts at least this many times the usual response time of writes; on a slow network none would succeed
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.answers import Answer
-from raftkv.client.http_call import HTTPRequest
+from raftkv.client.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, origin_of
 from raftkv.client.runtime import ExchangeFailed
 
@@ -207,3 +208,26 @@ class WireTests(SynchronousTestCase):
         self.assertEqual([run(stream.piece()) for _ in range(3)], [b"ab", b"c", b""])
         stream.close()
         self.assertTrue(pipe.closed)
+
+
+class CheckConnectionTests(SynchronousTestCase):
+    def test_reserved(self) -> None:
+        """Only checks use the connection from before a wait. It is replaced if it ends, and closed with the pool."""
+        pipes: list[FakePipe] = []
+
+        async def dial(origin: Origin) -> FakePipe:
+            pipes.append(FakePipe(*[OK] * 9))
+            return pipes[-1]
+
+        def requests_after(*purposes: str) -> list[int]:
+            for purpose in purposes:
+                run(connections.exchange(replace(get(), headers={WAIT_HEADER: purpose} if purpose else {}), Progress()))
+            return [pipe.written.count(b"GET") for pipe in pipes]
+
+        connections = Connections(dial, max_idle=1)
+        self.assertEqual(requests_after("", WAIT_REQUEST, WAIT_REQUEST), [1, 2])
+        self.assertEqual(requests_after(WAIT_CHECK, "", WAIT_CHECK), [3, 3])
+        pipes[0].quiet = False
+        self.assertEqual(requests_after(WAIT_CHECK, ""), [3, 4, 1])
+        connections.close()
+        self.assertEqual([pipe.closed for pipe in pipes], [True] * 3)

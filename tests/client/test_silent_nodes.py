@@ -55,6 +55,26 @@ class SilenceTests(FlavouredTestCase):
         self.cluster.silence()
         self.assertIsNone(self.run_call(lambda: client.get("k", timeout=2)))
 
+    def test_lock_on_silent_connection(self) -> None:
+        """A client whose only connection has gone silent gets a free lock, although new connections show no fault."""
+        client = self.driver.make(self.cluster.addresses[0], attempt_timeout=0.4)
+        self.addCleanup(self.driver.run, client.close)
+        self.run_call(lambda: client.get("k"))
+        self.cluster.silence()
+        lock = self.driver.start(client.lock("x", ttl=90).acquire).result(20)
+        self.assertEqual(lock.token, self.cluster.store.lock(b"x").token)
+
+    def test_waiter_beside_other_calls(self) -> None:
+        """A waiter notices that all connections are silent, even if another call replaces the pooled ones first."""
+        client = self.driver.make(self.cluster.addresses[0], attempt_timeout=0.4)
+        self.addCleanup(self.driver.run, client.close)
+        holder = self.queue_up(client).result(20)
+        waiting = self.queue_up(client)
+        self.cluster.silence()
+        self.run_call(lambda: client.get("k"))
+        self.cluster.apply(commands.unlock(b"x"))
+        self.assertGreater(waiting.result(20).token, holder.token)
+
 
 class UnreadyTests(ClientTestCase):
     """Waits at nodes that are not ready, on a virtual clock."""

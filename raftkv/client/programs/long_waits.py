@@ -13,15 +13,20 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import Final
 
 from raftkv.client.answers import Answer
-from raftkv.client.http_call import Core, HTTPRequest
+from raftkv.client.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, Core, HTTPRequest
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 
 _PAUSE_SHARE: Final = 0.25  # of the time-out of an attempt, between two checks; the rest is the time-out of a check
 _NOT_READY: Final = 503
 _CLOSING_SECONDS: Final = 0.2  # in vain only if the end of the event loop has cancelled the request
+
+
+def _marked(send: HTTPRequest, purpose: str) -> HTTPRequest:
+    return replace(send, headers={**send.headers, WAIT_HEADER: purpose})
 
 
 class NodeChecks:
@@ -69,8 +74,9 @@ class NodeChecks:
     async def _readiness(self, address: str, stop: Flag) -> int | None:
         """Return the status of a node's health check; ``None`` without a response."""
         seconds = self._core.policy.attempt_timeout_seconds * (1 - _PAUSE_SHARE)
+        check = _marked(self._core.probe(address, "/health/ready", seconds), WAIT_CHECK)
         try:
-            return (await self._runtime.exchange(self._core.probe(address, "/health/ready", seconds), stop)).status
+            return (await self._runtime.exchange(check, stop)).status
         except ExchangeFailed:
             return None
 
@@ -91,7 +97,7 @@ class LongWait:
         with ExitStack() as callbacks:
             try:
                 callbacks.callback(self._checks.on_failure(address, woken.set))
-                spawn(self._runtime, exchange.run(self._runtime, send))
+                spawn(self._runtime, exchange.run(self._runtime, _marked(send, WAIT_REQUEST)))
             except RuntimeError:  # no thread can be started
                 return await self._runtime.exchange(send, stop)
             if earlier := self._exchanges.get(address):  # it keeps the place until the node has the new request
