@@ -6,7 +6,7 @@ client cannot evade the limit on resets by making the server send them.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
@@ -29,6 +29,8 @@ FLOOD_BURST: Final = 1000
 FRAMES_AT_ONCE: Final = 256  #: after these the session pauses, so that other connections have their turn
 WINDOW_BYTES: Final = 4 * 1024 * 1024  #: that a client may send ahead, on a stream and on the connection
 OUTPUT_BYTES: Final = 128 * 1024  #: of frames for one write; further data waits in the queue of its stream
+#: Long output is kept in pieces of this size. A ``bytearray`` copies its second half when the first has been removed.
+PIECE_BYTES: Final = 1024 * 1024
 
 # gRPC's clients send a ping and window updates for each response, to measure the bandwidth: thousands in a second.
 _EARNED_PER_MESSAGE: Final = 4
@@ -58,7 +60,8 @@ class Http2Stream:
 
     :ivar is_receiving: whether the client may send more.
     :ivar has_responded: whether the headers of the response have been sent.
-    :ivar queue: data that waits for a window or for the connection; ``None`` if there is none.
+    :ivar queue: pieces of data that wait for a window or for the connection; ``None`` if there are none.
+    :ivar queued_bytes: their size.
     :ivar trailers: to send after the queue.
     :ivar dequeued_bytes: total of the data that has left its queue.
     """
@@ -68,6 +71,7 @@ class Http2Stream:
         "has_responded",
         "is_receiving",
         "queue",
+        "queued_bytes",
         "stream_id",
         "trailers",
         "unacknowledged_bytes",
@@ -80,7 +84,8 @@ class Http2Stream:
     dequeued_bytes: int
     is_receiving: bool
     has_responded: bool
-    queue: bytearray | None
+    queue: deque[bytearray] | None
+    queued_bytes: int
     trailers: bytes | None
 
     def headers_received(self, headers: dict[bytes, bytes]) -> None:
@@ -244,7 +249,7 @@ class Http2Session:
             stream = self.streams[stream_id] = self._new_stream()
             stream.stream_id = self._last_served_id = stream_id
             stream.window_bytes = self._initial_window_bytes
-            stream.unacknowledged_bytes = stream.dequeued_bytes = 0
+            stream.unacknowledged_bytes = stream.queued_bytes = stream.dequeued_bytes = 0
             stream.has_responded = False
             stream.queue = stream.trailers = None
             stream.is_receiving = not flags & END_STREAM
@@ -407,10 +412,13 @@ class Http2Session:
                 self._window_bytes -= size_bytes
                 output += _pack_head(size_bytes << 8, 0, stream.stream_id) + data
                 return
-            stream.queue = data if isinstance(data, bytearray) else bytearray(data)
+            stream.queue = deque()
             self._sendable[stream.stream_id] = stream
+        if stream.queue and len(stream.queue[-1]) + size_bytes <= PIECE_BYTES:
+            stream.queue[-1] += data
         else:
-            stream.queue += data
+            stream.queue.append(data if isinstance(data, bytearray) else bytearray(data))
+        stream.queued_bytes += size_bytes
         self._queued_bytes += size_bytes
 
     def end(self, stream: Http2Stream, trailers: bytes) -> None:
@@ -432,8 +440,8 @@ class Http2Session:
     def discard_queue(self, stream: Http2Stream) -> None:
         """Free the data that a stream has not sent. It may be left within a message, so it has to end."""
         self._sendable.pop(stream.stream_id, None)
-        self._queued_bytes -= len(stream.queue or b"")
-        stream.queue = None
+        self._queued_bytes -= stream.queued_bytes
+        stream.queue, stream.queued_bytes = None, 0
 
     def answer_held_ping(self) -> bool:
         """Reply to a ping that only measures the bandwidth, and return whether there was one.
@@ -459,9 +467,13 @@ class Http2Session:
         queue = stream.queue
         if not queue or stream.window_bytes <= 0:
             return
-        size_bytes = min(len(queue), stream.window_bytes, self._window_bytes, FRAME_BYTES)
-        self._output += frame(DATA, 0, stream.stream_id, queue[:size_bytes])
-        del queue[:size_bytes]
+        piece = queue[0]
+        size_bytes = min(len(piece), stream.window_bytes, self._window_bytes, FRAME_BYTES)
+        self._output += frame(DATA, 0, stream.stream_id, piece[:size_bytes])
+        del piece[:size_bytes]
+        if not piece:
+            queue.popleft()
+        stream.queued_bytes -= size_bytes
         stream.window_bytes -= size_bytes
         self._window_bytes -= size_bytes
         self._queued_bytes -= size_bytes

@@ -17,9 +17,10 @@ from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_connection import HttpConnection
 from raftkv.web.http.http_server import ApiSite
-from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, LinkEnd
+from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, OUTPUT_WINDOW_BYTES, LinkEnd
 
 _DRAINS_PER_BUFFER: Final = 4  # asks early, so that a client that keeps up is not paused
+_SHARED_WINDOWS: Final = 4  # of the largest size, that the tunnels of a link may fill together
 
 
 class Tunnel:
@@ -50,6 +51,8 @@ class Tunnel:
         self._is_choked = False
         self._unsent_bytes = 0
         self._draining_bytes = 0  # of these, those that the worker has been asked about
+        self._drained_bytes = 0  # since the start
+        self._borrowed_bytes = 0  # of the link's spare bytes
 
     def getPeer(self) -> IAddress:
         return self._peer
@@ -116,15 +119,25 @@ class Tunnel:
         if not self._draining_bytes and self._unsent_bytes * _DRAINS_PER_BUFFER > self.bufferSize:
             self._draining_bytes = self._unsent_bytes
             self.send("drain")
-        if size_bytes and self._unsent_bytes > self.bufferSize and self._producer is not None:
+        # The worker's reply takes some turns, so bufferSize alone would ration the output of a client that reads.
+        if self._drained_bytes > FileDescriptor.bufferSize:  # more than the worker's transport holds
+            self._borrow(min(self._unsent_bytes, OUTPUT_WINDOW_BYTES))
+        if size_bytes and self._unsent_bytes > self.bufferSize + self._borrowed_bytes and self._producer is not None:
             self._is_choked = True
             self._producer.pauseProducing()
 
+    def _borrow(self, size_bytes: int) -> None:
+        spare_bytes = self._link.spare_bytes + self._borrowed_bytes
+        self._borrowed_bytes = max(0, min(size_bytes, spare_bytes))
+        self._link.spare_bytes = spare_bytes - self._borrowed_bytes
+
     def on_drained(self) -> None:
+        self._drained_bytes += self._draining_bytes
         self._unsent_bytes -= self._draining_bytes
         self._draining_bytes = 0
         self._count_unsent(0)
-        if self._is_choked and not self._draining_bytes and self._producer is not None and not self.disconnecting:
+        has_room = (self._unsent_bytes - self._borrowed_bytes) * _DRAINS_PER_BUFFER <= self.bufferSize
+        if self._is_choked and has_room and self._producer is not None and not self.disconnecting:
             self._is_choked = False
             self._producer.resumeProducing()
 
@@ -150,6 +163,8 @@ class Tunnel:
 
     def on_lost(self) -> None:
         self.disconnecting, self.backlog, self._producer = True, None, None
+        self._drained_bytes = 0
+        self._borrow(0)
         del self._link.connections[self.number]
         self.connection.connectionLost(connectionDone)
         del self.connection  # ends a reference cycle
@@ -159,11 +174,13 @@ class TunnelLink(LinkEnd[Tunnel]):
     """The end of a link that carries tunnels.
 
     :ivar backlogged: the tunnels that wait for room in the link.
+    :ivar spare_bytes: how much more output its tunnels may have on the way, beyond their ``bufferSize``.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock)
         self.backlogged: deque[Tunnel] = deque()
+        self.spare_bytes = _SHARED_WINDOWS * OUTPUT_WINDOW_BYTES
         self._last_number = 0
 
     def open_tunnel(self, site: ApiSite, peer: IAddress, host: IAddress) -> None:

@@ -23,6 +23,7 @@ from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.sending import send_at_once
 
 INPUT_WINDOW_BYTES: Final = 64 * 1024  #: of one client, that a worker relays before the node has to confirm them
+OUTPUT_WINDOW_BYTES: Final = 4 * 1024 * 1024  #: likewise in the other direction, for a client that reads at once
 
 ConnectionT = TypeVar("ConnectionT")
 
@@ -69,6 +70,7 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
         # Twisted's transport for UNIX sockets looks for descriptors in each read, and cannot send at once.
         transport = tcp.Server(end, self, ("link", 0), None, 0, self.clock)  # type: ignore[arg-type]  # needs no port
         transport.bufferSize = TRANSPORT_BUFFER_BYTES
+        transport.SEND_LIMIT = OUTPUT_WINDOW_BYTES  # Twisted's would send less in a turn than is read
         self.makeConnection(transport)
 
     def connectionMade(self) -> None:

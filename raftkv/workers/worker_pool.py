@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -32,6 +32,7 @@ from raftkv.transport.tls_endpoints import CallingFactory
 from raftkv.web.http.http_server import ApiSite
 from raftkv.web.metric_descriptions import METRICS
 from raftkv.workers.key_batches import LinkToWorker
+from raftkv.workers.worker_link import OUTPUT_WINDOW_BYTES
 
 # Times are counted in ticks, so that a pause of the node is not taken for one of its workers.
 TICK_SECONDS: Final = 0.5
@@ -80,6 +81,8 @@ class _Child(LinkToWorker):
 
             (link, far_link), (self.sockets, far_sockets) = pair(socket.SOCK_STREAM), pair(socket.SOCK_DGRAM)
             self.sockets.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKETS_BUFFER_BYTES)
+            with suppress(OSError):  # Linux grants what it allows; other systems refuse a larger size
+                link.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, OUTPUT_WINDOW_BYTES)
             self.process = spawn_worker(far_link, far_sockets)
             ours.pop_all()
         self.attach(link)

@@ -39,6 +39,10 @@ NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pa
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, the watches read them from the history
 _READ_BYTES: Final = 4 * TURN_BYTES  # likewise of values from the disk for pending events
 _FEW_EVENTS: Final = 16  # they delay the responses of their turn less than a turn of their own would delay the next
+# Writes earn further steps of delivery: one for so many revisions or bytes, which is about half of what a step sends.
+_REVISIONS_PER_STEP: Final = 64
+_ENTRY_BYTES_PER_STEP: Final = 8 * 1024  # of small changes in transactions
+_STEPS_SECONDS: Final = 0.04  # after this, the earned steps of a turn end
 _LEADER_SECONDS: Final = 1.0  # between two checks for a leader, while notifications are withheld
 
 Barrier = Callable[[Callable[[RaftKVError | None], None]], None]
@@ -93,6 +97,7 @@ class Watches:
         self._far = LaggingWatches(store=store, host=self)
         self._receiving: ServerWatch | None = None  # the watch whose receiver is being called; its position is exact
         self._turn: IDelayedCall | None = None
+        self._earned_steps = 0.0
         self._timers = WatchTimers(clock=clock, look=self._look)
         self._refused: type[RaftKVError] | None = None
 
@@ -151,6 +156,9 @@ class Watches:
             self._start_due()
         if not (0 < self._new_events.count <= _FEW_EVENTS and self._at_turn_end(self._send_few)):
             self._wake()
+        if self._turn is not None:
+            revisions = revision + 1 - first
+            self._earned_steps += max(revisions / _REVISIONS_PER_STEP, len(entry.payload) / _ENTRY_BYTES_PER_STEP)
 
     def _send_few(self) -> None:
         """Send the events of a few writes, which can then share a system call with the responses to these."""
@@ -444,18 +452,29 @@ class Watches:
         return now + interval if watch.state is not State.ENDED else None
 
     def _wake(self) -> None:
-        if self._turn is None and (self._new_events.count or self._near.is_busy or self._far.is_busy):
+        if self._turn is None and self._has_work():
             self._turn = self._clock.callLater(0, self._run_turn)
 
+    def _has_work(self) -> bool:
+        return self._new_events.count > 0 or self._near.is_busy or self._far.is_busy
+
     def _run_turn(self) -> None:
-        self._turn = None
+        """Deliver more than the writes of this turn have added. With a fixed amount, watches would never catch up."""
+        steps, self._earned_steps, self._turn = 1 + int(self._earned_steps), 0.0, None
+        end_seconds = self._clock.seconds() + _STEPS_SECONDS
+        for _ in range(steps):
+            self._step()
+            if not self._has_work() or self._clock.seconds() >= end_seconds:
+                break
+        self._wake()
+
+    def _step(self) -> None:
         self._new_events.send(self.send, self._report_wanted_progress, self.merged_bytes)
         try:
             self._near.step()
             self._far.step()
         except BaseUnreadable:
             self.interrupt(BaseUnreadable)
-        self._wake()
 
     def _stop_timers(self) -> None:
         """Stop all timers, since there are no watches."""

@@ -25,7 +25,7 @@ from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, PREFIX_BYTE
 from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
-from raftkv.http2.http2_session import Http2Session, Http2Stream
+from raftkv.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
@@ -41,6 +41,7 @@ _PATIENT_SECONDS: Final = 0.02  # after this wait, the reset of a call is no par
 _DEADLINE_RESET_COST: Final = 0.1  # a busy node reads calls together with the resets for their deadlines
 _NEARLY: Final = 0.9  # the client's reset for a deadline can arrive before our measure of it has passed
 _STEP_RECORDS: Final = 400
+_UNCUT_BYTES: Final = 8 * PIECE_BYTES  # of a response that is queued in one piece
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 _MEMBER_LIST: Final = METHODS["/etcdserverpb.Cluster/MemberList"]
 _MAX_HOST_BYTES: Final = 260  # a name of DNS with a port
@@ -99,6 +100,8 @@ class CallHost(Protocol):
     is_closed: bool
 
     def check_turn(self) -> None: ...
+
+    def flush(self) -> None: ...
 
     def flush_soon(self) -> None: ...
 
@@ -412,24 +415,39 @@ class GrpcCall(Http2Stream):
             text = f"the response exceeds {limit} bytes ({LIMIT_KEYS['max_unread_bytes']}); read the range in pages"
             self.end(server_error(codes.RESOURCE_EXHAUSTED, text))
         elif has_more:
-            connection.encoded_bytes += len(output) - self._encoded_bytes
-            self._reserve(max(0, self._reserved_bytes - (len(output) - self._encoded_bytes)))
-            self._encoded_bytes = len(output)
+            self._count_encoded(len(output))
             connection.turns.later(partial(self._encode_step, steps, output))
         else:
             self._end_with(output)
         connection.count_unread()
 
-    def _end_with(self, output: bytearray) -> None:
-        """End the call with an encoded response, which begins with room for its prefix."""
+    def _end_with(self, output: bytearray, rest: tuple[bytearray, ...] = ()) -> None:
+        """End the call with an encoded response, which begins with room for its prefix.
+
+        :param rest: the pieces that earlier steps have cut from the end of a long one.
+        """
         connection = self._connection
-        if not self._is_over and not connection.is_closed:
+        if self._is_over or connection.is_closed:
+            return
+        if not rest:
             size_bytes = self._sent_bytes = len(output) - PREFIX_BYTES
             output[:PREFIX_BYTES] = size_bytes.to_bytes(PREFIX_BYTES)
+        if len(output) > _UNCUT_BYTES:
+            self._count_encoded(PREFIX_BYTES + self._sent_bytes)
+            connection.turns.later(partial(self._end_with, output, (output[-PIECE_BYTES:], *rest)))
+            del output[-PIECE_BYTES:]
+        else:
             connection.session.send(self, _HEAD, output)
+            for piece in rest:
+                connection.session.send(self, _HEAD, piece)
             self._finish(_SUCCESS, 200)
-            if self.queue is not None:
-                connection.count_unread()
+        if self.queue is not None or self._encoded_bytes:
+            connection.count_unread()
+
+    def _count_encoded(self, size_bytes: int) -> None:
+        added_bytes, self._encoded_bytes = size_bytes - self._encoded_bytes, size_bytes
+        self._connection.encoded_bytes += added_bytes
+        self._reserve(max(0, self._reserved_bytes - added_bytes))
 
     def _reserve(self, size_bytes: int) -> None:
         """Keep other reads from taking the memory for the part of a response that is not encoded yet."""
@@ -480,9 +498,11 @@ class GrpcCall(Http2Stream):
 
     def _has_room(self) -> bool:
         """Have the output of a stream sent, and return whether more may follow."""
-        self._connection.flush_soon()
-        if self.queue is not None and len(self.queue) >= self._connection.limits.watch_buffer_bytes:
-            self._is_full = True
+        connection = self._connection
+        if self.queued_bytes >= connection.limits.watch_buffer_bytes and not self._is_full:
+            connection.flush()  # only output that the socket does not take shows that the client is slow
+            self._is_full = self.queued_bytes >= connection.limits.watch_buffer_bytes
+        connection.flush_soon()
         return not (self._is_full or self._is_over)
 
     def drained(self) -> None:

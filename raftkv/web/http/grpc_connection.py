@@ -30,6 +30,7 @@ from raftkv.web.http.grpc_call import STEP_BYTES, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 
 OTHER_STREAMS: Final = 1000  #: that a connection may have, besides one for each watch that the node allows
+WRITES_AT_ONCE: Final = 4  #: of ``OUTPUT_BYTES`` each, before the other connections have their turn
 
 _STALLED_SECONDS: Final = 1.0  # after this, a stream that is not read is the first to lose its memory
 _FEW_RECORDS: Final = 8  # each may have a megabyte
@@ -183,12 +184,20 @@ class GrpcConnection(Protocol):
 
     def _flush(self) -> None:
         self._will_flush = False
-        session = self.session
-        while not self.is_choked and not self.is_closed and (data := session.take_output()):
+        self.flush()
+
+    def flush(self) -> None:
+        """Offer the output to the socket; the rest of a long one in later turns. This never calls the API."""
+        writes = 0
+        while not self.is_choked and not self.is_closed and (data := self.session.take_output()):
             send_at_once(self._tcp, data)
+            writes += 1
             if self.is_choked:
                 self._choked_bytes = len(data)
             elif len(data) < OUTPUT_BYTES:
+                break
+            elif writes == WRITES_AT_ONCE:
+                self._schedule_turn()
                 break
         if self.is_choked or self._unread_since is not None:
             self.count_unread()
