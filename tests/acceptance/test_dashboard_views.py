@@ -201,6 +201,8 @@ class ViewTests(DashboardTestCase):
             other.kill()
         self.wait_for("fetch('get?key=k&consistency=stale').then(({status}) => status === 503)")
         self.see("1 of 3 members running", "No leader is known.")
+        self.assertNotIn("Healthy", self.text())
+        self.assertEqual(self.browser.run("document.querySelector('td .state').textContent"), "No leader")
 
     def confirm(self, action: str) -> None:
         """Answer the question before a change."""

@@ -58,6 +58,8 @@ function healthOf(member, status) {
   }
   if (status.alarms.length) return ["warning", plural(status.alarms.length, "alarm")];
   if (status.role === "removed" || status.role === "joining" || status.role === "repairing") return ["warning", status.role];
+  if (!status.leader) return ["warning", "No leader"];
+  if (member.healthy === false) return ["warning", "No contact with the leader"];
   if (member.promoting) return ["warning", "Catching up"];
   return ["good", "Healthy"];
 }
