@@ -17,7 +17,7 @@ from raftkv.access.credentials import new_token
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.passwords import PasswordChecks
 from raftkv.access.token_renewals import end_of_etcd_login
-from raftkv.errors import BadRequest, Conflict, NotFound, OutcomeUnknown, RaftKVError, Unauthenticated
+from raftkv.errors import BadRequest, Conflict, NoLeader, NotFound, OutcomeUnknown, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, User, token_id
@@ -182,8 +182,18 @@ class AccountManagement:
             await self.change(access, command, f"logged in with the token {document['id']}", NODE)
         return document
 
+    def _require_accounts(self) -> None:
+        """Refuse a request about tokens on a node that has yet to receive or apply its accounts.
+
+        Such a node would deny that a user or token exists, and confirm a logout that revokes nothing.
+        """
+        local = self._local
+        if local.are_loading or not (local.accounts.has_users or local.are_absent):
+            raise NoLeader()
+
     async def end_session(self, access: Access) -> Document:
         """Revoke the token of the request, if it has one."""
+        self._require_accounts()
         if token := access.rights.caller.token:
             await self.change(access, account_commands.revoke_token(token), f"logged out with the token {token}")
         return {}
@@ -196,6 +206,7 @@ class AccountManagement:
         :param user: empty for the client's.
         :param ttl_ms: 0 for no expiry.
         """
+        self._require_accounts()
         owner = self._owner(access, user)
         if owner is None:
             raise BadRequest("user: missing; the control socket has no user of its own")
@@ -213,6 +224,7 @@ class AccountManagement:
 
         :param user: empty for the client's; for an administrator, for all users.
         """
+        self._require_accounts()
         accounts = self._local.accounts
         owner = self._owner(access, user) if user or access.rights.refusal(ADMIN) else None
         listed = [
@@ -232,6 +244,7 @@ class AccountManagement:
 
     async def revoke_token(self, access: Access, token: str) -> Document:
         """Revoke the token with an id."""
+        self._require_accounts()
         if self._local.accounts.token(token) is None:  # before it is recorded: the client may have sent the secret
             access.require(ADMIN)
             raise NotFound("there is no token with this id")

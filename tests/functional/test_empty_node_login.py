@@ -12,7 +12,7 @@ class EmptyNodeTests(CommandTestCase):
     """The node cannot know whether its cluster has users."""
 
     def test_no_token(self) -> None:
-        """It refuses the login, so that the client asks another node. The members would not know its token."""
+        """It refuses logins and requests about accounts as unavailable, so that the client asks another node."""
         peers = {name: f"127.0.0.1:{free_port()}" for name in ("n1", "n2", "n3")}
         node = self.make_node(peers=peers, limits={"leaderWait": 0.1})
         node.start()
@@ -23,3 +23,14 @@ class EmptyNodeTests(CommandTestCase):
             return None
 
         self.assertEqual(self.wait_until(log_in, "the response to a login"), 503)
+        requests = {
+            "GET /v1/auth/tokens": None,
+            "POST /v1/auth/tokens": {"user": "ann"},
+            "DELETE /v1/auth/tokens/0123456789abcdef": None,
+            "POST /v1/auth/logout": None,
+            "GET /v1/auth/users": None,
+        }
+        for send in (node.request, node.control):
+            statuses = {request: send(*request.split(), body).status for request, body in requests.items()}
+            self.assertEqual(statuses, dict.fromkeys(requests, 503))
+        self.assertEqual(node.request("GET", "/v1/auth/self").status, 200)  # the dashboard begins with it
