@@ -208,6 +208,8 @@ class _NodeServices:
         live.subscribe_checked(tls.prepare)
         self._keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
         live.subscribe_checked(lambda config: self._keyring.prepare(_master_keys(config)))
+        live.report_content("tls.dir", tls.loaded_files)
+        live.report_content("encryption.keyFile", lambda: self._keyring.keys)
         self._key_file = KeyFileWatch(self._keyring, reactor)
         raft_socket, rpc_socket, self._http_socket = endpoints
         self._raft_port = TlsListener(tls, raft_socket, "raft")

@@ -28,6 +28,7 @@ class LiveConfig:
         self._path = path and os.path.abspath(path)
         self._needs_restart: dict[str, Callable[[Any], bool]] = {}
         self._steps: list[Callable[[NodeConfig], Callable[[], object]]] = []
+        self._contents: dict[str, Callable[[], object]] = {}
         self.current = self._completed(config)
 
     def subscribe(self, apply: Callable[[NodeConfig], object]) -> None:
@@ -40,6 +41,13 @@ class LiveConfig:
         :param prepare: may refuse the reload with :exc:`~raftkv.errors.ConfigurationError`.
         """
         self._steps.append(prepare)
+
+    def report_content(self, key: str, loaded: Callable[[], object]) -> None:
+        """List a setting as applied also if only the content of its files has changed.
+
+        :param loaded: returns the content in force, or a false value if the files are not in use.
+        """
+        self._contents[key] = loaded
 
     def derive(self, make: Callable[[Limits], T]) -> T:
         """Return a dataclass that is made from the limits, and that each reload updates in place."""
@@ -64,10 +72,12 @@ class LiveConfig:
         prepared = [prepare(config) for prepare in self._steps]
         self.current = config
         _overwrite(config.limits, read.limits, [each.field for each in applied if each.is_limit])
+        before = {key: loaded() for key, loaded in self._contents.items()}
         for apply in prepared:
             apply()
+        replaced = {key for key, old in before.items() if old and (new := self._contents[key]()) and new != old}
         return {
-            "applied": [each.key for each in applied],
+            "applied": [each.key for each in SETTINGS if each in applied or each.key in replaced],
             "restart": [each.key for each in changed if each not in applied],
         }
 

@@ -114,6 +114,10 @@ class NodeTls(Service):
 
         return apply
 
+    def loaded_files(self) -> object:
+        """Return a fingerprint of the files in force; it is empty without TLS."""
+        return self._loaded
+
     def startService(self) -> None:
         """Watch the files."""
         super().startService()

@@ -68,6 +68,10 @@ class EncryptionTests(LoadTestCase):
         self.assertEqual(readable_kinds(self.data), set())
 
         k2, k1 = self.keys.read_text().splitlines()
+        self.assertIn("applied: no change", self.call(f"reload -a {node.url}"))
+        for lines in ((k1, k2), (k2, k1)):
+            self.keys.write_text("\n".join(lines))
+            self.assertIn("applied: encryption.keyFile", self.call(f"reload -a {node.url}"))
         self.keys.write_text(k1.replace("k1", "k2", 1))
         self.assertIn("key k2", self.call(f"reload -a {node.url}", status=1))
         node.kill()
