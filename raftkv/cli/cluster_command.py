@@ -32,6 +32,7 @@ from raftkv.cli.printing import json_line
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError
 from raftkv.node_urls import DEFAULT_ADDRESSES
+from raftkv.persistence.data_directory import REMOVED_FILE
 
 _EXAMPLES = ("conf/node1.yaml", "conf/node2.yaml", "conf/node3.yaml")
 _DATA_DIR = "raftkv-data"
@@ -83,8 +84,10 @@ class _LocalCluster:
 
     def __init__(self, nodes: Sequence[LocalNode], as_json: bool) -> None:
         self._as_json = as_json
-        self._nodes = nodes
-        self._watch = LocalLeaderWatch([node.config for node in nodes])
+        # If all were removed, their start fails with the reason and the remedy.
+        self._nodes = [node for node in nodes if not node.was_removed()] or nodes
+        self._removed = [node.config.node_id for node in nodes if node not in self._nodes]
+        self._watch = LocalLeaderWatch([node.config for node in self._nodes])
         self._signals = 0
         self._status = 0
 
@@ -93,6 +96,8 @@ class _LocalCluster:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, self._on_signal)
         _refuse_running([node.config for node in self._nodes])
+        for name in self._removed:
+            self._report("removed", f"{name} was removed from the cluster, and is not started")
         try:
             for node in self._nodes:
                 node.start()
@@ -239,6 +244,10 @@ class LocalNode:
         """Its process id, once it was started."""
         return None if self._process is None else self._process.pid
 
+    def was_removed(self) -> bool:
+        """Return whether its data directory is that of a removed member."""
+        return os.path.exists(os.path.join(self.config.data_dir, REMOVED_FILE))
+
     def start(self) -> None:
         """Start it; its log goes into its data directory."""
         self._process = subprocess.Popen(
@@ -367,7 +376,8 @@ class LocalLeaderWatch:
     @property
     def is_settled(self) -> bool:
         """Whether there is a leader, and all nodes have applied its log. Until then, a restarted store looks empty."""
-        has_applied = all(status["applied_index"] >= self._leader_index for status in self._statuses)
+        members = [status for status in self._statuses if status["role"] != "removed"]
+        has_applied = all(status["applied_index"] >= self._leader_index for status in members)
         return self._known is not None and self._answers == len(self._configs) and has_applied
 
     def summary(self) -> str:

@@ -71,6 +71,19 @@ class LocalClusterTests(FunctionalTestCase):
         command.send_signal(signal.SIGINT)
         self.assertEqual(command.wait(60), 1, self.said())
 
+    def test_removed_member(self) -> None:
+        """After the removal of a member, the same command starts the others."""
+        nodes = self.configurations()
+        command = self.begin(nodes)
+        self.wait_until(lambda: "Ctrl-C to stop" in self.said(), "the cluster to come up")
+        self.wait_until(lambda: nodes[0].request("DELETE", "/v1/cluster/members/n3").status == 200, "the removal")
+        self.wait_until((nodes[2].data_dir / "removed").exists, "n3 to learn of it")
+        self.end(command)
+        command = self.begin(nodes)
+        self.wait_until(lambda: "Ctrl-C to stop" in self.said() or command.poll(), "the second start")
+        self.assertIn("n3 was removed from the cluster, and is not started\nstarting n1, n2 …", self.said())
+        self.assertEqual(nodes[0].set("greeting", "hello").status, 200)
+
     def test_reader_gone(self) -> None:
         """If its output is closed, the command stops its nodes and ends."""
         nodes = self.configurations()
