@@ -53,8 +53,7 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
 
     def call(folder: Path | None, as_json: bool, **arguments: Any) -> None:
         if folder is None:
-            is_local = function.__name__ != "create" and not _FOLDER.exists() and _LOCAL_FOLDER.exists()
-            folder = _LOCAL_FOLDER if is_local else _FOLDER
+            folder = _LOCAL_FOLDER if not _FOLDER.exists() and _LOCAL_FOLDER.exists() else _FOLDER
         try:
             report = function(CertificateFolder(folder, now=datetime.now(UTC)), **arguments)
         except ConfigurationError as error:
@@ -92,17 +91,35 @@ def create(folder: CertificateFolder, nodes: Sequence[str]) -> _Report:
       raftkv certs create conf/node*.yaml
       raftkv certs create node1=kv1.example,10.0.0.1 node2=kv2.example
     """
-    wanted = {folder.node_path(node.node_id): node for node in _nodes(nodes)}  # checks all before the first file
-    found = [_describe_file(folder, folder.authority_path, "created" if folder.create_authority() else "")]
+    given = list(_nodes(nodes))
+    if click.get_current_context().params["folder"] is None:
+        folder = _default_folder(given, folder)
+    wanted = {folder.node_path(node.node_id): node for node in given}  # checks all before the first file
+    is_new_authority = folder.create_authority()
+    found = [_describe_file(folder, folder.authority_path, "created" if is_new_authority else "")]
     for path, node in wanted.items():
         is_new = folder.add_node(node.node_id, node.hosts, node_name=node.node_name)
         found.append(_describe_file(folder, path, "created" if is_new else ""))
         missing = {member_name(node.node_name, node.node_id), *map(host_name, node.hosts)} - set(found[-1]["names"])
         if missing:
             click.echo(f"warning: {path} lacks {', '.join(sorted(missing))}; remove its folder and repeat", err=True)
-    return _Report(
-        found, f"Copy each node's folder to that node, and set tls.dir. Clients need {folder.authority_path}."
-    )
+    advice = f"Copy each node's folder to that node, and set tls.dir. Clients need {folder.authority_path}."
+    if is_new_authority:
+        advice += "\nThe CA is new. To add nodes to a cluster with TLS, give the folder of its ca.key with --dir."
+    return _Report(found, advice)
+
+
+def _default_folder(nodes: Sequence[_WantedNode], existing: CertificateFolder) -> CertificateFolder:
+    """Return the folder for these nodes: nodes that join need their cluster's CA, and others not that of a trial."""
+    own = {node.rpc_address for node in nodes}
+    if not all(node.join and own.isdisjoint(node.join) for node in nodes):
+        return CertificateFolder(_FOLDER, now=existing.now)
+    if not existing.authority_path.exists():
+        raise ConfigurationError(
+            f"{nodes[0].node_id} joins a cluster that would not trust a new CA, and {existing.path} has none; "
+            "give the folder of the cluster's ca.key with --dir"
+        )
+    return existing
 
 
 @certs.command()
@@ -162,7 +179,9 @@ def show(folder: CertificateFolder, address: str | None) -> _Report:
 class _WantedNode:
     node_id: str
     hosts: list[str]
-    node_name: str
+    node_name: str = DEFAULT_NODE_NAME
+    rpc_address: str = ""
+    join: Sequence[str] = ()
 
 
 def _nodes(arguments: Sequence[str]) -> Iterator[_WantedNode]:
@@ -171,16 +190,16 @@ def _nodes(arguments: Sequence[str]) -> Iterator[_WantedNode]:
     for argument in arguments:
         node_id, equals, listed = argument.partition("=")
         if equals and not Path(argument).exists():
-            hosts, node_name = listed.replace(",", " ").split(), DEFAULT_NODE_NAME
+            hosts, node = listed.replace(",", " ").split(), _WantedNode(node_id, [])
         else:
             config = load_config(input_path(argument))
             advertised = (config.http_advertised_addr, config.rpc_advertised_addr, config.raft_advertised_addr)
             addresses = (*map(Address.parse, advertised), config.http_addr, config.rpc_addr)
             hosts = [each.host for each in addresses if not each.is_wildcard]
-            node_id, node_name = config.node_id, config.tls_node_name
+            node = _WantedNode(config.node_id, [], config.tls_node_name, config.rpc_advertised_addr, config.join)
         for host in hosts:
             host_name(host)
-        found.setdefault(node_id, _WantedNode(node_id, [], node_name)).hosts.extend(hosts)
+        found.setdefault(node.node_id, node).hosts.extend(hosts)
     yield from found.values()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import chdir
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -55,6 +56,19 @@ class CertsTests(SynchronousTestCase):
         self.assertEqual(self.column("state", "create", "a=", "b="), ["valid", "valid", "created"])
         self.assertIn("lacks dns:new", self.certs("create", "a=new").stderr)
         self.assertEqual({path: path.read_bytes() for path in before}, before)
+
+    def test_joining_node(self) -> None:
+        """A node that joins gets no CA of its own, but that of the local cluster. A new cluster gets a new one."""
+        self.folder.mkdir()
+        with chdir(self.folder):
+            Path("d.yaml").write_text("raft: {nodeID: d, dataDir: d, join: ['127.0.0.1:8181']}")
+            refused = CliRunner().invoke(main, "certs create d.yaml")
+            self.assertEqual((refused.exit_code, "--dir" in refused.stderr), (1, True))
+            CliRunner().invoke(main, "certs create a= --dir raftkv-data/certs")
+            self.assertIn("raftkv-data/certs/d/tls.crt", CliRunner().invoke(main, "certs create d.yaml").stdout)
+            self.assertFalse(Path("certs").exists())
+            self.assertIn("The CA is new", CliRunner().invoke(main, "certs create a=a.example").stdout)
+            self.assertTrue(Path("certs/ca.key").exists())
 
     def test_mistakes(self) -> None:
         """A mistake is reported in a sentence, and creates no file."""
