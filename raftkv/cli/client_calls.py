@@ -178,7 +178,7 @@ class ClusterCalls:
                 advice = "check that the node uses TLS, and give the certificate of its CA with --ca or in RAFTKV_CA"
             elif self.is_control:
                 advice = "check that the node runs, and use its user or root"
-            raise Failure(f"no node answers at {where}; {advice}", "unreachable") from None
+            raise Failure(f"no node answers at {where}", "unreachable", advice=advice) from None
 
     def _compare_urls(self) -> None:
         """Warn if the addresses lead to several clusters. The client does so too late for a short command."""

@@ -12,6 +12,7 @@ from raftkv.persistence.key_file import needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
 
+_SPACE_ADVICE = "free disk space, or use a larger disk"
 _GIB: Final = 1024**3
 _MAX_CLOCK_DIFFERENCE_SECONDS: Final = 2.0  # the statuses may arrive up to a second apart
 _SLOW_LOG_WRITE_SECONDS: Final = 0.1
@@ -86,7 +87,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _alarms(answers)
     yield from _snapshots(answers)
     yield from _encryption(answers)
-    yield from _machines({name: status["machine"] for name, status in answers.items() if status.get("machine")})
+    yield from _machines(answers)
 
 
 def _histories(answers: Statuses) -> str:
@@ -181,8 +182,13 @@ def _encryption(answers: Statuses) -> Iterator[Finding]:
         yield ok("encryption", f"the files of {_and(list(used))} have the key {first}")
 
 
-def _machines(machines: Statuses) -> Iterator[Finding]:
+def _machines(statuses: Statuses) -> Iterator[Finding]:
     """Check the figures about the machines; older nodes do not report them."""
+    machines = {
+        name: {**status["machine"], "is_nearly_full": "disk_nearly_full" in status["alarms"]}
+        for name, status in statuses.items()
+        if status.get("machine")
+    }
     if len(machines) > 1:
         yield clocks({name: machine["time"] for name, machine in machines.items()})
     checked = {"log writes": _log_writes, "open files": _open_files, "disk space": _disk_space}
@@ -233,6 +239,8 @@ def _open_files(check: str, name: str, machine: Mapping[str, Any]) -> Finding | 
 
 
 def _disk_space(check: str, name: str, machine: Mapping[str, Any]) -> Finding:
+    if machine["is_nearly_full"]:
+        return warning(check, f"{name} has only {machine['free_bytes'] // 1024**2} MiB free", _SPACE_ADVICE)
     return disk_space(name, free_bytes=machine["free_bytes"], disk_bytes=machine["disk_bytes"], check=check)
 
 
@@ -241,7 +249,7 @@ def disk_space(name: str, *, free_bytes: int, disk_bytes: int, check: str = "dis
     message = f"{name} {free_bytes / _GIB:.1f} GiB free"
     if free_bytes >= min(_LEAST_FREE_SPACE * disk_bytes, _ENOUGH_FREE_BYTES):
         return ok(check, message)
-    return warning(check, f"{message} of {disk_bytes / _GIB:.1f} GiB", "free disk space, or use a larger disk")
+    return warning(check, f"{message} of {disk_bytes / _GIB:.1f} GiB", _SPACE_ADVICE)
 
 
 def _and(names: list[str]) -> str:

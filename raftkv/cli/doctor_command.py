@@ -5,15 +5,22 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections.abc import Iterator
-from typing import Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.cluster_checks import Finding, check_cluster, problem, waiting_node
-from raftkv.cli.failures import Failure
+from raftkv.cli.connection_settings import ConnectionSettings
+from raftkv.cli.failures import Failure, failure_of
+from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.given_nodes import compare_given_nodes
+from raftkv.errors import RaftKVError
+
+if TYPE_CHECKING:
+    from raftkv.config import NodeConfig
 
 _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
@@ -54,10 +61,18 @@ def _machine(calls: ClusterCalls, path: str) -> Iterator[Finding]:
             yield problem("configuration", str(mistake), "correct the file")
         return
     if calls.has_default_urls:
-        calls.urls = (
-            f"{'https' if checked.config.tls_mode == 'required' else calls.scheme}://{checked.config.http_advertised_addr}",
-        )
+        calls.urls, calls.has_default_urls = (_url_of(checked.config, calls.scheme),), False
     yield from check_machine(checked.config)
+
+
+def _url_of(config: NodeConfig, scheme: str) -> str:
+    """Return the address of a node. With TLS, prefer its control socket, which needs neither a CA nor a login."""
+    if config.has_tls and config.control_socket_path:
+        url = f"unix:{config.control_socket_path}"
+        with suppress(NoNodeAnswers):  # the node is down, or runs as another user
+            connect([url], ConnectionSettings(), patience_seconds=0).close()
+            return url
+    return f"{'https' if config.tls_mode == 'required' else scheme}://{config.http_advertised_addr}"
 
 
 def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
@@ -70,10 +85,12 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
     try:
         cluster = _get(calls, "/v1/cluster")
         statuses = _statuses(calls)
-    except Failure as error:
+    except (Failure, RaftKVError) as error:
         if is_alone and not given:
             raise
-        yield problem("cluster", error.message, "start the node")
+        failure = error if isinstance(error, Failure) else failure_of(error)
+        advice = failure.advice or "repeat this as the node's user, with -a unix:PATH of its control socket"
+        yield problem("cluster", failure.reason, advice)
         return
     if statuses:
         reported = {finding.check for finding in given}

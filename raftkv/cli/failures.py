@@ -28,15 +28,25 @@ class Failure(click.ClickException):
     :ivar exit_code: the exit status.
     :ivar code: the error's ``code`` in JSON; the HTTP API has the same ones.
     :ivar outcome: whether a write may have been applied: ``not_applied`` or ``unknown``.
+    :ivar advice: what the user can do, if that is known; ``reason`` is the message without it.
     :ivar fields: more fields for JSON.
     """
 
     exit_code: int = 1  # type: ignore[misc]  # click's other errors have it in the class
 
     def __init__(
-        self, message: str, code: str, *, outcome: str = "not_applied", exit_code: int = 1, **fields: Any
+        self,
+        message: str,
+        code: str,
+        *,
+        outcome: str = "not_applied",
+        exit_code: int = 1,
+        advice: str = "",
+        **fields: Any,
     ) -> None:
-        super().__init__(message)
+        super().__init__(f"{message}; {advice}" if advice else message)
+        self.reason = message
+        self.advice = advice
         self.code = code
         self.outcome = outcome
         self.exit_code = exit_code
@@ -79,8 +89,9 @@ def failure_of(error: RaftKVError) -> Failure:
         fields["needs"] = needs
     is_condition = isinstance(error, PreconditionFailed | LockHeld | LockNotHeld)
     return Failure(
-        with_advice(_sentence(error), error.code),
+        _sentence(error),
         error.code,
+        advice=_ADVICE.get(error.code, ""),
         outcome=error.outcome,
         exit_code=CONDITION_STATUS if is_condition else 1,
         **fields,

@@ -51,6 +51,10 @@ class ClusterChecksTests(SynchronousTestCase):
         )
         self.assertEqual(found["log writes"][1], "a 1.0 ms, b 1.0 ms")
 
+    def test_full_disk(self) -> None:
+        """The space of a node that reports a full disk is not in order, whatever share of the disk is free."""
+        self.assertEqual(self.found(b=status(alarms=["disk_nearly_full"]))["disk space"][0], "warning")
+
     def test_encryption(self) -> None:
         """A node with unencrypted files in an encrypted cluster is named."""
         a, b = (status(encryption={"active": "k1", "in_use": [key]}) for key in ("k1", "none"))

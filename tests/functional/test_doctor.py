@@ -47,6 +47,16 @@ class DoctorTests(ClosedNodeTestCase):
         status, found = self.doctor("--config", node.path.name, "-a", node.url)
         self.assertEqual((status, found["configuration"]["advice"]), (1, "correct the file"))
 
+    def test_machine_without_login(self) -> None:
+        """The file leads to the control socket of a closed node. At its port, the advice names what is missing."""
+        node = self.closed_node()
+        config = ("--config", node.path.name)
+        self.assertEqual(self.doctor(*config)[1]["leader"]["result"], "ok")
+        self.assertIn("--ca", self.doctor(*config, "-a", node.url)[1]["cluster"]["advice"])
+        status, found = self.doctor(*config, "-a", node.url, "--ca", str(self.certs.authority_path))
+        self.assertEqual((status, found["configuration"]["result"]), (1, "ok"))
+        self.assertIn("raftkv login", found["cluster"]["advice"])
+
     def test_waiting_node(self) -> None:
         """A node that has not found its cluster says which nodes are missing."""
         node = self.make_node("n1", peers={"n1": "127.0.0.1:21901", "n2": "127.0.0.1:21902", "n3": "127.0.0.1:21903"})
