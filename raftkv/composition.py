@@ -271,6 +271,8 @@ class _NodeServices:
 
     def _running(self) -> list[Any]:
         node = assemble(self._config, self._environment())
+        node.driver.node.set_leader_priority(self._live.current.leader_priority)  # it may have been reloaded already
+        self._live.subscribe(lambda config: node.driver.node.set_leader_priority(config.leader_priority))
         return [
             *self._peer_services(node.identity, node.transport),
             node,

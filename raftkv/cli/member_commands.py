@@ -60,10 +60,12 @@ def _print_nodes(cluster: Cluster, nodes: Mapping[str, NodeStatus | None]) -> No
                 node["role"] if node else member.role,
                 member.http_addr,
                 *own,
+                member.leader_priority,
+                f"{member.round_trip * 1000:.1f} ms" if member.healthy and member.round_trip is not None else None,
                 _node_health(member, node),
             ]
         )
-    numbers = ["term", "applied", "revision", "keys"]
+    numbers = ["term", "applied", "revision", "keys", "priority", "round trip"]
     print_table(["node", "role", "http", *numbers, "health"], rows, right=numbers)
 
 
@@ -140,7 +142,7 @@ def demote(calls: ClusterCalls, node_ids: tuple[str, ...], force: bool, yes: boo
 @click.argument("node_id", callback=check_text, required=False)
 @cluster_command
 def transfer(calls: ClusterCalls, node_id: str | None) -> None:
-    """Transfer leadership to NODE_ID, or to the most up-to-date voter."""
+    """Transfer leadership to NODE_ID, or to the healthy voter with the highest priority."""
     with calls.client() as client:
         leader = client.transfer_leadership(node_id)
     calls.show({"leader": leader}, f"{leader} leads")

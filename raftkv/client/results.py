@@ -208,6 +208,8 @@ class Member:
     :ivar healthy: whether the leader reaches it; ``None`` if there is no leader.
     :ivar last_contact: seconds since the leader last heard from it; ``None`` if there is no leader.
     :ivar promoting: whether it is a learner that becomes a voter once it has caught up.
+    :ivar leader_priority: its ``raft.leaderPriority``; ``None`` if the leader does not know it.
+    :ivar round_trip: seconds from a heartbeat of the leader to its response; ``None`` for the leader, or if unknown.
     """
 
     id: str
@@ -220,6 +222,8 @@ class Member:
     healthy: bool | None
     last_contact: float | None
     promoting: bool = False
+    leader_priority: int | None = None
+    round_trip: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

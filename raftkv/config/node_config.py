@@ -175,6 +175,7 @@ class NodeConfig:
     discovery_key_file: str = ""
     election_timeout_seconds: float = 1.0
     heartbeat_interval_seconds: float = 0.1
+    leader_priority: int = 50
     lease_reads: bool = False
     clock_drift_bound: float = 0.05
     http_access_log: bool = False

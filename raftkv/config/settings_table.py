@@ -61,6 +61,7 @@ class Setting:
         """Whether a reload applies a change, without a restart."""
         return self.key.startswith(("tls.", "limits.", "audit.", "encryption.")) or self.key in (
             "raft.logLevel",
+            "raft.leaderPriority",
             "httpHosts",
         )
 
@@ -404,6 +405,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Seconds(0.005, 60),
         unit="seconds",
         doc="Time between two heartbeats of a leader, and the length of a tick.",
+    ),
+    Setting(
+        key="raft.leaderPriority",
+        field="leader_priority",
+        kind=Integer(0, 100),
+        doc="Leadership moves to the healthy voter with the highest value. Any voter leads if it must. See "
+        "[preferred leaders](membership.md#preferred-leaders).",
     ),
     Setting(
         key="raft.leaseReads",

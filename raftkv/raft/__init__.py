@@ -10,6 +10,7 @@
 ``leadership``        proposals, commitment, reads and leadership transfer, for one term of a leader
 ``replication``       the messages to each peer, and the commit index
 ``progress``          one peer's log as the leader knows it
+``succession``        which server should lead next
 ``reads``             read rounds and leases
 ``configuration``     the members, and which configuration is in force at which index
 ``quorum``            majorities, simple and joint

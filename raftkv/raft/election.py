@@ -33,6 +33,7 @@ class ElectionState:
     """The election timer, votes and promises of one server.
 
     :ivar grace_ticks: remaining ticks after a restart in which this server neither votes nor campaigns.
+    :ivar turn: from the last heartbeat, like ``is_outranked``.
     """
 
     def __init__(self, state: ServerState, *, random: random.Random, grace_ticks: int) -> None:
@@ -43,6 +44,8 @@ class ElectionState:
         self._early_election_ticks = 0  # remaining ticks with shorter timeouts
         self._may_be_first = False  # no candidate was heard since the leader has gone
         self.grace_ticks = grace_ticks
+        self.turn: int | None = None
+        self.is_outranked = False
         self.reset_timer()
 
     # -- time ------------------------------------------------------------------------------------------------------
@@ -77,10 +80,11 @@ class ElectionState:
     def _hesitation_ticks(self) -> int:
         """Additional ticks in which the other voters can campaign first.
 
-        With little disk space, or while it replays its log after a restart, this server would be a worse leader.
+        With little disk space, or while it replays its log after a restart, this server would be a worse leader. A
+        lower priority counts half as much.
         """
         state = self._state
-        return 2 * state.settings.election_ticks * (state.room.level + state.is_replaying)
+        return state.settings.election_ticks * (2 * (state.room.level + state.is_replaying) + self.is_outranked)
 
     # -- after the leader's process has ended------------------------------------------------------------------------
 

@@ -51,6 +51,8 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
             sent_at=message.sent_at,
             promised_seconds=promised_seconds,
             room=state.room.level,
+            priority=state.preference.priority,
+            is_fit=state.preference.is_fit and not (state.disk.stalled or state.may_lack_entries),
         )
     )
 

@@ -7,6 +7,7 @@ step down, and does not change the role itself.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from raftkv.errors import BadRequest, Conflict, DiskFull, Overloaded, ProposalDropped
 from raftkv.raft import quorum
@@ -23,11 +24,12 @@ from raftkv.raft.messages import (
     ReadIndexResponse,
     TimeoutNow,
 )
-from raftkv.raft.progress import ProgressState, best_successor
+from raftkv.raft.progress import PeerProgress, ProgressState
 from raftkv.raft.reads import ReadRequest, ReadRounds
 from raftkv.raft.ready import EntriesWanted, ReadState
 from raftkv.raft.replication import Replication
 from raftkv.raft.state import ServerState
+from raftkv.raft.succession import best_successor, rank
 
 
 class LeaderState:
@@ -168,7 +170,7 @@ class LeaderState:
             # campaign at once, rather than after an election timeout (B22).
             self.replication.announce_commit()
             self.replication.flush(read_round=self.reads.number)
-            if (successor := self._best_successor()) is not None:
+            if (successor := self._best_successor(at_once=True)) is not None:
                 self._send_timeout_now(successor)
             self._step_down("this server is no longer a voter")
 
@@ -282,13 +284,26 @@ class LeaderState:
         self._transfer_elapsed_ticks = 0
         self._help_successor()
 
-    def _best_successor(self, *, roomier_than: Room | None = None) -> str | None:
+    def _best_successor(
+        self, suits: Callable[[str, PeerProgress], bool] = lambda peer, progress: True, *, at_once: bool = False
+    ) -> str | None:
         return best_successor(
-            self.replication.peers,
+            {peer: progress for peer, progress in self.replication.peers.items() if suits(peer, progress)},
             self._state.configuration.voters,
-            patience_ticks=self._state.settings.election_ticks,
-            roomier_than=roomier_than,
+            election_ticks=self._state.settings.election_ticks,
+            at_once=at_once,
         )
+
+    def _yield_to_priority(self) -> None:
+        """Transfer leadership to a voter with a higher priority, unless the members are being changed."""
+        state = self._state
+        if self.transferring_to is not None or state.configurations.current_index > state.commit_index:
+            return
+        successor = self._best_successor(partial(state.preference.should_lead, room=state.room.level))
+        if successor is not None:
+            state.preference.attempted(successor, self.replication.peers[successor])
+            state.events.append(f"transferring leadership to {successor}, which has a higher raft.leaderPriority")
+            self.transfer(successor)
 
     def _help_successor(self) -> None:
         to = self.transferring_to
@@ -330,14 +345,19 @@ class LeaderState:
 
     def _roomier_successor(self) -> str | None:
         level = self._state.room.level
-        return self._best_successor(roomier_than=level) if level > self._yielded_at else None
+
+        def is_roomier(peer: str, progress: PeerProgress) -> bool:
+            theirs = rank(progress, self._state.settings.election_ticks)
+            return progress.room is not None and theirs.room < level and not theirs.is_silent
+
+        return self._best_successor(is_roomier) if level > self._yielded_at else None
 
     def resignation_messages(self) -> tuple[Message, ...]:
         """Step down, and return the message that lets another server campaign at once.
 
         That server may lack our last entries, which are not committed. It wins only if it has all committed ones.
         """
-        successor = self._best_successor()
+        successor = self._best_successor(at_once=True)
         if successor is None:
             return ()
         self._asked_another_to_lead = True
@@ -389,6 +409,7 @@ class LeaderState:
             if not self.replication.check_quorum():
                 self._step_down("no majority was active for an election timeout")
                 return
+            self._yield_to_priority()
         self._heartbeat_elapsed_ticks += 1
         if self._heartbeat_elapsed_ticks >= settings.heartbeat_ticks:
             self._heartbeat_elapsed_ticks = 0

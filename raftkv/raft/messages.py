@@ -155,12 +155,16 @@ class Heartbeat(Message):
     :ivar read_round: as in :class:`AppendEntries`.
     :ivar lease: whether the leader requests a promise for its lease (thesis 6.4.1).
     :ivar sent_at: the leader's own clock in seconds; the receiver only returns it.
+    :ivar turn: how many voters should campaign before the receiver if the leader's process ends; ``None`` if unknown.
+    :ivar is_outranked: whether another healthy follower has a higher priority than the receiver.
     """
 
     commit_index: int
     read_round: int = 0
     lease: bool = False
     sent_at: float = 0.0
+    turn: int | None = None
+    is_outranked: bool = False
 
 
 @quick_value
@@ -171,12 +175,16 @@ class HeartbeatResponse(Message):
     :ivar promised_seconds: for how long after this response, on its own clock, the sender votes for no server except a
         successor chosen by the leader; 0 for no promise.
     :ivar room: how much space the sender's disk has, as a value of :class:`~raftkv.raft.disk_condition.Room`.
+    :ivar priority: the sender's priority as leader; ``None`` if unknown.
+    :ivar is_fit: whether the sender could serve as leader now.
     """
 
     read_round: int = 0
     sent_at: float = 0.0
     promised_seconds: float = 0.0
     room: int = 0
+    priority: int | None = None
+    is_fit: bool = True
 
 
 @quick_value

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Mapping
-from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final
+from typing import Final
 
 from raftkv.raft.disk_condition import Room
 from raftkv.raft.ready import EntriesWanted
@@ -37,6 +35,8 @@ class ProgressView:
 
     :ivar ticks_since_contact: ticks since its last message.
     :ivar room: how much space its disk has, according to its last report; ``None`` before the first one.
+    :ivar priority: its priority as leader; ``None`` if unknown.
+    :ivar round_trip_seconds: how long it takes to respond to a heartbeat, smoothed; ``None`` if unknown.
     """
 
     match_index: int
@@ -45,6 +45,8 @@ class ProgressView:
     recent_active: bool
     ticks_since_contact: int
     room: Room | None = None
+    priority: int | None = None
+    round_trip_seconds: float | None = None
 
 
 class Window:
@@ -95,6 +97,9 @@ class PeerProgress:
     :ivar reading: the entries that are being read from the disk for it; ``None`` for none.
     :ivar departing: whether it was removed from the configuration, and only has to learn that.
     :ivar room: how much space its disk has, according to its last report in this term; ``None`` before the first one.
+    :ivar priority: from its last response to a heartbeat, like ``is_fit``.
+    :ivar turn: for its next heartbeat, like ``is_outranked``.
+    :ivar healthy_ticks: for how long it has been healthy without interruption.
     """
 
     def __init__(self, *, next_index: int, max_messages: int, max_bytes: int) -> None:
@@ -112,6 +117,13 @@ class PeerProgress:
         self.reading: EntriesWanted | None = None
         self.departing = False
         self.room: Room | None = None
+        self.priority: int | None = None
+        self.is_fit = True
+        self.turn: int | None = None
+        self.is_outranked = False
+        self.healthy_ticks = 0
+        self._due_index = 0
+        self._round_trip_seconds: float | None = None
         self._probe_sent = False
         self._probe_has_entries = False
         self._large_probe_pending = False  # without a response
@@ -128,6 +140,24 @@ class PeerProgress:
     def may_send_probe(self) -> bool:
         """Whether a message without entries may be sent now, even if the window is full."""
         return self.state is ProgressState.REPLICATE or (self.state is ProgressState.PROBE and not self._probe_sent)
+
+    def is_healthy(self, election_ticks: int) -> bool:
+        """Return whether the peer could take over now: it is fit, responds, and keeps up with the log."""
+        return self.is_fit and self.ticks_since_contact <= election_ticks // 2 and self.match_index >= self._due_index
+
+    def tick(self, *, due_index: int, election_ticks: int) -> None:
+        """Count one tick.
+
+        :param due_index: the last entry that a peer has by now if it keeps up.
+        """
+        self.ticks_since_contact += 1
+        self._due_index = due_index
+        self.healthy_ticks = self.healthy_ticks + 1 if self.is_healthy(election_ticks) else 0
+
+    def note_round_trip(self, seconds: float) -> None:
+        """Add the time between a heartbeat and its response to a moving average."""
+        before = self._round_trip_seconds
+        self._round_trip_seconds = seconds if before is None else before + (seconds - before) / 8
 
     def heard(self, read_round: int) -> None:
         """Note that a response of the peer has arrived, which confirms a read round."""
@@ -202,6 +232,7 @@ class PeerProgress:
 
     def lost(self) -> None:
         """Note that messages to the peer may have been lost, and send again from ``match_index`` on."""
+        self.is_fit, self.healthy_ticks = False, 0
         if self.state is ProgressState.REPLICATE:
             self.next_index = self.match_index + 1
             self._enter(ProgressState.PROBE)
@@ -232,6 +263,8 @@ class PeerProgress:
             recent_active=self.recent_active,
             ticks_since_contact=self.ticks_since_contact,
             room=self.room,
+            priority=self.priority,
+            round_trip_seconds=self._round_trip_seconds,
         )
 
     def _enter(self, state: ProgressState) -> None:
@@ -240,37 +273,3 @@ class PeerProgress:
         self.contact_wanted = state is ProgressState.PROBE
         self._probe_sent = self._probe_has_entries = self._large_probe_pending = False
         self._window.clear()
-
-
-def best_successor(
-    peers: Mapping[str, PeerProgress],
-    voters: AbstractSet[str],
-    *,
-    patience_ticks: int,
-    roomier_than: Room | None = None,
-) -> str | None:
-    """Return the voter that should lead next (thesis 3.10), or ``None``.
-
-    Voters that were heard within an election timeout come first, then those with more disk space, then those with the
-    most advanced log, then the one heard last.
-
-    :param patience_ticks: the election timeout.
-    :param roomier_than: only consider voters that were heard and have reported more disk space than this.
-    """
-
-    def is_silent(progress: PeerProgress) -> bool:
-        return progress.ticks_since_contact >= patience_ticks
-
-    def is_roomier(progress: PeerProgress) -> bool:
-        if roomier_than is None:
-            return True
-        return progress.room is not None and progress.room < roomier_than and not is_silent(progress)
-
-    def order(peer: str) -> tuple[Any, ...]:
-        progress = peers[peer]
-        room = progress.room or Room.AMPLE
-        return (is_silent(progress), room, -progress.match_index, progress.ticks_since_contact, peer)
-
-    return min(
-        (peer for peer, progress in peers.items() if peer in voters and is_roomier(progress)), key=order, default=None
-    )

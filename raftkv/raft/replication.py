@@ -7,6 +7,7 @@ progress of an earlier term remains (Figure 2, volatile state on leaders; B15).
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Sequence
 from operator import attrgetter
 
@@ -20,6 +21,7 @@ from raftkv.raft.progress import PeerProgress, ProgressState
 from raftkv.raft.reads import lease_end
 from raftkv.raft.ready import EntriesWanted
 from raftkv.raft.state import ServerState
+from raftkv.raft.succession import assign_turns
 
 _room_of = attrgetter("room")
 
@@ -36,6 +38,8 @@ class Replication:
         self._configuration = Configuration()
         self.peers: dict[str, PeerProgress] = {}
         self.wanted = True
+        # The commit index at each tick of the last half of an election timeout.
+        self._recent_commits: deque[int] = deque(maxlen=state.settings.election_ticks // 2 + 1)
         self.reconfigure()
 
     def reconfigure(self) -> None:
@@ -109,7 +113,10 @@ class Replication:
             if message.promised_seconds and self._state.now is not None and message.sent_at <= self._state.now:
                 until = lease_end(message, drift_bound=self._state.settings.clock_drift_bound)
                 progress.promised_until = max(progress.promised_until, until)
+            if message.sent_at and self._state.now is not None and message.sent_at <= self._state.now:
+                progress.note_round_trip(self._state.now - message.sent_at)
             progress.room = Room(message.room)
+            progress.priority, progress.is_fit = message.priority, message.is_fit
             progress.heartbeat_answered(self._state.log.last_index)
             self.wanted = self.wanted or progress.contact_wanted
 
@@ -159,8 +166,11 @@ class Replication:
 
     def tick(self) -> None:
         """Count one tick for each peer."""
+        election_ticks = self._state.settings.election_ticks
+        self._recent_commits.append(self._state.commit_index)
         for progress in self.peers.values():
-            progress.ticks_since_contact += 1
+            progress.tick(due_index=self._recent_commits[0], election_ticks=election_ticks)
+        assign_turns(self.peers, self._configuration.voters, election_ticks=election_ticks)
 
     def check_quorum(self) -> bool:
         """Return whether a majority was active since the last call (thesis 6.2).
@@ -244,7 +254,9 @@ class Replication:
                 commit_index=commit_index,
                 read_round=read_round,
                 lease=lease,
-                sent_at=state.now if lease and state.now is not None else 0.0,
+                sent_at=state.now or 0.0,
+                turn=progress.turn,
+                is_outranked=progress.is_outranked,
             )
         )
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
+
+DEFAULT_PRIORITY: Final = 50  #: of a server as leader
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +32,7 @@ class RaftSettings:
     :ivar lease_reads: whether this server requests promises while it leads.
     :ivar clock_drift_bound: the largest error in the rate of each member's clock, as a fraction of 1. Leases are
         shorter than promises by this much for the leader's clock, and again for the follower's.
+    :ivar leader_priority: at the start; the healthy voter with the highest should lead.
     """
 
     election_ticks: int = 10
@@ -45,6 +49,7 @@ class RaftSettings:
     promise_seconds: float = 0.0
     lease_reads: bool = False
     clock_drift_bound: float = 0.05
+    leader_priority: int = DEFAULT_PRIORITY
 
     def __post_init__(self) -> None:
         if not 1 <= self.heartbeat_ticks < self.election_ticks:

@@ -15,6 +15,7 @@ from raftkv.raft.log import Log, OnDisk
 from raftkv.raft.messages import Entry, EntryKind, HardState, Message, SnapshotMeta
 from raftkv.raft.ready import EntriesWanted, ReadState, Role
 from raftkv.raft.settings import RaftSettings
+from raftkv.raft.succession import Preference
 
 
 class ServerState:
@@ -76,6 +77,7 @@ class ServerState:
         self.current_term, self.voted_for = hard_state.term, hard_state.voted_for
         self.disk = StallDetector(patience_ticks=settings.election_ticks)
         self.room = DiskRoom()
+        self.preference = Preference(priority=settings.leader_priority, election_ticks=settings.election_ticks)
         self.role = Role.FOLLOWER
         self.leader: str | None = None
         self.commit_index = log.snapshot_index

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from random import Random
 from typing import Any, Final, Protocol, runtime_checkable
 
 from twisted.application.service import Service
@@ -34,6 +33,9 @@ ANNOUNCEMENT_SECONDS: Final = 0.002
 #: Reads wait at most twice this time for the confirmation of earlier reads. On a fast network that arrives sooner, and
 #: all reads that have waited share one round. On a slow network, waiting for it would add up to a round trip.
 READ_OVERLAP_SECONDS: Final = 0.002
+
+_FIRST_TURN_TICKS: Final = 0.2
+_TURN_TICKS: Final = 2  # between two candidates; enough for the request of one to reach the next
 
 
 class Participant(Protocol):
@@ -85,7 +87,6 @@ class Driver(Service):
     :param storage: the log on disk.
     :param transport: the connections to the other members.
     :param applier: the state machine.
-    :param random: delays an election after the leader has closed its connections.
     :param tick_interval_seconds: length of a tick.
     :param steady_seconds: the clock of leases; monotonic, and continues while the machine sleeps.
     :param fatal: called once, with an error after which the process must stop.
@@ -102,7 +103,6 @@ class Driver(Service):
         storage: IStorage,
         transport: IPeerTransport,
         applier: Applier,
-        random: Random,
         tick_interval_seconds: float,
         steady_seconds: Callable[[], float],
         fatal: Callable[[BaseException], None],
@@ -113,7 +113,6 @@ class Driver(Service):
         self._storage = storage
         self._transport = transport
         self._applier = applier
-        self._random = random
         self._tick_interval_seconds = tick_interval_seconds
         self._steady_seconds = steady_seconds
         self._fatal = fatal
@@ -138,6 +137,7 @@ class Driver(Service):
         self._wanted_again = False
         self._endings: list[Callable[[], None]] = []  # called at the end of this turn
         self._on_failure: Callable[[], None] = lambda: None
+        self._is_fit: Callable[[], bool] = lambda: True
         self._silent = False
         self._reached: Mapping[str, Member] = {}
         self.messages_received = 0
@@ -196,6 +196,10 @@ class Driver(Service):
     def on_failure(self, give_up: Callable[[], None]) -> None:
         """Set the function that fails all pending requests after this node has failed."""
         self._on_failure = give_up
+
+    def judge_fitness_by(self, is_fit: Callable[[], bool]) -> None:
+        """Set the function that returns, at each tick, whether this node could serve as leader."""
+        self._is_fit = is_fit
 
     def startService(self) -> None:
         """Start the storage, the transport and the ticks, in this order."""
@@ -277,15 +281,15 @@ class Driver(Service):
     def peer_closed(self, peer: str) -> None:
         """The connections of a peer were closed. If it was the leader, start an election soon.
 
-        All followers notice this at the same time. A random delay keeps them from splitting the votes. It is shorter
-        than a heartbeat interval, which is long compared with a round trip.
+        All followers notice this at the same time. They campaign in turns, so that they do not split the votes. The
+        first waits a moment, since a voter that has not noticed yet would ignore it.
         """
         if peer != self.node.leader or self._silent or not self.running or self.failure is not None:
             return
         self.leaders_gone += 1
+        wait_seconds = (_FIRST_TURN_TICKS + self.node.campaign_turn * _TURN_TICKS) * self._tick_interval_seconds
         self._feed(self.node.report_closed, peer)
         if self._early_campaign is None and self.failure is None:
-            wait_seconds = self._random.random() * self._tick_interval_seconds
             self._early_campaign = self._clock.callLater(wait_seconds, self._campaign_early)
 
     def _campaign_early(self) -> None:
@@ -328,6 +332,7 @@ class Driver(Service):
             self._run_turn()
 
     def _tick(self) -> None:
+        self.node.note_fitness(self._is_fit())
         self._feed(self.node.tick)
         self._connect()
         for participant in self._participants:

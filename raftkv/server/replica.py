@@ -66,6 +66,7 @@ from raftkv.server.state.token_cleanup import TokenCleanup
 from raftkv.server.watching import Watches
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
+_HEALTH_FIELDS: Final = ("match_index", "healthy", "last_contact", "disk", "leader_priority", "round_trip")
 _STATUS_SECONDS: Final = 1.0  # how long another member may take to report its status
 
 
@@ -167,6 +168,7 @@ class Replica(Service):
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
         parts.driver.on_failure(self._give_up)
+        parts.driver.judge_fitness_by(lambda: self.is_ready()[0])
 
     # -- life ----------------------------------------------------------------------------------------------------
 
@@ -249,7 +251,7 @@ class Replica(Service):
         return bool(heard & node.configuration.voters)
 
     def _has_asked_successor(self) -> bool:
-        """Ask the most up-to-date voter to take over; called again until a node has."""
+        """Ask the best successor to take over; called again until a node has."""
         node = self._node
         if node.role is not Role.LEADER or not self._has_possible_successor():
             return True
@@ -514,23 +516,27 @@ class Replica(Service):
     def _health(self, name: str) -> dict[str, Any]:
         node = self._node
         if node.role is not Role.LEADER:
-            return {"match_index": None, "healthy": None, "last_contact": None, "disk": None}
+            return dict.fromkeys(_HEALTH_FIELDS)
         if name == node.node_id:
             return {
                 "match_index": node.stable_index,
                 "healthy": True,
                 "last_contact": 0.0,
                 "disk": node.disk_room.name.lower(),
+                "leader_priority": node.leader_priority,
+                "round_trip": None,
             }
         progress = node.progress().get(name)
         if progress is None:
-            return {"match_index": None, "healthy": None, "last_contact": None, "disk": None}
+            return dict.fromkeys(_HEALTH_FIELDS)
         silent_seconds = progress.ticks_since_contact * self._config.tick_interval_seconds
         return {
             "match_index": progress.match_index,
             "healthy": silent_seconds < self._config.election_timeout_seconds,
             "last_contact": round(silent_seconds, 3),
             "disk": progress.room.name.lower() if progress.room is not None else None,
+            "leader_priority": progress.priority,
+            "round_trip": progress.round_trip_seconds and round(progress.round_trip_seconds, 6),
         }
 
     def lower_feature_level(self, level: int) -> Deferred[dict[str, Any]]:

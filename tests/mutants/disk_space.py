@@ -19,7 +19,6 @@ ROOM = "raftkv/raft/disk_condition.py"
 SNAPSHOTTER = "raftkv/server/snapshots/snapshotter.py"
 STATE = "raftkv/raft/state.py"
 STORAGE = "raftkv/persistence/storage.py"
-SUCCESSION = "raftkv/raft/progress.py"
 TAKING = "raftkv/snapshot/snapshot_taker.py"
 TRANSFERS = "raftkv/server/snapshots/snapshot_transfers.py"
 
@@ -48,14 +47,14 @@ MUTANTS = (
         name="successor-with-a-full-disk",
         rule="A leader without space transfers leadership only to a node with more space.",
         reference="B50",
-        edits=(Edit(SUCCESSION, " and progress.room < roomier_than and", " and"),),
+        edits=(Edit(LEADERSHIP, " and theirs.room < level and", " and"),),
         hints=CORE,
     ),
     Mutant(
         name="successor-that-is-away",
         rule="A leader without space transfers leadership only to a node that responds.",
         reference="B50, B10",
-        edits=(Edit(SUCCESSION, " < roomier_than and not is_silent(progress)", " < roomier_than"),),
+        edits=(Edit(LEADERSHIP, " < level and not theirs.is_silent", " < level"),),
         hints=CORE,
     ),
     Mutant(

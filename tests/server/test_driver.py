@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -43,6 +42,10 @@ class ScriptedNode:
         self.role = Role.LEADER
 
     blocking_read_batch = None
+    campaign_turn = 0
+
+    def note_fitness(self, is_fit: bool) -> None:
+        self.is_fit = is_fit
 
     @property
     def has_unannounced_commit(self) -> bool:
@@ -237,7 +240,6 @@ class DriverTestCase(SynchronousTestCase):
             transport=NotedTransport(self.events),
             applier=self.applier,
             tick_interval_seconds=TICK_SECONDS,
-            random=random.Random(1),
             steady_seconds=self.steady,
             fatal=self.fatal.append,
         )
@@ -534,9 +536,10 @@ class ClosedLeaderTests(DriverTestCase):
     """A leader whose process has ended."""
 
     def test_early_campaign(self) -> None:
-        """The core hears of it at once, and within a tick that it may campaign; each node waits for another time."""
+        """The core hears of it at once, and in its turn that it may campaign."""
         waits: list[float] = []
-        for _ in range(20):
+        for turn in range(3):
+            self.node.campaign_turn = turn
             began = self.clock.seconds()
             self.events.clear()
             self.driver.peer_closed("b")
@@ -544,9 +547,8 @@ class ClosedLeaderTests(DriverTestCase):
             while "early" not in self.events:
                 self.clock.advance(TICK_SECONDS / 100)
             waits.append(self.clock.seconds() - began)
-        self.assertLessEqual(max(waits), 1.02 * TICK_SECONDS)
-        self.assertGreater(max(waits) - min(waits), TICK_SECONDS / 2)
-        self.assertEqual(self.driver.leaders_gone, 20)
+        self.assertEqual([round(each / TICK_SECONDS, 1) for each in waits], [0.2, 2.2, 4.2])
+        self.assertEqual(self.driver.leaders_gone, 3)
 
     def test_only_the_leader(self) -> None:
         """The end of another follower has no effect."""

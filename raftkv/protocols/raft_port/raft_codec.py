@@ -47,6 +47,9 @@ INSTALL_SNAPSHOT: Final = 16  # (16, term, meta)
 READ_INDEX_REQUEST: Final = 17  # (17, term, context, lease)
 READ_INDEX_RESPONSE: Final = 18  # (18, term, context, index)
 TIMEOUT_NOW: Final = 19  # (19, term)
+# From version 2 of the protocol on:
+RANKED_HEARTBEAT: Final = 50  # (50, the elements of 14, turn, is_outranked)
+RANKED_HEARTBEAT_RESPONSE: Final = 51  # (51, the elements of 15, priority, is_fit)
 
 # Entries are grouped by term and kind: (term, kind, payload, payload, ...). Their indexes follow from prev_log_index.
 # A message with more entries than this is sent as several messages (see split), since the limit on the length of arrays
@@ -72,6 +75,15 @@ def encode(message: Message) -> Wire:
     if encoder is None:
         raise InvariantViolation(f"{type(message).__name__} is not a Raft message")
     return encoder(message)
+
+
+def encode_ranked(message: Message) -> Wire:
+    """Return the value for a message like :func:`encode`, with the fields that version 1 of the protocol lacks."""
+    if type(message) is Heartbeat and message.turn is not None:
+        return (RANKED_HEARTBEAT, *_encode_heartbeat(message)[1:], message.turn, message.is_outranked)
+    if type(message) is HeartbeatResponse and message.priority is not None:
+        return (RANKED_HEARTBEAT_RESPONSE, *_encode_heartbeat_response(message)[1:], message.priority, message.is_fit)
+    return encode(message)
 
 
 def split(message: AppendEntries) -> list[AppendEntries]:
@@ -349,7 +361,8 @@ def _decode_append_entries_response(value: Wire, sender: str, to: str) -> Messag
 
 
 def _decode_heartbeat(value: Wire, sender: str, to: str) -> Message:
-    _, term, commit_index, read_round, lease, sent_at = value
+    _, term, commit_index, read_round, lease, sent_at = value[:6]
+    turn, is_outranked = value[6:] or (None, False)
     if not math.isfinite(sent_at):
         raise ProtocolViolation("a Heartbeat with an invalid time")
     return Heartbeat(
@@ -360,11 +373,14 @@ def _decode_heartbeat(value: Wire, sender: str, to: str) -> Message:
         read_round=read_round,
         lease=lease,
         sent_at=sent_at,
+        turn=turn,
+        is_outranked=is_outranked,
     )
 
 
 def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
-    _, term, read_round, sent_at, promised_seconds, room = value
+    _, term, read_round, sent_at, promised_seconds, room = value[:6]
+    priority, is_fit = value[6:] or (None, True)
     if not (math.isfinite(sent_at) and 0 <= promised_seconds < math.inf):
         raise ProtocolViolation("a HeartbeatResponse with an invalid time or promise")
     if room > max(Room):
@@ -377,6 +393,8 @@ def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
         sent_at=sent_at,
         promised_seconds=promised_seconds,
         room=room,
+        priority=priority,
+        is_fit=is_fit,
     )
 
 
@@ -407,6 +425,8 @@ _FORMATS: Final[dict[int, tuple[tuple[type, ...], Callable[[Wire, str, str], Mes
     READ_INDEX_REQUEST: ((int, int, int, bool), _decode_read_index_request),
     READ_INDEX_RESPONSE: ((int, int, int, int), _decode_read_index_response),
     TIMEOUT_NOW: ((int, int), _decode_timeout_now),
+    RANKED_HEARTBEAT: ((int, int, int, int, bool, float, int, bool), _decode_heartbeat),
+    RANKED_HEARTBEAT_RESPONSE: ((int, int, int, float, float, int, int, bool), _decode_heartbeat_response),
 }
 _DECODERS: Final = {
     code: (types, itemgetter(*(place for place, each in enumerate(types) if each is int)), decoder)

@@ -17,6 +17,7 @@ from raftkv.simulation.features.binary_keys import BinaryKeys
 from raftkv.simulation.features.engine_faults import Engines
 from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.features.key_changes import Encryption
+from raftkv.simulation.features.leader_priorities import Priorities
 from raftkv.simulation.features.lock_holders import Locks
 from raftkv.simulation.features.long_commands import LongCommands
 from raftkv.simulation.features.port_clients import Ports
@@ -37,6 +38,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "encryption": Encryption,
     "backups": Backups,
     "wrong-snapshots": WrongSnapshots,
+    "priorities": Priorities,
 }
 _IMPOSSIBLE: Final = {frozenset(("encryption", "engines")): "a node with a storage engine cannot encrypt its files"}
 

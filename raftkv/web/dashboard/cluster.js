@@ -75,6 +75,8 @@ function Members({ status: own, cluster, statuses }) {
     ["Node", name],
     ["State", ({ health: [level, text] }) => html`<span class="state ${level}">${text}</span>`],
     ["Role", ({ role }) => role],
+    ["Priority", (member) => number(member.leader_priority), "numeric"],
+    ["Round trip", (member) => (member.healthy && member.round_trip ? `${measure(member.round_trip * 1000)} ms` : "–"), "numeric"],
     ["Entries behind", (member) => number(Math.max(0, commitIndex - (member.status?.applied_index ?? member.match_index ?? NaN))), "numeric"],
     ["Free disk space", ({ status }) => (status?.machine?.disk_bytes ? bytes(status.machine.free_bytes) : "–"), "numeric"],
     ["Running for", ({ status }) => duration(status?.uptime), "numeric"],
