@@ -88,12 +88,12 @@ rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
-bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 20 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
+bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 35 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(INSTALL) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
 	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart docs/performance.svg \
-		--page docs/performance.md $(BENCH)
+		--page docs/performance.md --readme README.md $(BENCH)
 
 docs: $(VENV)/.installed ## Build the manual into docs/_build
 	@$(BIN)/python docs/tables.py

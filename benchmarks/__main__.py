@@ -64,6 +64,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
 @click.option("--update", is_flag=True, help="Keep the results of the other workloads that the JSON file has.")
 @click.option("--chart", "chart_path", type=click.Path(), help="Write a chart to this SVG file.")
 @click.option("--page", type=click.Path(), help="Write the table to this Markdown file for the manual.")
+@click.option("--readme", type=click.Path(), help="Write the main rows to this Markdown file.")
 def main(
     only_list: bool,
     names: tuple[str, ...],
@@ -82,6 +83,7 @@ def main(
     update: bool,
     chart_path: str | None,
     page: str | None,
+    readme: str | None,
 ) -> None:
     """Compare raftkv with other systems: the same workloads on the same machine, in turn."""
     console = Console(width=None if Console().is_terminal else 200, markup=False)
@@ -120,18 +122,18 @@ def main(
     try:
         lengths = Lengths(seconds=seconds, warmup_seconds=warmup)
         for _ in measure(session, works, contestants, lengths, folder, Path(states or folder).resolve()):
-            save(session, json_path, chart_path, page)  # so that nothing is lost if this process is killed
+            save(session, json_path, chart_path, page, readme)  # in case this process is killed
     except KeyboardInterrupt:
         session.failed.append("interrupted; the rest was not measured")
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     report.show(session, console)
-    save(session, json_path, chart_path, page)
+    save(session, json_path, chart_path, page, readme)
     if session.failed:
         raise SystemExit(1)
 
 
-def save(session: Session, json_path: str | None, chart_path: str | None, page: str | None) -> None:
+def save(session: Session, json_path: str | None, chart_path: str | None, page: str | None, readme: str | None) -> None:
     """Write the results so far to the files that are given."""
     if json_path:
         Path(json_path).write_text(json.dumps(session.to_dict(), indent=1) + "\n")
@@ -139,6 +141,8 @@ def save(session: Session, json_path: str | None, chart_path: str | None, page: 
         Path(chart_path).write_text(chart.draw(session))
     if page:
         report.write_figures(Path(page), report.page(session, Path(chart_path or "performance.svg").name))
+    if readme:
+        report.write_figures(Path(readme), report.summary(session))
 
 
 def list_all(console: Console, peers: Sequence[Peer]) -> None:

@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from html import escape
 
-from benchmarks.report import BUSY, title
+from benchmarks.report import BUSY, advantage, title
 from benchmarks.results import HOME, Line, Session
 
 _COLOURS = {"raftkv": "#1a6fb5", "etcd": "#d9822b", "pysyncobj": "#7a7a7a", "redis": "#b23a48"}
@@ -15,12 +15,6 @@ _WIDTH, _LEFT, _CHART_HEIGHT, _BAR = 860, 400, 260, 22
 
 def _text(x: float, y: float, text: str, anchor: str = "start", size: int = 12) -> str:
     return f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" font-size="{size}">{escape(text)}</text>'
-
-
-def advantage(line: Line, peer: str) -> float:
-    """Return how many times better raftkv is; above 1 it is ahead, also for times and memory."""
-    value = line.ratios.get(peer, float("nan"))
-    return value if line.measure.better == "higher" else (1 / value if value else float("nan"))
 
 
 def bars(lines: Sequence[Line], top: float) -> tuple[list[str], float]:

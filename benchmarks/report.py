@@ -12,6 +12,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.results import HOME, Line, Session
+from benchmarks.workloads import BRIEF
 
 BUSY: Final = 0.7  # a load average before the first run that affects the results
 UNOPTIMISED: Final = "This Python is built without optimisations, so raftkv is slower than it can be."
@@ -21,6 +22,7 @@ _UNITS = {"second": "/s", "seconds": "s", "ms": "ms", "us": "µs", "mib": "MiB",
 
 _DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "CPU µs", "MiB")
 _COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv is")
+_SUSTAINED = ("mix-500", "written", "kubernetes", "grpc-cas-64", "put-1000", "threads-50")
 _NAMES = {"pysyncobj": "PySyncObj", "redis": "Redis"}
 
 
@@ -106,10 +108,13 @@ def page(session: Session, chart: str) -> str:
     """
     facts, lines = session.machine, session.lines()
     versions = ", ".join(f"{_NAMES.get(name, name)} {version}" for name, version in session.versions.items())
+    measured = {line.work.name for line in lines}
+    absent = ", ".join(f"`{work.name}`" for work in BRIEF if work.name not in measured)
     sentences = (
         f"Run of {datetime.datetime.now(datetime.UTC):%Y-%m-%d} with revision `{facts['revision']}` on "
         f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, {python_text(session)}, {versions}.",
         *remarks(session),
+        *([f"This run did not include {absent}."] if absent else []),
         *(f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`." for line in _failed(lines)),
         "Figures are medians. In parentheses are the CPU time of a request and the quartiles of the ratios.",
     )
@@ -118,6 +123,30 @@ def page(session: Session, chart: str) -> str:
     table = _markdown([head, *(_row(line, lines, rivals) for line in lines if line.contestant.peer == HOME)])
     introduction = textwrap.fill(" ".join(sentences), 120, break_on_hyphens=False)
     return f"{introduction}\n\n{table}\n\n![raftkv compared with etcd]({chart})\n"
+
+
+def summary(session: Session) -> str:
+    """Return the table for the README: the sustained loads, and every other row in which etcd is ahead."""
+    lines = [line for line in session.lines() if line.ratios.get("etcd", 0) > 0]
+    sustained = [line for line in lines if line.work.name in _SUSTAINED and line.measure == line.work.measures[0]]
+    behind = [line for line in lines if advantage(line, "etcd") < 1 and line not in sustained]
+    rows = [
+        (
+            title(line),
+            median_text(line).replace(" /", "/"),
+            number(line.ratios["etcd"]),
+            HOME if advantage(line, "etcd") >= 1 else "etcd",
+        )
+        for line in sorted((*sustained, *behind), key=lambda line: advantage(line, "etcd") < 1)
+    ]
+    head = (f"three nodes on {session.machine['cores']} cores", HOME, f"ratio to etcd {session.versions.get('etcd')}")
+    return _markdown([(*head, "ahead"), *rows]) + "\n"
+
+
+def advantage(line: Line, peer: str) -> float:
+    """Return how many times better raftkv is; above 1 it is ahead, also for times and memory."""
+    value = line.ratios.get(peer, float("nan"))
+    return value if line.measure.better == "higher" else (1 / value if value else float("nan"))
 
 
 def write_figures(path: Path, figures: str) -> None:

@@ -200,6 +200,16 @@ class ShownTests(SynchronousTestCase):
         self.assertNotIn("not here", introduction)
         self.assertIn("| put | 10.0/s | 5.00/s | - | 1.80 (1.80-1.80) |", table)
 
+    def test_summary(self) -> None:
+        """The README gets the sustained loads, and of the others those in which etcd is ahead."""
+        made = session({"raftkv": [3.0], "etcd": [1.0]})
+        made.machine = {"cores": 2}
+        made.works = [*(replace(PUT, name=name, title=name) for name in ("won", "lost")), PUT]
+        for work, rate in zip(made.works, (2.0, 0.5), strict=False):
+            made.samples += session({"raftkv": [rate], "etcd": [1.0]}, work).samples
+        rows = report.summary(made).splitlines()[2:]
+        self.assertEqual(rows, ["| put | 3.00/s | 3.00 | raftkv |", "| lost | 0.50/s | 0.50 | etcd |"])
+
     def test_busy_machine_is_told(self) -> None:
         """The table and the chart show that other programs were running."""
         made = session({"raftkv": [1.0], "etcd": [1.0]})
@@ -215,9 +225,9 @@ class ShownTests(SynchronousTestCase):
         """In the chart, longer bars are better, for rates and for times."""
         work = Workload(name="w", title="", kind="native", measures=(Measure(figure="p50_ms", better="lower"),))
         ours, _ = session({"raftkv": [1.0], "etcd": [4.0]}, work, "p50_ms").lines()
-        self.assertEqual(chart.advantage(ours, "etcd"), 4.0)
+        self.assertEqual(report.advantage(ours, "etcd"), 4.0)
         ours, _ = session({"raftkv": [8.0], "etcd": [4.0]}).lines()
-        self.assertEqual(chart.advantage(ours, "etcd"), 2.0)
+        self.assertEqual(report.advantage(ours, "etcd"), 2.0)
 
 
 class WorksTests(SynchronousTestCase):
