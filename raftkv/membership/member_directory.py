@@ -45,9 +45,17 @@ class MemberDirectory:
         self._identity = identity
         self._configuration = configuration
         self._met = met
+        self._last_addresses: tuple[object, MemberAddresses] = (None, MemberAddresses())  # with their sources
 
     def addresses(self, member_id: str | None) -> MemberAddresses:
         """Return the addresses of a member; empty for ``None`` and for an unknown one."""
+        # A follower asks for those of its leader for each response, so they are not parsed again.
+        sources = (member_id, self._known(member_id), self._configuration())
+        if sources != self._last_addresses[0]:
+            self._last_addresses = (sources, self._find_addresses(member_id))
+        return self._last_addresses[1]
+
+    def _find_addresses(self, member_id: str | None) -> MemberAddresses:
         known = self._credible(member_id)
         if known is not None:
             return MemberAddresses(raft_addr=known.raft_addr, rpc_addr=known.rpc_addr, http_addr=known.http_addr)
