@@ -254,7 +254,9 @@ class LeaderState:
         if reader.peer is None:
             state.reads.append(ReadState(context=reader.context, index=index))
             return
-        self.replication.announce_commit(reader.peer)  # so that it can apply entries up to the read index
+        if self.replication.match_index(reader.peer) < index:
+            # The response commits the entries up to the read index only if they have arrived, and may overtake them.
+            self.replication.announce_commit(reader.peer)
         state.send(
             ReadIndexResponse(
                 term=state.current_term, sender=state.node_id, to=reader.peer, context=reader.context, index=index

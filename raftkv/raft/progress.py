@@ -127,6 +127,7 @@ class PeerProgress:
         self._probe_sent = False
         self._probe_has_entries = False
         self._large_probe_pending = False  # without a response
+        self._sent_before_tick = 0  # the last entry that had been sent at the last tick
         self._window = Window(max_messages=max_messages, max_bytes=max_bytes)
 
     @property
@@ -151,6 +152,7 @@ class PeerProgress:
         :param due_index: the last entry that a peer has by now if it keeps up.
         """
         self.ticks_since_contact += 1
+        self._sent_before_tick = self.next_index - 1
         self._due_index = due_index
         self.healthy_ticks = self.healthy_ticks + 1 if self.is_healthy(election_ticks) else 0
 
@@ -224,9 +226,12 @@ class PeerProgress:
     def heartbeat_answered(self, last_index: int) -> None:
         """Process the response to a heartbeat. If the peer lags behind, send it an AppendEntries.
 
-        An earlier one may have been lost. If there are no new entries, only this detects it (B18).
+        An earlier one may have been lost. If there are no new entries, only this detects it (B18). Entries that were
+        sent since the last tick are probably on their way: the heartbeats of reads overtake them all the time.
         """
         self._probe_sent = False
+        if self.state is ProgressState.REPLICATE and self._sent_before_tick <= self.match_index < self.next_index - 1:
+            return
         if self.match_index < last_index:
             self.contact_wanted = True
 
