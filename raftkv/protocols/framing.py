@@ -26,7 +26,7 @@ from zope.interface import implementer
 from raftkv.errors import ProtocolViolation, brief
 from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.protocols.silence import Silence, seconds_to_next_check
+from raftkv.protocols.silence import CHECK_SECONDS, Silence, seconds_to_next_check
 from raftkv.transport.sending import receive_at_once, send_at_once, set_up_socket
 
 KIB: Final = 1024
@@ -306,14 +306,15 @@ class MessageLineReceiver(Protocol):
             self._silence.is_suspect = True
 
     def _plan_check(self, silence: Silence) -> None:
-        delay = seconds_to_next_check(self._clock.seconds())
-        self._silence_timer = self._clock.callLater(delay, self._check_silence, silence)
+        now = self._clock.seconds()
+        self._silence_timer = self._clock.callLater(seconds_to_next_check(now), self._check_silence, silence, now)
 
-    def _check_silence(self, silence: Silence) -> None:
+    def _check_silence(self, silence: Silence, planned_at: float) -> None:
         self._plan_check(silence)
+        was_paused = self._clock.seconds() - planned_at > 1.5 * CHECK_SECONDS  # so the last write may be long ago
         if not self.reading_paused and silence.check(self.transport):
             self.violation(f"nothing has arrived for {silence.seconds:g} s")
-        elif self._has_sent or self.output_paused:
+        elif (self._has_sent and not was_paused) or self.output_paused:
             self._has_sent = False
         else:
             self.send_lines(_SIGN_OF_LIFE)

@@ -15,6 +15,7 @@ from raftkv.errors import InvariantViolation
 from raftkv.raft import quorum
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.disk_condition import Room
+from raftkv.raft.link_sharing import LinkSharing
 from raftkv.raft.log import entry_size
 from raftkv.raft.messages import AppendEntries, AppendEntriesResponse, Entry, Heartbeat, HeartbeatResponse
 from raftkv.raft.progress import PeerProgress, ProgressState
@@ -36,6 +37,7 @@ class Replication:
     def __init__(self, state: ServerState) -> None:
         self._state = state
         self._configuration = Configuration()
+        self._sharing = LinkSharing(state)
         self.peers: dict[str, PeerProgress] = {}
         self.wanted = True
         # The commit index at each tick of the last half of an election timeout.
@@ -168,6 +170,8 @@ class Replication:
         """Count one tick for each peer."""
         election_ticks = self._state.settings.election_ticks
         self._recent_commits.append(self._state.commit_index)
+        if self._sharing.tick(self.peers):
+            self.wanted = True
         for progress in self.peers.values():
             progress.tick(due_index=self._recent_commits[0], election_ticks=election_ticks)
         assign_turns(self.peers, self._configuration.voters, election_ticks=election_ticks)
@@ -302,6 +306,8 @@ class Replication:
         # A removed member gets only committed entries. With uncommitted ones, its log could be longer than those of the
         # remaining members, and it would refuse to vote for them.
         last_index = state.commit_index if progress.departing else log.last_index
+        if self._sharing.last_index is not None:
+            last_index = min(last_index, self._sharing.last_index)
         while True:
             is_behind = (
                 progress.may_send_entries and progress.next_index <= last_index and not self._is_spared(progress)
