@@ -264,3 +264,13 @@ class LimitTests(WireTestCase):
         self.reactor.advance(0)
         self.assertFalse(wire.connected)
         self.successResultOf(transport.close())
+
+
+class HandshakeTests(WireTestCase):
+    def test_silent_server(self) -> None:
+        """The error says in words that the TLS handshake got no response."""
+        transport = HTTPTransport(self.reactor, requester=None, max_connections=1, connect_timeout_seconds=1)
+        call = transport.exchange("GET", "https://127.0.0.1:8080/", {}, None)
+        self.accept()
+        self.reactor.advance(1)
+        self.assertEqual(str(self.failureResultOf(call, ExchangeFailed).value), "no connection in time")

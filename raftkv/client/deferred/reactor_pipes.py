@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
+from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
 from twisted.internet.error import ConnectingCancelledError, ConnectionDone
 from twisted.internet.protocol import Factory, Protocol, connectionDone
@@ -44,7 +45,7 @@ class Dialer:
         expect_running(self._reactor)
         try:
             return await self._connect(origin)
-        except (CancelledError, ConnectingCancelledError):
+        except (CancelledError, ConnectingCancelledError, DeferredTimeout):
             raise OSError("no connection in time") from None
         except OSError:
             raise
