@@ -9,6 +9,7 @@ import http.client
 import json
 import math
 import os
+import select
 import ssl
 import sys
 import threading
@@ -165,6 +166,8 @@ class HostCluster(ABC):
             if self._context
             else http.client.HTTPConnection(name, HTTP_PORT, timeout=120)
         )
+        if connection.sock and select.select([connection.sock], [], [], 0)[0]:
+            connection.close()  # the server has closed it; the request dials again
         try:
             connection.request(method, path, json.dumps(body) if isinstance(body, dict) else body, headers or {})
             response = connection.getresponse()

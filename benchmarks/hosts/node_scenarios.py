@@ -214,18 +214,21 @@ def snapshot(cluster: HostCluster) -> Figures:
 def _link_capacity(cluster: HostCluster, megabytes: int) -> float:
     """Return the MB/s of eight plain TCP connections through a delay line. It shows whether the line is the limit."""
 
-    def receive() -> None:
-        with server.accept()[0] as connection:
+    def receive(connection: socket.socket) -> None:
+        with connection:
             while connection.recv(1 << 20):
                 pass
 
     cluster.network.delay([CLIENT], [SPARE], _DISTANT_SECONDS)
     address, size_bytes = cluster.network.addresses[CLIENT], megabytes * 250_000
     with socket.create_server((address, 9000)) as server:
-        began = time.monotonic()
-        send = partial(cluster.network.run, SPARE, sys.executable, "-c", _SENDER, address, str(size_bytes))
-        for thread in [in_thread(work) for work in [send, receive] * 8]:
-            thread.result()
+        server.settimeout(120)
+        for _ in range(8):
+            in_thread(cluster.network.run, SPARE, sys.executable, "-S", "-c", _SENDER, address, str(size_bytes))
+        connections = [server.accept()[0] for _ in range(8)]
+    began = time.monotonic()
+    for receiver in [in_thread(receive, connection) for connection in connections]:
+        receiver.result()
     return 8 * size_bytes / 1e6 / (time.monotonic() - began)
 
 
