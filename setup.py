@@ -7,6 +7,7 @@ is left.
 import re
 from configparser import ConfigParser
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from setuptools import setup
 
@@ -33,4 +34,7 @@ if __name__ == "__main__":
     settings = ConfigParser()
     settings.read(HERE / "setup.cfg", encoding="utf-8")
     address = settings.get("metadata", "url", fallback="")
-    setup(long_description=description((HERE / "README.md").read_text(encoding="utf-8"), address))
+    text = description((HERE / "README.md").read_text(encoding="utf-8"), address)
+    # The default folder, build/, outlasts an installation, and the next one would include modules that are gone.
+    with TemporaryDirectory() as build:
+        setup(long_description=text, options={"build": {"build_base": build}})

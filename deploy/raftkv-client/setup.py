@@ -7,6 +7,7 @@ source archive has a copy of it beside this file.
 import re
 from configparser import ConfigParser
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from setuptools import find_packages, setup
 from setuptools.command.build_py import build_py
@@ -47,19 +48,21 @@ class ArchiveClient(sdist):
         self.copy_file(str(SETTINGS), str(base_dir / COPIED_SETTINGS))
 
 
-setup(
-    name="raftkv-client",
-    version=re.search(r'__version__ = "(.*)"', (ROOT / "raftkv/__init__.py").read_text(encoding="utf-8"))[1],
-    description="The Python client of raftkv: blocking, for asyncio, and for Twisted",
-    license=settings["metadata"]["license"],
-    license_files=["LICENSE"],
-    python_requires=settings["options"]["python_requires"],
-    package_dir={"raftkv": (ROOT / "raftkv").as_posix()},
-    packages=find_packages(ROOT, include=PACKAGES, exclude=["*.native"]),
-    package_data={"raftkv": ["py.typed"]},
-    install_requires=[requirements["h11"], requirements["orjson"]],
-    extras_require={"twisted": [requirements["twisted"], requirements["treq"]], "dns": [requirements["dnspython"]]},
-    # Equal to raftkv's entry, so that pytest loads the plugin once if both are installed.
-    entry_points={"pytest11": [settings["options.entry_points"]["pytest11"].strip()]},
-    cmdclass={"build_py": BuildClient, "sdist": ArchiveClient},
-)
+with TemporaryDirectory() as build:  # build/ may have modules of an older version
+    setup(
+        name="raftkv-client",
+        version=re.search(r'__version__ = "(.*)"', (ROOT / "raftkv/__init__.py").read_text(encoding="utf-8"))[1],
+        description="The Python client of raftkv: blocking, for asyncio, and for Twisted",
+        license=settings["metadata"]["license"],
+        license_files=["LICENSE"],
+        python_requires=settings["options"]["python_requires"],
+        package_dir={"raftkv": (ROOT / "raftkv").as_posix()},
+        packages=find_packages(ROOT, include=PACKAGES, exclude=["*.native"]),
+        package_data={"raftkv": ["py.typed"]},
+        install_requires=[requirements["h11"], requirements["orjson"]],
+        extras_require={"twisted": [requirements["twisted"], requirements["treq"]], "dns": [requirements["dnspython"]]},
+        # Equal to raftkv's entry, so that pytest loads the plugin once if both are installed.
+        entry_points={"pytest11": [settings["options.entry_points"]["pytest11"].strip()]},
+        cmdclass={"build_py": BuildClient, "sdist": ArchiveClient},
+        options={"build": {"build_base": build}},
+    )

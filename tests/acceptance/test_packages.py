@@ -138,3 +138,24 @@ class PackageTests(FunctionalTestCase):
         cluster.send_signal(signal.SIGINT)
         self.assertEqual(cluster.wait(90), 0, output.read_text())
         self.assertEqual([path.name for path in empty.iterdir()], ["raftkv-data"])
+
+
+class OldCloneTests(FunctionalTestCase):
+    """A clone from which an older version was installed."""
+
+    timeout = 300
+
+    def test_removed_modules(self) -> None:
+        """Neither distribution includes modules that the last installation has left in the folder ``build``."""
+        clone = self.folder / "data"
+        shutil.copytree(
+            ROOT, clone, ignore=shutil.ignore_patterns(".*", "_trial_temp*", "data", "tests", "__pycache__")
+        )
+        for project in (clone, clone / "deploy" / "raftkv-client"):
+            left = project / "build" / "lib" / "raftkv" / "outdated.py"
+            left.parent.mkdir(parents=True, exist_ok=True)
+            left.touch()
+            subprocess.run([sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "."], cwd=project, check=True)
+            with zipfile.ZipFile(next(project.glob("*.whl"))) as wheel:
+                self.assertIn("raftkv/errors.py", wheel.namelist())
+                self.assertNotIn("raftkv/outdated.py", wheel.namelist())

@@ -12,7 +12,7 @@ from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.load import Load
 from tests.functional.manual_commands import commands_of
 from tests.functional.processes import RAFTKV, ROOT, environment, free_port, sleep
-from tests.released.programs import FIRST_RELEASE, released_program
+from tests.released.programs import NEWEST_RELEASE, released_program
 
 PAGE = ROOT / "docs" / "rolling-upgrades.md"
 
@@ -29,7 +29,7 @@ systemctl() {
 }
 sudo() {
     case "$*" in
-        systemctl* | "rm -rf raftkv/build") "$@" ;;
+        systemctl*) "$@" ;;
         "/opt/raftkv/bin/pip install ./raftkv") node_command upgrade ;;
         *) echo "unknown: sudo $*" >&2; return 1 ;;
     esac
@@ -43,12 +43,11 @@ class RollingTests(ClusterTestCase):
     """Three nodes that a shell restarts."""
 
     timeout = 600
+    release = NEWEST_RELEASE
 
     async def test_commands(self) -> None:
         """The nodes are restarted and upgraded from a released revision, and no acknowledged write is lost."""
-        self.program: dict[str, str | None] = dict.fromkeys(
-            ("node1", "node2", "node3"), released_program(FIRST_RELEASE)
-        )
+        self.program: dict[str, str | None] = dict.fromkeys(("node1", "node2", "node3"), released_program(self.release))
         peers = {name: f"127.0.0.1:{free_port()}" for name in self.program}
         nodes = [self.make_node(name, peers=peers, electionTimeout=1.0, heartbeatInterval=0.1) for name in peers]
         for node in nodes:

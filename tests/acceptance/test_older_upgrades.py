@@ -1,0 +1,14 @@
+"""The page about rolling upgrades, under load, for the releases before the newest one."""
+
+from __future__ import annotations
+
+from tests.functional import test_rolling_upgrades
+from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE
+
+
+class FirstReleaseTests(test_rolling_upgrades.RollingTests):
+    release = FIRST_RELEASE
+
+
+class SecondReleaseTests(test_rolling_upgrades.RollingTests):
+    release = SECOND_RELEASE
