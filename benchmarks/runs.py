@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import apiserver_load, large_state, written_bytes
-from benchmarks.load import wrk
+from benchmarks.load import peaks, wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.generator import Generator
 from benchmarks.load.grpc import LIKE_GO
@@ -293,6 +293,13 @@ def _mix(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: L
     return generate(mix_load(cluster, work, lengths), cluster)
 
 
+def _peak(
+    measure: Callable[..., Figures], peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths
+) -> Figures:
+    load = replace(mix_load(cluster, work, lengths), outstanding=work.outstanding)
+    return measure(load, cluster.servers[cluster.leader()], cluster.servers)
+
+
 def _pages(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
     return generate(replace(mix_load(cluster, work, lengths), generator="pages"), cluster)
 
@@ -393,6 +400,9 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "http": _http,
     "grpc": _grpc,
     "mix": _mix,
+    "burst": partial(_peak, peaks.burst),
+    "large-range": partial(_peak, peaks.large_range),
+    "overload": partial(_peak, peaks.overload),
     "pages": _pages,
     "written": _written,
     "watch": _watch,

@@ -9,7 +9,7 @@ from typing import Final, Literal
 Better = Literal["higher", "lower"]
 Kind = Literal[
     "native", "threads", "http", "grpc", "watch", "failover", "footprint", "snapshot",
-    "mix", "written", "kubernetes", "pages",
+    "mix", "written", "kubernetes", "pages", "burst", "large-range", "overload",
 ]  # fmt: skip
 Operation = Literal["put", "get", "mixed", "cas", "grant", "keepalive", "watch"]
 
@@ -151,6 +151,18 @@ def _mix_works() -> Iterator[Workload]:
     )
 
 
+def _peak_works() -> Iterator[Workload]:
+    def peak(kind: Kind, title: str, figure: str, better: Better) -> Workload:
+        measure = Measure(figure=figure, better=better)
+        return replace(_MIX, name=kind, kind=kind, title=title, keys=20_000, measures=(measure,))
+
+    burst = peak("burst", "events delivered when a burst of writes ends", "delivered_percent", "higher")
+    yield replace(burst, keys=4000, outstanding=1000, seconds=3.0)
+    yield peak("large-range", "slowest get beside a range of 60 MB", "slowest_get_ms", "lower")
+    overload = peak("overload", "share of the capacity served in time at twice the load", "in_time_percent", "higher")
+    yield replace(overload, outstanding=600, seconds=12.0, weight=_ONCE)
+
+
 def _for_a_minute(work: Workload) -> Workload:
     """Return a workload of writes that is long enough to include snapshots and compaction."""
     return replace(work, title=work.title + _FOR_A_MINUTE, seconds=60.0, weight=_ONCE)
@@ -244,7 +256,7 @@ def _growing_works() -> Iterator[Workload]:
 
 
 #: The rows of the manual's table.
-BRIEF: Final = (*_mix_works(), *_full_load_works(), *_node_works())
+BRIEF: Final = (*_mix_works(), *_peak_works(), *_full_load_works(), *_node_works())
 WORKLOADS: Final = (
     *BRIEF,
     _WATCH,
