@@ -76,6 +76,7 @@ class Authorizer(Service):
     :param run_blocking: for password hashes and the audit file; by default they block the caller.
     :param append: appends to the audit file.
     :ivar management: shows and changes the accounts.
+    :ivar overload: the ports ask it before they spend time on a request.
     """
 
     _log = Logger()
@@ -99,6 +100,7 @@ class Authorizer(Service):
         self._timer: IDelayedCall | None = None
         self._was_open = self.is_open
         self.management = AccountManagement(self._local, self._passwords, random_bytes)
+        self.overload = self._local.overload
         self.at_turn_end = key_value.at_turn_end
         self.configure(config)
         key_value.on_accounts_changed(self._accounts_changed)

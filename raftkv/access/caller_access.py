@@ -10,6 +10,7 @@ from typing import TypeVar, cast
 from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
 from raftkv.access.guarded_requests import GuardedWait, GuardedWatch
 from raftkv.access.local_accounts import LocalAccounts
+from raftkv.access.overload import Cohort
 from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
 from raftkv.interfaces import Command, Consistency, Position, Result
@@ -75,6 +76,7 @@ class Access:
         self._local = local
         self._journal = local.journal
         self._key_value = local.key_value
+        self._overload = local.overload
         self._is_default = rights.namespace_name == DEFAULT_NAMESPACE
 
     def require(self, right: str) -> None:
@@ -126,7 +128,8 @@ class Access:
         elif self._local.config.limits.max_transaction_scan_keys and (refusal := self._scan_refusal(commands)):
             done(refusal)
         else:
-            self._key_value.write(commands, partial(self._written, commands, done), caller=self.rights.caller)
+            written = partial(self._written, commands, done, self._overload.begin(len(commands)))
+            self._key_value.write(commands, written, caller=self.rights.caller)
 
     def write_each(
         self,
@@ -168,7 +171,10 @@ class Access:
 
         self._local.confirm(confirmed)
 
-    def _written(self, commands: Sequence[Command], done: _Written, outcome: Sequence[Result] | RaftKVError) -> None:
+    def _written(
+        self, commands: Sequence[Command], done: _Written, cohort: Cohort, outcome: Sequence[Result] | RaftKVError
+    ) -> None:
+        self._overload.end(cohort, len(commands), is_write=True, is_success=not isinstance(outcome, RaftKVError))
         records_writes = self._journal.records_writes
         if not isinstance(outcome, RaftKVError):
             for result in outcome:
@@ -202,8 +208,10 @@ class Access:
         """Begin a request that reads: count it against ``requests_per_second``, and wait for its :meth:`barrier`."""
         if self.rights.has_rate and (refusal := self._rate_refusal()):
             done(refusal)
-        else:
-            self.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
+            return
+        if consistency != "stale":
+            done = partial(self._passed, done, self._overload.begin(1), 1)
+        self.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
 
     def read_each(
         self,
@@ -223,7 +231,16 @@ class Access:
                     within_rate.append(request)
             requests = within_rate
         if requests:
-            self.barrier(consistency, partial(done, requests), max_stale_seconds=max_stale_seconds)
+            passed = partial(done, requests)
+            if consistency != "stale":
+                passed = partial(self._passed, passed, self._overload.begin(len(requests)), len(requests))
+            self.barrier(consistency, passed, max_stale_seconds=max_stale_seconds)
+
+    def _passed(
+        self, done: Callable[[RaftKVError | None], None], cohort: Cohort, count: int, error: RaftKVError | None
+    ) -> None:
+        self._overload.end(cohort, count, is_write=False, is_success=error is None)
+        done(error)
 
     def _rate_refusal(self) -> RaftKVError | None:
         rights = self.rights

@@ -9,6 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from raftkv.access.access_journal import AccessJournal
+from raftkv.access.overload import OverloadControl
 from raftkv.access.token_renewals import TokenRenewals
 from raftkv.config import NodeConfig
 from raftkv.errors import NoLeader, RaftKVError
@@ -45,6 +46,7 @@ class LocalAccounts:
         self.clock = clock
         self.wall_seconds = wall_seconds
         self.read_rates = RateLimits()
+        self.overload = OverloadControl(lambda: self.config.limits, clock.seconds)
         self.guards: dict[Callable[[], None], None] = {}
         self.renewals = TokenRenewals(
             key_value,

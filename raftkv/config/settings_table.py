@@ -572,6 +572,14 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         doc="Time after which a read or write without a result is `504 timeout`.",
     ),
     Setting(
+        key="limits.maxQueueDelay",
+        field="max_queue_delay_seconds",
+        kind=Seconds(0, 3600),
+        unit="seconds",
+        doc="An [overloaded](running.md#overload) node refuses requests that would wait longer than this, with "
+        "`429 overloaded`. With 0, it lets them wait.",
+    ),
+    Setting(
         key="limits.leaderWait",
         field="leader_wait_seconds",
         kind=Seconds(0, 3600),

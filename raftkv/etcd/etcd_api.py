@@ -97,10 +97,20 @@ _STREAMS: Final[dict[str, tuple[RouteRight, Callable[[EtcdStream], Awaitable[Non
 }
 #: Unary calls that wait for other clients. A stopping server has to cancel them.
 WAITING_METHODS: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
+_RELEASES: Final = ("/LeaseRevoke", "/Unlock", "/Resign")
+_REFUSABLE: Final = frozenset(
+    path for path, call in _CALLS.items() if call[0] == "keys" and not path.endswith(_RELEASES)
+)
+_HEALTH_CHECK: Final = b"\n\x06health"  # ``etcdctl endpoint health`` reads this key
 #: What to use instead of the methods that raftkv refuses, by the beginning of their path.
 _ALTERNATIVES: Final = {"/etcdserverpb.Cluster/": "raftkv member"}
 _BEARER: Final = re.compile(rb"^bearer +(?=\S)", re.IGNORECASE)  # optional before a token
 _FIRST_REVISION: Final = b"raftkv: first revision for etcd"  # name of a lock and of its session
+
+
+def passes_overload(method: str, request: bytes) -> bool:
+    """Return whether an overloaded node serves a call, whose request is not decoded yet."""
+    return method not in _REFUSABLE or (request == _HEALTH_CHECK and method.endswith("/Range"))
 
 
 def _credentials(context: CallContext) -> Credentials:

@@ -120,6 +120,7 @@ class Http2Session:
     :ivar is_going_away: whether new streams are ignored.
     :ivar incomplete_since: when the incomplete preface or header block began; ``None`` if there is none.
     :ivar dequeued_bytes: total of the data that has left the queues of streams.
+    :ivar pings: when the pings of :meth:`ping` that have no reply yet were sent. The owner may clear it.
     """
 
     def __init__(
@@ -152,6 +153,8 @@ class Http2Session:
         self._sendable: OrderedDict[int, Http2Stream] = OrderedDict()  # streams with a queue, in the order of turns
         self._queued_bytes = 0
         self._holds_ping = False
+        self.pings: list[float] = []
+        self._sent_pings = 0
         self.dequeued_bytes = 0
         settings = (
             frames.SETTING.pack(frames.MAX_CONCURRENT_STREAMS, max_streams)
@@ -316,8 +319,9 @@ class Http2Session:
         elif kind == frames.PING:
             self._count_unless_earned("pings")
             if flags & frames.ACK:
-                return
-            if payload == _BANDWIDTH_PING and not self._holds_ping:
+                later_pings = self._sent_pings - int.from_bytes(payload)
+                del self.pings[: max(0, len(self.pings) - later_pings)]
+            elif payload == _BANDWIDTH_PING and not self._holds_ping:
                 self._holds_ping = True
             else:
                 self._output += frame(frames.PING, frames.ACK, 0, payload)
@@ -442,6 +446,13 @@ class Http2Session:
         self._sendable.pop(stream.stream_id, None)
         self._queued_bytes -= stream.queued_bytes
         stream.queue, stream.queued_bytes = None, 0
+
+    def ping(self) -> None:
+        """Send a ping. Its reply arrives after all input that the client has sent so far."""
+        self._sent_pings += 1
+        self._earned_frames += 1
+        self.pings.append(self._now_seconds)
+        self._output += frame(frames.PING, 0, 0, self._sent_pings.to_bytes(8))
 
     def answer_held_ping(self) -> bool:
         """Reply to a ping that only measures the bandwidth, and return whether there was one.

@@ -331,6 +331,14 @@ def leases_of(command: Command) -> list[int]:
     return [lease] if lease and lease > NO_LEASE else []
 
 
+_PASSING_CODES: Final = ROWS.codes(lambda row: row.cluster_right) | {KEEPALIVE, commands.REVOKE, commands.UNLOCK}
+
+
+def passes_overload(write: Sequence[Command]) -> bool:
+    """Return whether an overloaded node accepts a write: it only has keepalives, releases or an operator's commands."""
+    return all(innermost(command)[0] in _PASSING_CODES for command in write)
+
+
 def only_renews(write: Sequence[Command]) -> bool:
     """Return whether a write consists of keepalives, so that it may be answered before it is applied."""
     return bool(write) and write[0][0] == KEEPALIVE and all(command[0] == KEEPALIVE for command in write)

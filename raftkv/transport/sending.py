@@ -16,6 +16,8 @@ from twisted.internet.abstract import FileDescriptor
 from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 
 SILENCE_SECONDS: Final = 60  #: after this time without a response, the other machine has failed
+#: Of a transport's buffer that are offered to its socket in one turn. Twisted's 128 KiB are less than a turn reads.
+SEND_BYTES: Final = 4 * 1024 * 1024
 
 # When and how often the kernel probes an idle connection: first after, interval, number of probes. The first has
 # another name on macOS.
@@ -40,6 +42,8 @@ def set_up_socket(transport: Any) -> None:
         for name, value in _PROBES:
             _set_option(transport, name, value)
         limit_silence(transport, is_limited=True)
+    if isinstance(transport, FileDescriptor):
+        transport.SEND_LIMIT = SEND_BYTES
 
 
 def limit_silence(transport: Any, *, is_limited: bool) -> None:

@@ -18,11 +18,12 @@ import orjson
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from raftkv.access.overload import overload_error
 from raftkv.config import Limits
 from raftkv.errors import ShuttingDown, TooLarge
 from raftkv.etcd import etcd_errors
 from raftkv.etcd.cluster_service import minor_version
-from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
+from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
 from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
@@ -65,9 +66,15 @@ _ONE_RECORD: Final = b"%b" + _RECORD + b',"count":"1"}\n'
 
 
 class EtcdGateway:
-    """Serves etcd's API as JSON."""
+    """Serves etcd's API as JSON.
 
-    def __init__(self, api: EtcdApi, limits: Limits, clock: IReactorTime, open_bodies: OpenBodies) -> None:
+    :param refuses: returns whether an overload refuses the present request.
+    """
+
+    def __init__(
+        self, api: EtcdApi, limits: Limits, clock: IReactorTime, open_bodies: OpenBodies, refuses: Callable[[], bool]
+    ) -> None:
+        self._refuses = refuses
         self._open_bodies = open_bodies
         self._api = api
         self._limits = limits
@@ -87,6 +94,9 @@ class EtcdGateway:
         exchange.answer(json_response({"etcdserver": self._api.version, "etcdcluster": minor, "storage": minor}))
 
     def serve(self, method: EtcdMethod, exchange: Exchange, parameters: Parameters) -> None:
+        if not passes_overload(method.path, exchange.body) and self._refuses():
+            exchange.answer(gateway_error(etcd_error(overload_error())))
+            return
         headers = exchange.headers
         context = CallContext(
             headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),

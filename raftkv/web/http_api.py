@@ -17,6 +17,7 @@ from twisted.web.iweb import IRequest
 from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
+from raftkv.access.overload import overload_error
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import MethodNotAllowed, NotFound, RaftKVError, TooLarge, Unauthenticated
 from raftkv.etcd.etcd_api import EtcdApi
@@ -25,6 +26,7 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.request_queue import RequestQueue
 from raftkv.web.account_routes import AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
@@ -41,7 +43,7 @@ from raftkv.web.klein_app import ApiKlein
 from raftkv.web.lease_routes import LeaseRoutes
 from raftkv.web.lock_routes import ElectionRoutes, LockRoutes
 from raftkv.web.openapi import OpenApiRoute
-from raftkv.web.prometheus_metrics import RequestMetrics, make_registry
+from raftkv.web.prometheus_metrics import OverloadMetric, RequestMetrics, make_registry
 from raftkv.web.range_routes import RangeRoutes
 from raftkv.web.request_credentials import NAMESPACE_PATH, cookie_header, credentials_of, split_namespace
 from raftkv.web.request_parameters import check_origin, query_parameters
@@ -62,6 +64,7 @@ class Api:
     :ivar common_headers: headers of all responses.
     :ivar seconds: the reactor's clock.
     :ivar etcd: etcd's API; ``None`` if it is switched off.
+    :ivar queue: of the requests of HTTP/1.1 that wait for a turn of the reactor.
     :ivar open_bodies: streamed responses that have not ended.
     :ivar probes: the routes that are also served over HTTP/2, by path. They answer at once.
     """
@@ -93,6 +96,8 @@ class Api:
         self._hosts = hosts
         self.etcd = etcd
         self.authorizer = authorizer
+        self.overload = authorizer.overload
+        self.queue = RequestQueue(clock, lambda: limits.max_queue_delay_seconds)
         self.limits = limits
         self.access_log = access_log
         self.seconds = clock.seconds
@@ -102,6 +107,7 @@ class Api:
         store = StoreAccess(limits)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
+        collectors = (OverloadMetric(self.overload), *collectors)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
         node_routes = NodeRoutes(node, registry, reload, guessed_http_addr)
         routes = (
@@ -121,7 +127,8 @@ class Api:
         )
         description.described = routes
         if etcd is not None:
-            routes += (*EtcdGateway(etcd, limits, clock, self.open_bodies).routes(), *EtcdHealthRoutes(node).routes())
+            gateway = EtcdGateway(etcd, limits, clock, self.open_bodies, self.refuses)
+            routes += (*gateway.routes(), *EtcdHealthRoutes(node).routes())
         by_template = {route.template: route for route in routes}
         self.probes = {route.template.encode(): route for route in routes if route.template in _PROBES}
         self.routes = (*routes, with_slash(by_template["/v1/kv"], by_template[KEY_ROUTE]))
@@ -135,6 +142,10 @@ class Api:
         if method == b"PUT" and (path.startswith(KEY_PREFIX) or split_namespace(path)[1].startswith(KEY_PREFIX)):
             return self.limits.max_value_bytes, LIMIT_KEYS["max_value_bytes"]
         return self.limits.max_body_bytes, LIMIT_KEYS["max_body_bytes"]
+
+    def refuses(self) -> bool:
+        """Return whether the present request of HTTP/1.1 is refused because of an overload."""
+        return self.overload.refuses(None, 1, self.queue.waited_seconds)
 
     def serve(self, route: HttpRoute, exchange: Exchange) -> None:
         """Answer a request, now or later, after the checks that apply to all requests."""
@@ -159,6 +170,8 @@ class Api:
                     exchange.body = b""  # free the memory before the response
                 elif size_bytes > MAX_PUBLIC_BODY_BYTES and method.right == "public":
                     raise TooLarge(f"body: {size_bytes} bytes, at most {MAX_PUBLIC_BODY_BYTES} are allowed here")
+            if method.right == "keys" and not method.passes_overload and self.refuses():
+                raise overload_error()
             self._admit(method, exchange)
         except Exception as error:
             fail(exchange, error)

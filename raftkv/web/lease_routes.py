@@ -72,6 +72,7 @@ class LeaseRoutes:
                     b"DELETE": RouteMethod(
                         serve=self.revoke,
                         right="keys",
+                        passes_overload=True,
                         summary="Revoke a lease and delete its keys",
                         response="RevokedLease",
                         is_store_write=True,
@@ -84,6 +85,7 @@ class LeaseRoutes:
                     b"POST": RouteMethod(
                         serve=self.keep_alive,
                         right="keys",
+                        passes_overload=True,
                         summary="Renew a lease",
                         response="Lease",
                         is_store_write=True,

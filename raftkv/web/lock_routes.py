@@ -96,6 +96,7 @@ class LockRoutes:
                     b"DELETE": RouteMethod(
                         serve=self.release,
                         right="keys",
+                        passes_overload=True,
                         summary="Release a lock",
                         query=TOKEN,
                         response="Released",
@@ -195,6 +196,7 @@ class ElectionRoutes:
                     b"DELETE": RouteMethod(
                         serve=self.resign,
                         right="keys",
+                        passes_overload=True,
                         summary="Resign",
                         query=TOKEN,
                         response="Released",

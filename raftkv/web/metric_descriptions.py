@@ -292,6 +292,12 @@ _TABLE: Final = (
         ("route", "method"),
     ),
     Metric(
+        "raftkv_overload_refusals_total",
+        "counter",
+        "Requests on any port that were refused because they would have waited longer than limits.maxQueueDelay.",
+        "if it grows: lower the load, or give the nodes more CPU time",
+    ),
+    Metric(
         "raftkv_http_connections",
         "gauge",
         "Open HTTP connections.",

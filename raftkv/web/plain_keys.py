@@ -15,6 +15,7 @@ import orjson
 
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
+from raftkv.access.overload import overload_error
 from raftkv.errors import BadRequest, KeyNotFound, RaftKVError
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -169,7 +170,9 @@ class PlainKeys:
             return False
         request = self.pending = self, key, text, api.seconds()
         try:
-            if is_read:
+            if api.refuses():
+                self.fail(request, method, overload_error())
+            elif is_read:
                 consistency = _QUERIES[query]
                 access.read(consistency, partial(self._readable, request, access, consistency))
             else:

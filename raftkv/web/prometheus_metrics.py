@@ -18,6 +18,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
+from raftkv.access.overload import OverloadControl
 from raftkv.alarms import ALARMS
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.interfaces import INode
@@ -152,6 +153,18 @@ class RequestMetrics(Collector):
         for labels, latency in latencies.items():
             family.add_metric(labels, latency.buckets(), latency.total_seconds)
         return family
+
+
+class OverloadMetric(Collector):
+    """Exports the number of requests that were refused in an overload."""
+
+    def __init__(self, overload: OverloadControl) -> None:
+        self._overload = overload
+
+    def collect(self) -> Iterator[Metric]:
+        family = _labelled("raftkv_overload_refusals_total", CounterMetricFamily)
+        family.add_metric((), self._overload.refused)
+        yield family
 
 
 class NodeMetrics(Collector):

@@ -42,6 +42,7 @@ class RouteMethod:
     :ivar response: name of the schema of a successful JSON response; empty if it is never JSON.
     :ivar media_types: other types of a successful response.
     :ivar is_store_write: whether the method writes to the store, and accepts the headers of such writes.
+    :ivar passes_overload: whether an overloaded node serves a method for ``keys``; it serves all other methods.
     """
 
     serve: Serve
@@ -57,6 +58,7 @@ class RouteMethod:
     media_types: tuple[str, ...] = ()
     is_store_write: bool = False
     is_local: bool = False
+    passes_overload: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

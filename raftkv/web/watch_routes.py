@@ -59,6 +59,7 @@ class WatchRoutes:
         watch = RouteMethod(
             serve=self.watch,
             right="keys",
+            passes_overload=True,
             summary="Watch keys for changes",
             query=RANGE | _WATCH | {"key"},
             response="Events",
@@ -67,6 +68,7 @@ class WatchRoutes:
         observe = RouteMethod(
             serve=self.observe,
             right="keys",
+            passes_overload=True,
             summary="Watch the leader of an election",
             query=_WATCH,
             response="Events",

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv import __version__
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
+from raftkv.access.overload import overload_error
 from raftkv.config import NodeConfig
 from raftkv.errors import InvariantViolation, RaftKVError
 from raftkv.interfaces import Consistency, Result
@@ -62,7 +63,9 @@ class LinkToWorker(TunnelLink):
     def on_configured(self) -> None:
         self._unconfirmed_settings -= 1
 
-    def on_batch(self, fields: Sequence[Any], numbers: Sequence[int], operations: Sequence[Any]) -> None:
+    def on_batch(
+        self, fields: Sequence[Any], numbers: Sequence[int], operations: Sequence[Any], waited_seconds: float
+    ) -> None:
         """Accept the operations of connections that are between two requests, if their caller was admitted before."""
         kind, offered = BatchKind(*fields), {}
         for number, operation in zip(numbers, operations, strict=True):
@@ -89,7 +92,9 @@ class LinkToWorker(TunnelLink):
         for tunnel in offered:
             tunnel.connection.begin_request(method)
         batch = _KeyBatch(self, first.site, access, kind)
-        if kind.consistency is None:
+        if api.overload.refuses(None, len(offered), waited_seconds):
+            batch.refuse([*offered], overload_error())
+        elif kind.consistency is None:
             batch.write(offered)
         else:
             batch.read(offered, kind.consistency)
@@ -111,8 +116,7 @@ class _KeyBatch:
 
     def _written(self, commands: _ByTunnel, tunnels: Sequence[Tunnel], outcome: Sequence[Result] | RaftKVError) -> None:
         if isinstance(outcome, RaftKVError):
-            for tunnel in tunnels:
-                self._fail(tunnel, outcome)
+            self.refuse(tunnels, outcome)
             return
         results = dict(zip(tunnels, outcome, strict=True))
         for tunnel in [tunnel for tunnel, result in results.items() if result[0] != OK]:
@@ -126,8 +130,7 @@ class _KeyBatch:
 
     def _readable(self, keys: _ByTunnel, tunnels: Sequence[Tunnel], error: RaftKVError | None) -> None:
         if error is not None:
-            for tunnel in tunnels:
-                self._fail(tunnel, error)
+            self.refuse(tunnels, error)
             return
         if self._kind.consistency == "stale":
             self._staleness = staleness_header(self._access.staleness())
@@ -169,6 +172,10 @@ class _KeyBatch:
             record(route, method, status, seconds)
             if not tunnel.disconnecting:
                 tunnel.connection.end_request()
+
+    def refuse(self, tunnels: Sequence[Tunnel], error: RaftKVError) -> None:
+        for tunnel in tunnels:
+            self._fail(tunnel, error)
 
     def _fail(self, tunnel: Tunnel, error: Exception) -> None:
         def send(response: Any) -> None:

@@ -20,7 +20,7 @@ from zope.interface import implementer
 from raftkv.interfaces import Consistency
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, pack
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.sending import send_at_once
+from raftkv.transport.sending import SEND_BYTES, send_at_once
 
 INPUT_WINDOW_BYTES: Final = 64 * 1024  #: of one client, that a worker relays before the node has to confirm them
 OUTPUT_WINDOW_BYTES: Final = 4 * 1024 * 1024  #: likewise in the other direction, for a client that reads at once
@@ -70,7 +70,7 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
         # Twisted's transport for UNIX sockets looks for descriptors in each read, and cannot send at once.
         transport = tcp.Server(end, self, ("link", 0), None, 0, self.clock)  # type: ignore[arg-type]  # needs no port
         transport.bufferSize = TRANSPORT_BUFFER_BYTES
-        transport.SEND_LIMIT = OUTPUT_WINDOW_BYTES  # Twisted's would send less in a turn than is read
+        transport.SEND_LIMIT = SEND_BYTES
         self.makeConnection(transport)
 
     def connectionMade(self) -> None:

@@ -319,6 +319,19 @@ class FaultTests(NativeTestCase):
         self.clock.pump([0.1] * 3)
         self.successResultOf(call)
 
+    def test_keepalive_during_overload(self) -> None:
+        """A keepalive does not wait behind refused writes."""
+        client = self.make(A, max_outstanding=1)
+        self.node.refusals = [errors.Overloaded("full")]
+        calls = [client.set("k", "v") for _ in range(2)]
+        self.turns()
+        keepalive = client.keep_alive(7)
+        self.turns()
+        self.failureResultOf(keepalive, errors.LeaseNotFound)
+        self.assertNoResult(calls[0])
+        self.clock.pump([0.1] * 15)
+        self.assertEqual([self.successResultOf(call).revision for call in calls], [1, 2])
+
 
 class PackingTests(NativeTestCase):
     """A write that cannot be packed, whatever let it get so far."""

@@ -278,6 +278,8 @@ class Pipeline:
         if not self._waiting and self._admits(request):
             if not request.is_over:
                 self._send(request)
+        elif isinstance(request, CallRequest) and request.is_write:
+            self._send(request)  # a keepalive; its lease must outlast writes that an overloaded node keeps refusing
         else:
             self._waiting.append(request)
             self._admit()

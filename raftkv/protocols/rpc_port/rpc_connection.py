@@ -23,6 +23,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.access.authorizer import Authorizer
+from raftkv.access.overload import overload_error
 from raftkv.errors import (
     BadRequest,
     Forbidden,
@@ -37,7 +38,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
-from raftkv.kvstore.command_table import only_renews
+from raftkv.kvstore.command_table import only_renews, passes_overload
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
@@ -86,6 +87,7 @@ _UNADMITTED_OBJECT_BYTES: Final = 256 * KIB  # of a partial request from a clien
 _MAX_SMALL_RESULT: Final = 3  # elements; only longer results, such as those of transactions, can hold values
 
 _RENEWING: Final = 2  # marks a group of keepalives: only these are answered during a long command
+_PASSING: Final = 4  # marks a group of other writes that an overloaded node accepts
 _count_of: Final = itemgetter(1)
 
 _Get = tuple[int, tuple[bytes, ...], bool]  # request id, keys, whether the response has the age of the state
@@ -266,7 +268,8 @@ class RpcServerProtocol(HandshakeProtocol):
             written = partial(self._written, [(request_id, len(commands))])
             self._login.write_as_member(commands, written, forwarded=forwarded, callers=callers)
         else:
-            self._add_write(request_id, commands, size_bytes, _RENEWING if only_renews(commands) else 0)
+            flags = _RENEWING if only_renews(commands) else _PASSING if passes_overload(commands) else 0
+            self._add_write(request_id, commands, size_bytes, flags)
 
     def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int, flags: int) -> None:
         """Combine a write with those before it if they have the same flags, up to the limits of a group."""
@@ -288,7 +291,14 @@ class RpcServerProtocol(HandshakeProtocol):
         self._write_ids, self._write_commands, self._write_bytes = [], [], 0
         self._outstanding += len(commands)
         self._login.access.count_requests(len(ids))
-        self._login.access.write_each(ids, commands, self._written, _count_of)
+        if not self._write_flags and self._is_refused(len(commands)):
+            self._written(ids, overload_error())
+        else:
+            self._login.access.write_each(ids, commands, self._written, _count_of)
+
+    def _is_refused(self, count: int) -> bool:
+        """Return whether an overload refuses commands or reads. Those from a node have been admitted there."""
+        return not self._from_node and self._authorizer.overload.refuses(id(self), count)
 
     def _written(self, ids: Sequence[tuple[int, int]], outcome: Sequence[Result] | RaftKVError) -> None:
         total = sum(map(_count_of, ids))
@@ -359,7 +369,10 @@ class RpcServerProtocol(HandshakeProtocol):
             found, self._gets = self._gets, {}
             for mode, gets in found.items():
                 self._login.access.count_requests(len(gets))
-                self._wait_for_barrier(mode, gets)
+                if self._is_refused(len(gets)):
+                    self._refuse_gets(gets, overload_error())
+                else:
+                    self._wait_for_barrier(mode, gets)
 
     def _wait_for_barrier(self, mode: tuple[int | None, ...], waiting: list[_Get]) -> None:
         totals, size_bytes = self._totals, _key_bytes(waiting)
@@ -463,6 +476,8 @@ class RpcServerProtocol(HandshakeProtocol):
             self._start_call(request_id, name, lambda: self._login.log_in(arguments, is_idle=is_idle))
         elif name in self._reads:
             self._login.access.count_requests()
+            if self._is_refused(1):
+                raise overload_error()
             size_bytes = check_weight(arguments, nested=False)  # before it is queued
             self._outstanding += 1
             self._queued_reads.append((request_id, name, arguments, size_bytes))

@@ -1,6 +1,6 @@
 """Commands and queries as calls of etcd's API, over gRPC or its JSON gateway.
 
-Its errors do not say whether a write was applied. :mod:`raftkv.simulation.kubernetes` has transactions and watches.
+Few errors say whether a write was applied. :mod:`raftkv.simulation.kubernetes` has transactions and watches.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from raftkv.errors import Compacted, FutureRevision, OutcomeUnknown
+from raftkv.errors import Compacted, FutureRevision, OutcomeUnknown, Overloaded
 from raftkv.etcd import etcd_errors
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
@@ -77,6 +77,8 @@ def _call(name: str, fields: dict[str, Any], result_of: Callable[[Any], Any], ga
                 await (_by_gateway if gateway else _by_grpc)(node, METHODS[f"/etcdserverpb.{name}"], fields)
             )
         except EtcdError as error:
+            if error.message == "etcdserver: too many requests":
+                raise Overloaded(error.message) from None
             if error.code in (etcd_errors.UNAVAILABLE, etcd_errors.RESOURCE_EXHAUSTED):
                 raise OutcomeUnknown(error.message) from None
             if error.message in _REFUSED_READS:

@@ -16,11 +16,12 @@ from urllib.parse import quote
 from google.protobuf.message import DecodeError
 from twisted.logger import Logger
 
+from raftkv.access.overload import overload_error
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.etcd import etcd_errors as codes
-from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi
+from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
-from raftkv.etcd.etcd_errors import EtcdError, request_too_large, server_error
+from raftkv.etcd.etcd_errors import EtcdError, etcd_error, request_too_large, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, PREFIX_BYTES, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
@@ -67,6 +68,9 @@ def _escaped(text: str) -> bytes:
     return quote(text[:MAX_ERROR_CHARACTERS].strip(), safe=_UNESCAPED, errors="replace").encode()
 
 
+_OVERLOADED: Final = _HEAD + _trailers(etcd_error(overload_error()))
+
+
 def _count_records(response: Response) -> int:
     if "responses" in response:
         return sum(_count_records(part) for each in response["responses"] for part in each.values())
@@ -78,6 +82,7 @@ class CallHost(Protocol):
     """What a call uses of its connection, which documents the methods.
 
     :ivar received_seconds: when the processing of the present input began.
+    :ivar waited_seconds: how long that input has waited to be read.
     :ivar last_context: that of the latest call; the next one usually has the same.
     :ivar incomplete_bytes: of the calls that wait for a message.
     :ivar encoded_bytes: of the long responses that are being encoded.
@@ -92,6 +97,7 @@ class CallHost(Protocol):
     session: Http2Session
     turns: TurnBudget
     received_seconds: float
+    waited_seconds: float
     last_context: CallContext
     incomplete_bytes: int
     encoded_bytes: int
@@ -359,7 +365,10 @@ class GrpcCall(Http2Stream):
         connection = self._connection
         connection.incomplete_bytes -= self._counted_bytes
         self._counted_bytes = 0
-        if len(message) <= SMALL_REQUEST_BYTES:
+        refuses = connection.api.overload.refuses
+        if not passes_overload(self.route, message) and refuses(id(connection), 1, connection.waited_seconds):
+            self._finish(_OVERLOADED, HTTP_STATUSES[codes.RESOURCE_EXHAUSTED])
+        elif len(message) <= SMALL_REQUEST_BYTES:
             self._call(message)
         else:
             abandon = connection.etcd.admit_large(self.route, len(message), self._context, partial(self._call, message))

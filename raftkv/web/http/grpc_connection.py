@@ -33,6 +33,10 @@ OTHER_STREAMS: Final = 1000  #: that a connection may have, besides one for each
 WRITES_AT_ONCE: Final = 4  #: of ``OUTPUT_BYTES`` each, before the other connections have their turn
 
 _STALLED_SECONDS: Final = 1.0  # after this, a stream that is not read is the first to lose its memory
+_FULL_READ_BYTES: Final = 32 * 1024  # after such a read, more input is probably waiting
+_SHORT_READS: Final = 4  # in a row, after which none is
+_PING_SECONDS: Final = 0.05
+_MAX_PINGS: Final = 64  # without a reply
 _FEW_RECORDS: Final = 8  # each may have a megabyte
 
 
@@ -76,6 +80,9 @@ class GrpcConnection(Protocol):
         self.interrupted: GrpcCall | None = None
         self._counted_bytes = 0  # in the total of the site
         self._is_reading = True
+        self.waited_seconds = 0.0
+        self._next_ping: float | None = None  # while input waits
+        self._short_reads = 0
         # output
         self.encoded_bytes = 0
         self.records_at_once = _FEW_RECORDS
@@ -103,6 +110,7 @@ class GrpcConnection(Protocol):
         if self.is_closed:
             return
         self.received_seconds = self._seconds()
+        self.waited_seconds = self.received_seconds - self.session.pings[0] if self.session.pings else 0.0
         self._will_flush = True
         try:
             if self.interrupted is not None:
@@ -114,10 +122,25 @@ class GrpcConnection(Protocol):
         except Http2Error as error:
             self._reject(error)
             return
+        if self.session.is_paused or len(data) >= _FULL_READ_BYTES:
+            self._measure_wait()
+        elif self._next_ping is not None and data:
+            self._short_reads += 1
+            if self._short_reads == _SHORT_READS:
+                self._next_ping = None
+                self.session.pings.clear()
         self._flush()
         if self.session.is_paused or not self._is_reading:
             self._set_reading(not self.session.is_paused)
             self._schedule_turn()
+
+    def _measure_wait(self) -> None:
+        """Send pings while input waits. A request that is read before the reply to a ping is as old as that ping."""
+        self._short_reads = 0
+        if self._next_ping is None or self.received_seconds >= self._next_ping:
+            if self._next_ping is not None and len(self.session.pings) < _MAX_PINGS:
+                self.session.ping()
+            self._next_ping = self.received_seconds + _PING_SECONDS
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel all calls."""

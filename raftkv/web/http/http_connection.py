@@ -251,7 +251,20 @@ class HttpConnection(Protocol):
             self._http2.dataReceived(data)
             return
         self._buffer = self._buffer + data if self._buffer else data
-        self._advance()
+        queue = self._site.api.queue
+        if queue.must_wait() and self._buffer is data and self._read == self._read_head:
+            queue.add(self._serve_queued)
+            self._count_input()
+        else:
+            self._advance()
+
+    def _serve_queued(self) -> None:
+        if self._buffer:  # otherwise more input has had it served, or the connection has ended
+            try:
+                self._advance()
+            except Exception:
+                self.abort()  # as the reactor does after an error in dataReceived
+                raise
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel the request that is being served."""
