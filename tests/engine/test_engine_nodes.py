@@ -8,7 +8,7 @@ from copy import deepcopy
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.errors import CorruptData
+from raftkv.errors import CorruptData, SnapshotFailed
 from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.overlay import BaseUnreadable
@@ -82,6 +82,31 @@ class FullDiskTests(EngineTestCase):
         self.restart()
         self.assert_has(self.acknowledged)
         self.assertLessEqual(len(self.disk.names("engine")), 3)
+
+    def test_snapshot_of_the_leader(self) -> None:
+        """The leader's snapshot ends the alarm about a failed one, although no later write makes another one due."""
+        for engine in ("rocksdb", "memory"):
+            self.begin(3, engine=engine, snapshot_threshold_bytes=10**6, snapshot_interval_seconds=3600)
+            leader = self.replica().status()["leader"]
+            name, other = (each for each in self.cluster.names if each != leader)
+            follower = self.replica(name)
+            self.write(1, name)
+            self.advance(0.2)
+            self.cluster.network.partition([name], [leader, other])
+            path = ".snapshot.tmp" if engine == "memory" else "engine/"
+            self.cluster.nodes[name].disk.fail_next("write", path, code=errno.ENOSPC)
+            failing = follower.snapshotter.take()
+            for _ in range(3):  # until the leader's log lacks the follower's next entry
+                self.write(3, leader)
+                self.replica(leader).snapshotter.take()
+                self.advance(1)
+            self.failureResultOf(failing, SnapshotFailed)
+            self.assertEqual(follower.status()["alarms"], ["snapshot_failed"], engine)
+            self.cluster.network.heal()
+            self.advance(3)
+            self.assert_has(self.acknowledged, name)
+            self.assertGreater(follower.driver.node.snapshot_index, 0, engine)
+            self.assertEqual(follower.status()["alarms"], [], engine)
 
     def test_slow_commit(self) -> None:
         """Writes slow down before the overlay is full."""

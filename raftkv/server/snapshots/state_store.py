@@ -66,7 +66,7 @@ class StateStore(Protocol):
         """Read a saved state or a received snapshot into a new store; can be cancelled.
 
         :param is_first: whether the node has no state yet, and so serves no requests.
-        :param attempted: called after each attempt to write, if the load needs space.
+        :param attempted: called with ``None`` when the state is on disk, and with each failure to write it.
         """
 
     def export(
@@ -175,6 +175,7 @@ class FileStateStore:
 
     def load(self, meta: SnapshotMeta, *, is_first: bool, attempted: Attempted) -> Deferred[Store]:
         def restore(info: SnapshotInfo) -> Deferred[Store]:
+            attempted(None)
             slices = SliceSettings(slice_seconds=_FIRST_SLICE_SECONDS).without_pauses() if is_first else SliceSettings()
             what = f"restored {{percent}} % of the snapshot at index {meta.index}"
             restorer = SnapshotRestorer(self._clock, self._calls, self.states, slices)
