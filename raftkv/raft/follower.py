@@ -28,6 +28,14 @@ def accept_entries(state: ServerState, message: AppendEntries) -> None:
     last_verified = message.prev_log_index + _append_new(state, message.entries)
     # Later entries in our log may be a former leader's; this message does not commit them (B16).
     state.commit_to(min(message.leader_commit, last_verified))
+    position, announced_index = state.last_append
+    state.last_append = (message.term, last_verified), min(message.leader_commit, last_verified)
+    is_acknowledged = not message.entries and position == (message.term, last_verified)
+    raises_commit = announced_index < min(message.leader_commit, last_verified)
+    if is_acknowledged and raises_commit and state.node_id in state.configuration.members:
+        # The response would repeat the last one. If that was lost, the leader asks again after each heartbeat, and the
+        # commit index cannot rise beyond our entries (B18). It waits for the response of a removed member.
+        return
     # Committed entries are in every leader's log (section 5.4.3), so they match, too.
     acknowledge(state, message.sender, max(last_verified, state.commit_index), read_round=message.read_round)
 

@@ -30,6 +30,7 @@ class ServerState:
     :ivar voted_for: the candidate that received its vote in the current term (Figure 2).
     :ivar configuration: the one in force: the latest in the log, committed or not (section 6).
     :ivar last_applied: the last entry that was returned for application.
+    :ivar last_append: of the last AppendEntries that matched: its term and last index, and how far it committed.
     :ivar now: the driver's monotonic clock in seconds. ``None`` if the driver does not set it; then there are neither
         leases nor promises.
     :ivar may_apply: whether the state machine accepts entries now.
@@ -82,6 +83,7 @@ class ServerState:
         self.leader: str | None = None
         self.commit_index = log.snapshot_index
         self.last_applied = log.snapshot_index
+        self.last_append = (0, 0), 0
         self.now: float | None = None
         self.may_apply = True
         self._wanted_to_apply: EntriesWanted | None = None

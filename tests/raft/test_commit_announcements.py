@@ -56,6 +56,26 @@ class CommitAnnouncementTests(SynchronousTestCase):
         self.cluster.stabilize()
         self.assertEqual(self.commit_indexes(), {"a": 2, "b": 2, "c": 2})
 
+    def test_no_response(self) -> None:
+        """A lone write takes three messages for each follower: entry, acknowledgement and commit index."""
+        sent: list[object] = []
+        self.cluster.on_ready = lambda name, ready: sent.extend(ready.messages)
+        self.cluster.propose("a", b"x")
+        self.cluster.stabilize()
+        self.announce()
+        self.assertEqual((len(sent), self.commit_indexes()), (6, {"a": 2, "b": 2, "c": 2}))
+
+    def test_lost_acknowledgement(self) -> None:
+        """B18: a lost acknowledgement is repeated, although the first request for it only raises the commit index."""
+        self.cluster.cut.add(("b", "a"))
+        self.cluster.propose("a", b"x")
+        self.cluster.stabilize()
+        self.cluster.heal()
+        for _ in range(2):
+            self.cluster.tick("a")
+            self.cluster.stabilize()
+        self.assertEqual(self.cluster["a"].progress()["b"].match_index, 2)
+
     def test_own_message(self) -> None:
         """``announce_commit`` sends one message to each follower that does not know the commit index."""
         self.cluster.propose("a", b"x")
