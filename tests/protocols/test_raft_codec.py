@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import InvariantViolation, ProtocolViolation
 from raftkv.protocols.framing import pack
-from raftkv.protocols.raft_port.raft_codec import MAX_ENTRIES, decode, encode, split
+from raftkv.protocols.raft_port.raft_codec import MAX_ENTRIES, decode, encode, encode_ranked, split
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import (
     AppendEntries,
@@ -180,6 +180,27 @@ values = st.recursive(
     lambda inner: st.lists(inner, max_size=6).map(tuple) | st.dictionaries(texts, inner, max_size=3),
     max_leaves=12,
 )
+
+
+class RankedTests(SynchronousTestCase):
+    """The fields of version 2 of the protocol."""
+
+    def test_both_versions(self) -> None:
+        """They have types of their own, and version 1 leaves them out."""
+        for message, old, new in (
+            (
+                Heartbeat(term=3, **WAY, commit_index=4, turn=1, is_outranked=True),
+                (14, 3, 4, 0, False, 0.0),
+                (50, 3, 4, 0, False, 0.0, 1, True),
+            ),
+            (
+                HeartbeatResponse(term=3, **WAY, priority=0, is_fit=False),
+                (15, 3, 0, 0.0, 0.0, 0),
+                (51, 3, 0, 0.0, 0.0, 0, 0, False),
+            ),
+        ):
+            self.assertEqual((encode(message), encode_ranked(message)), (old, new))
+            self.assertEqual(decode(new, **WAY), message)
 
 
 class RoundTripTests(SynchronousTestCase):
