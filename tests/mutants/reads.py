@@ -30,6 +30,19 @@ MUTANTS = (
         hints=BUGS,
     ),
     Mutant(
+        name="request-of-a-replaced-disk",
+        rule="A read request of another incarnation is ignored, since it counts towards a majority.",
+        reference="our design, B24",
+        edits=(
+            Edit(
+                "raftkv/protocols/raft_port/peer_service.py",
+                "RequestVoteResponse, ReadIndexRequest)",
+                "RequestVoteResponse)",
+            ),
+        ),
+        hints=("tests.protocols.test_peer",),
+    ),
+    Mutant(
         name="read-before-own-commit",
         rule="Reads wait until the leader has committed an entry of its term, since it does not know the commit "
         "index before.",
