@@ -74,18 +74,19 @@ class PersistentFault:
         cluster.trace.note(f"persistent fault: {kind}")
         term = self._break_links(leader, [name for name in cluster.names if name != leader])
         cluster.clock.run_until(cluster.clock.seconds() + _STABLE_SECONDS)
-        if self._latest_term() != term:
+        if self._liveness.latest_term() != term:
             raise Violation("liveness", f"no leader stays, with a {kind}: {self._liveness.describe()}")
         require(lambda: cluster.leader() is not None, f"with a {kind}, there is a leader")
         self._write_to(cluster.leader() or leader)
         cluster.network.heal()
+        require(self._liveness.has_replaced_dead_connections, "after the last fault, all connections work")
         require(self._liveness.is_in_sync, "after the last fault, all nodes have the same leader and the same log")
 
     def _break_links(self, leader: str, others: list[str]) -> int:
         """Break the links; return the term whose leader has to stay from now on."""
         cluster = self._cluster
         if self._kind == "bridge":  # half of the others stay connected to all, so that the leader keeps its majority
-            term = self._latest_term()
+            term = self._liveness.latest_term()
             cluster.network.partition([leader, *others[: len(others) // 2]], others)
             return term
         for other in others:
@@ -94,16 +95,13 @@ class PersistentFault:
             elif self._kind == "mute leader":
                 cluster.network.block(leader, other)
         cluster.clock.run_until(cluster.clock.seconds() + _ADAPT_SECONDS)
-        return self._latest_term()
+        return self._liveness.latest_term()
 
     def _write_to(self, leader: str) -> None:
         expected = self._latest_commit() + 1
         self._workload.write_to(leader)
         self._liveness.require(lambda: self._latest_commit() >= expected, f"with a {self._kind}, the leader commits")
         self._liveness.require(lambda: self._workload.is_idle, "a single write returns")
-
-    def _latest_term(self) -> int:
-        return max(node.raft.current_term for node in self._cluster.nodes.values() if node.raft is not None)
 
     def _latest_commit(self) -> int:
         return max(node.raft.commit_index for node in self._cluster.nodes.values() if node.raft is not None)

@@ -43,6 +43,14 @@ class Liveness:
         if not self._cluster.clock.run_while(lambda: not condition(), limit_seconds=LIVENESS_SECONDS):
             raise Violation("liveness", f"not within {LIVENESS_SECONDS:g} seconds: {what}; {self.describe()}")
 
+    def latest_term(self) -> int:
+        """Return the highest term of a running node."""
+        return max(node.raft.current_term for node in self._cluster.nodes.values() if node.raft is not None)
+
+    def has_replaced_dead_connections(self) -> bool:
+        """Return whether all open connections between nodes work; until then, a request may still fail."""
+        return all(end.works for end in self._cluster.streams.ends)
+
     def has_stable_members(self) -> bool:
         """Return whether all members are running and no change is in progress.
 

@@ -257,6 +257,7 @@ class Simulation:
         if self.churn.counts:
             # Requests to change the members last until their timeout.
             cluster.clock.run_until(self.fault_seconds + 2 * cluster.settings.request_timeout_seconds)
+        require(live.has_replaced_dead_connections, "the nodes replace their silent and stalled connections")
         require(live.has_stable_members, "the members are running, and no change of them is in progress")
         require(lambda: self.corruption.is_undone, "every node has the state of the majority")
         require(live.is_in_sync, "all nodes have the same leader and the same log")
@@ -268,6 +269,8 @@ class Simulation:
         PersistentFault(cluster, kind=self.persistent_fault, workload=self.workload, liveness=live).run()
         if self.rotates_leadership:
             LeadershipRotation(cluster, self.workload.clients[0], require).run()
+        for feature in self.features.values():
+            feature.challenge()
         live.check_every_node_answers()
         require(live.has_answered_all_writes, "every accepted write is answered")
         require(live.has_no_leases, "leases without keepalives expire, and their locks are released")

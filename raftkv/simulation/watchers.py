@@ -272,6 +272,7 @@ class WatcherStream:
         self._process: ProcessConnections | None = None
         self._watch: IWatch | HttpWatch | None = None
         self._ticket = 0
+        self._epoch = self._network.epoch(watcher.name, node)
         self._is_cut = False
         self._under_way: deque[tuple[str, Any]] = deque()  # sent by the node, and not received yet
         self._has_waiting = False
@@ -358,7 +359,9 @@ class WatcherStream:
         if self._is_cut:
             return
         breaks = self._watchers.settings.break_share
-        if self._network.is_blocked(self.node, self._watcher.name) or (breaks and self._rng.random() < breaks):
+        network, name = self._network, self._watcher.name
+        is_silent = self._epoch != network.epoch(name, self.node)
+        if is_silent or network.is_blocked(self.node, name) or (breaks and self._rng.random() < breaks):
             self._lose()
             return
         now = self._network.clock.seconds()

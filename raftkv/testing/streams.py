@@ -171,6 +171,15 @@ class StreamEnd:
             if self._producer is not None and not self._is_closed:
                 self._producer.resumeProducing()
 
+    def silence(self) -> None:
+        """Drop all further packets of this connection."""
+        self._epoch = self.peer._epoch = -1
+
+    @property
+    def works(self) -> bool:
+        """Whether the other end is open, and data would reach it without waiting for a retransmission."""
+        return not (self._stalled_seconds or self.is_silent or self.peer._is_closed or self.peer.clock.is_dead)
+
     @property
     def is_silent(self) -> bool:
         """Whether no packet of this connection will arrive any more."""

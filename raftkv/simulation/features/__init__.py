@@ -18,6 +18,7 @@ from raftkv.simulation.features.engine_faults import Engines
 from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.features.key_changes import Encryption
 from raftkv.simulation.features.leader_priorities import Priorities
+from raftkv.simulation.features.link_faults import Links
 from raftkv.simulation.features.lock_holders import Locks
 from raftkv.simulation.features.long_commands import LongCommands
 from raftkv.simulation.features.port_clients import Ports
@@ -30,6 +31,7 @@ FIRST_MIXED_SEED: Final = 2 * 10**9  #: the seeds from this one on draw their fe
 FEATURES: Final[Mapping[str, type[Feature]]] = {
     "accounts": Accounts,
     "moves": Moves,
+    "links": Links,
     "engines": Engines,
     "ports": Ports,
     "locks": Locks,

@@ -75,6 +75,14 @@ def with_real_transport(environment: Environment, streams: StreamNetwork) -> Env
     return replace(environment, transport=transport)
 
 
+def use_real_transport(simulation: Run) -> None:
+    """Let the nodes of a run use the real protocols of the Raft port."""
+    compose, cluster = simulation.compose, simulation.cluster
+    simulation.compose = lambda config, environment: compose(config, with_real_transport(environment, cluster.streams))
+    # Only then the initial members store the cluster id, which has to survive a change of addresses.
+    cluster.settings = replace(cluster.settings, asks_first=True)
+
+
 class AddressChanges(WeightedFaultSchedule):
     """Changes the addresses of the nodes of one cluster, and keeps their configuration files."""
 
@@ -190,10 +198,7 @@ class Moves(Feature):
 
     def prepare(self) -> None:
         simulation = self.simulation
-        compose, streams = simulation.compose, self.cluster.streams
-        simulation.compose = lambda config, environment: compose(config, with_real_transport(environment, streams))
-        # Only then the initial members store the cluster id, which has to survive a change of addresses.
-        self.cluster.settings = replace(self.cluster.settings, asks_first=True)
+        use_real_transport(simulation)
         simulation.corruption.end()
         self._changes.start()
         self.cluster.clock.callLater(simulation.fault_seconds, self._changes.end)

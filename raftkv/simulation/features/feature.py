@@ -75,6 +75,9 @@ class Feature:
     def recover(self) -> None:
         """All faults have ended, and the nodes were started again."""
 
+    def challenge(self) -> None:
+        """The cluster is healthy and idle; afterwards, every node must answer at once. Not called with accounts."""
+
     def settle(self) -> None:
         """The cluster has recovered, and its clients have stopped. It must be idle afterwards."""
 

@@ -99,7 +99,7 @@ class Ports(Feature):
         assert isinstance(clock, NodeClock)  # for mypy
 
         def forwarder(identity: Identity) -> RpcForwarder:
-            if "moves" not in self.simulation.features:  # only the real Raft port spreads the id of the history
+            if {"moves", "links"}.isdisjoint(self.simulation.features):  # only the real Raft port spreads this id
                 identity = replace(identity, history=None, founders=())
             return RpcForwarder(
                 identity=identity,
