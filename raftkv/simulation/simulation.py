@@ -58,6 +58,7 @@ from raftkv.simulation.workload import Workload
 from raftkv.testing.cluster import ClusterSettings, Composition
 
 
+@paused_collector()  # until the run is unreachable, so that one pass of the collector frees it
 def run_seed(
     seed: int,
     compose: Composition = assemble,

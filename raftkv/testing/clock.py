@@ -10,15 +10,13 @@ import heapq
 from collections import deque
 from collections.abc import Callable
 from itertools import count
-from typing import Any, Final
+from typing import Any
 
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
 from raftkv.transport.reactor_calls import INodeReactor
-
-_GRAIN_SECONDS: Final = 1e-9
 
 
 @implementer(IDelayedCall)
@@ -185,14 +183,12 @@ class VirtualClock:
         self._now = time
         self.events += 1
         owner = call.owner
-        if owner is None:
-            call.happen()
-        elif owner.is_dead or owner.is_paused:
+        if owner is not None and (owner.is_dead or owner.is_paused):
             owner.run(call.happen)
         else:  # the same as run(), but faster
             call.state = "called"
             call.function(*call.arguments, **call.keywords)
-            if self.after_event is not None:
+            if owner is not None and self.after_event is not None:
                 self.after_event(owner)
         return True
 
@@ -222,7 +218,7 @@ class NodeClock:
 
     def seconds(self) -> float:
         """See :class:`IReactorTime`; it continues while the process is paused."""
-        now = self.world.seconds()
+        now = self.world._now
         if now != self._shown[0]:  # most events read the clock several times
             self._shown = (now, self.own_time(now))
         return self._shown[1]
@@ -233,22 +229,22 @@ class NodeClock:
         Without rounding, a little less than 0.1 seconds could have passed after ``callLater(0.1)``. A LoopingCall would
         then wait for the rest, again and again.
         """
-        return round(world_time * self.rate, 9)
+        return round(world_time * self.rate * 1e9) / 1e9  # round(x, 9) would convert to text and back
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002  # Twisted's name
         """See :class:`IReactorTime`."""
         if delay < 0:
             raise ValueError(f"expected a delay of at least 0, got {delay}")
         if not delay:
-            call = VirtualCall(self.world, self.world.seconds(), self, callable, args, kw)
+            call = VirtualCall(self.world, self.world._now, self, callable, args, kw)
             self._due.append((call.time, call))
             self._wake()
             return call
         # Like every reactor, run calls a little late. Otherwise a LoopingCall could find that its interval has not
         # quite passed, and run twice.
-        due = round(self.seconds() + delay + _GRAIN_SECONDS, 9)
+        due = (round((self.seconds() + delay) * 1e9) + 1) / 1e9
         # After rounding, the virtual time of the call may be slightly in the past.
-        return self.world.call_for(self, max(0.0, due / self.rate - self.world.seconds()), callable, args, kw)
+        return self.world.call_for(self, max(0.0, due / self.rate - self.world._now), callable, args, kw)
 
     def getDelayedCalls(self) -> list[IDelayedCall]:
         """See :class:`IReactorTime`."""

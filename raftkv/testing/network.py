@@ -10,6 +10,7 @@ messages are subject to them if the nodes run their real protocols over such con
 from __future__ import annotations
 
 import random
+import struct
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapsho
 from raftkv.raft.messages import Message
 from raftkv.testing.clock import NodeClock, VirtualClock
 
+_TIME = struct.Struct("<f")
 _COUNTED = (
     *("delivered", "lost", "doubled", "reordered", "blocked", "refused", "broken", "closed"),
     *("snapshots", "cut snapshots", "retransmitted", "split", "full buffers", "silenced"),
@@ -402,10 +404,10 @@ class Trace:
 
     def note(self, text: str) -> None:
         """Add an event; its text must depend only on the seed."""
-        line = f"{self._seconds():.6f} {text}"
-        self._checksum = zlib.crc32(line.encode(), self._checksum)
+        now = self._seconds()
+        self._checksum = zlib.crc32(_TIME.pack(now) + text.encode(), self._checksum)
         if self.keeps_lines:
-            self.lines.append(line)
+            self.lines.append(f"{now:.6f} {text}")
 
     def digest(self) -> str:
         """Return the checksum of all events so far, in hex."""

@@ -125,7 +125,7 @@ class KeyChanges(WeightedFaultSchedule):
 
     def _is_rotating(self, name: str) -> bool:
         life = self._cluster.nodes[name].life
-        return life is None or life.replica is None or life.replica.status()["encryption"]["in_use"] != [self._last_id]
+        return life is None or life.replica is None or life.keyring.status()["in_use"] != [self._last_id]
 
 
 def _only_active(keys: MasterKeys) -> MasterKeys:
