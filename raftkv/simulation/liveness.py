@@ -49,7 +49,7 @@ class Liveness:
 
     def has_replaced_dead_connections(self) -> bool:
         """Return whether all open connections between nodes work; until then, a request may still fail."""
-        return all(end.works for end in self._cluster.streams.ends)
+        return not any(self._cluster.streams.stalled())
 
     def has_stable_members(self) -> bool:
         """Return whether all members are running and no change is in progress.
@@ -144,6 +144,7 @@ class Liveness:
                 f" {raft.last_index}, stable {raft.stable_index}, committed {raft.commit_index}, applied {applied},"
                 f" {life.replica.status()['role']} of {_describe(raft.configuration)} at {raft.configuration_index}"
             )
+        parts += (f"{end.clock.name} to {end.getPeer()} is stalled" for end in self._cluster.streams.stalled())
         return "; ".join([*parts, f"watchers at {self._watchers.describe()}"])
 
 

@@ -8,6 +8,7 @@ of a link take turns with small pieces, and a sender that is faster than the lin
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from math import ceil
@@ -41,9 +42,11 @@ class StreamEnd:
 
     :param epoch: of the network when the connection was opened.
     :ivar peer: the other end.
+    :ivar has_dialed: whether this end has opened the connection.
     """
 
     peer: StreamEnd
+    has_dialed = False
     bufferSize = 65536  # protocols assign to it
 
     def __init__(self, streams: StreamNetwork, clock: NodeClock, remote_address: str, epoch: int) -> None:
@@ -310,7 +313,7 @@ class StreamClient:
             epoch = network.epoch(self.clock.name, listener.clock.name)
             ours = StreamEnd(self.streams, self.clock, self.address, epoch)
             theirs = StreamEnd(self.streams, listener.clock, self.clock.name, epoch)
-            ours.peer, theirs.peer = theirs, ours
+            ours.peer, theirs.peer, ours.has_dialed = theirs, ours, True
             listener.clock.run(partial(_open, theirs, listener.factory))
             network.clock.callLater(network.delay(), self._opened, ours, factory, connected)
 
@@ -371,6 +374,10 @@ class StreamNetwork:
     def client(self, address: str, clock: NodeClock) -> StreamClient:
         """Return an endpoint that connects to an address."""
         return StreamClient(self, address, clock)
+
+    def stalled(self) -> Iterator[StreamEnd]:
+        """Yield the connections that do not work in both directions, and that their dialing process still uses."""
+        return (end for end in self.ends if end.has_dialed and not (end.works and end.peer.works))
 
     def _left(self, name: str, silently: bool) -> None:
         """Close the connections of a process that has ended, unless its machine has failed as well."""
