@@ -107,7 +107,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="httpAccessLog",
         field="http_access_log",
         kind=Boolean(),
-        doc="Log each HTTP request. This costs a fifth to a third of the HTTP throughput.",
+        doc="Log each HTTP request. This lowers the HTTP throughput noticeably.",
     ),
     Setting(
         key="httpWorkers",
