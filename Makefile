@@ -64,7 +64,8 @@ components: ## Install programs that some tests need (as root)
 
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
-	@$(APT_INSTALL) iproute2 nftables postgresql wine wine64 >/dev/null
+	@$(APT_INSTALL) debootstrap iproute2 nftables postgresql wine wine64 >/dev/null
+	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=3.11
 	@for python in python3.11 python3.12 python3.13 python3.14; do \

@@ -11,7 +11,8 @@ FROM docker.io/library/python:3.11-slim
 RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --user-group --home-dir /var/lib/raftkv raftkv
 # The base image has no bytecode of the standard library, and the user cannot write it, so each start would compile it.
-RUN python3 -m compileall -q -x '/(test|tests|site-packages)/' /usr/local/lib/python3.11
+RUN python3 -m compileall -q -x '/(test|tests|site-packages)/' \
+    "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 RUN install -d -o 10001 -g 10001 /var/lib/raftkv
 COPY --from=build /opt/raftkv /opt/raftkv
 COPY deploy/container/single.yaml /etc/raftkv/node.yaml

@@ -3,7 +3,9 @@ name: raftkv
 
 x-node: &node
   build: {context: ../.., dockerfile: deploy/container/Dockerfile}
-  environment: {TLS_MODE: plaintext}
+  environment:
+    TLS_MODE: plaintext
+    TMPDIR: /var/lib/raftkv # for a backup on standard input; only the volume is writable
   restart: unless-stopped
   stop_grace_period: 75s # the node limits its stop to 60 seconds
   read_only: true

@@ -20,13 +20,18 @@ from tests.functional.canaries import PASSWORD
 from tests.functional.processes import ROOT, FunctionalTestCase
 
 HOST = "host"  #: the namespace with the bridge; it has no route to this machine's network
-_DOCKERFILE = (ROOT / "deploy" / "container" / "Dockerfile").read_text().replace("\\\n", "")
-_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+DOCKERFILE = (ROOT / "deploy" / "container" / "Dockerfile").read_text().replace("\\\n", "")
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def instructions(name: str) -> list[str]:
     """Return the arguments of the container file's instructions of one kind."""
-    return re.findall(rf"^{name} (.*)", _DOCKERFILE, re.MULTILINE)
+    return re.findall(rf"^{name} (.*)", DOCKERFILE, re.MULTILINE)
+
+
+_USER, _GROUP = instructions("USER")[0].split(":")
+IDENTITY = ("setpriv", f"--reuid={_USER}", f"--regid={_GROUP}", "--clear-groups", "--no-new-privs")
+VARIABLES = [line.replace("$PATH", SYSTEM_PATH) for line in instructions("ENV")]
 
 
 class ContainerTestCase(FunctionalTestCase):
@@ -49,11 +54,11 @@ class ContainerTestCase(FunctionalTestCase):
         self.addresses: dict[str, str] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._numbers = iter(range(2, 255))
-        self._build()
+        self.build()
         self._add_namespace(HOST)
         self._ip(HOST, "link add hub up type bridge", "address add 198.18.0.1/24 dev hub")
 
-    def _build(self) -> None:
+    def build(self) -> None:
         """Run the first stage of the container file."""
         context = (ROOT / ".dockerignore").read_text().splitlines()
         for *sources, target in (line.split() for line in instructions("COPY") if "--from" not in line):
@@ -61,7 +66,7 @@ class ContainerTestCase(FunctionalTestCase):
                 self.assertIn(f"!{source}", context)
                 self.copy("image", ROOT / source, target + source * target.endswith("/"))
         command = self.moved("image", instructions("RUN")[0])
-        variables = {**os.environ, "PATH": _PATH, "PYTHONPATH": ""}
+        variables = {**os.environ, "PATH": SYSTEM_PATH, "PYTHONPATH": ""}
         done = subprocess.run(["sh", "-c", command], env=variables, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
@@ -89,12 +94,9 @@ class ContainerTestCase(FunctionalTestCase):
 
     def inside(self, name: str, *command: str) -> list[str]:
         """Return the command line that runs a command in a container. ``HOST`` knows no names of containers."""
-        user, group = instructions("USER")[0].split(":")
         hosts = ("sh", "-c", f'mount --bind {self.root}/hosts /etc/hosts && cd / && exec "$@"', "sh")
-        identity = ("setpriv", f"--reuid={user}", f"--regid={group}", "--clear-groups", "--no-new-privs")
-        variables = [line.replace("$PATH", _PATH) for line in instructions("ENV")]
-        words = [self.moved(name, word) for word in ("env", "-i", *variables, *command)]
-        return ["ip", "netns", "exec", self.root.name + name, *(() if name == HOST else hosts + identity), *words]
+        words = [self.moved(name, word) for word in ("env", "-i", *VARIABLES, *command)]
+        return ["ip", "netns", "exec", self.root.name + name, *(() if name == HOST else hosts + IDENTITY), *words]
 
     def start(self, name: str, variables: Mapping[str, str], command: Sequence[str] = ()) -> None:
         """Start or replace a container, with a new address; by default with the command of the image."""
@@ -107,14 +109,18 @@ class ContainerTestCase(FunctionalTestCase):
         self._ip(name, "address flush dev eth0", f"address add {address}/24 dev eth0", "link set eth0 up")
         lines = (f"{known} {other}{self.domain}\n" for other, known in self.addresses.items())
         (self.root / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
-        (volume,) = (line for line in instructions("RUN") if line.startswith("install -d"))
-        subprocess.run(self.moved(name, volume).split(), check=True)
+        self.create_volume(name)
         command = command or [word for kind in ("ENTRYPOINT", "CMD") for word in json.loads(instructions(kind)[0])]
         with (self.folder / f"{name}.out").open("ab") as output:
             line = self.inside(name, *map("=".join, variables.items()), *command)
             process = self.processes[name] = subprocess.Popen(line, stdout=output, stderr=output)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
+
+    def create_volume(self, name: str) -> None:
+        """Create the folder for a container's data, unless it exists."""
+        (volume,) = (line for line in instructions("RUN") if line.startswith("install -d"))
+        subprocess.run(self.moved(name, volume).split(), check=True)
 
     def stop(self, name: str) -> None:
         """Stop a container if it runs."""

@@ -1,17 +1,19 @@
-"""The files for containers, used as their page says. Plain processes stand in for containers."""
+"""The files for containers, used as their page says."""
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from typing import Any
 
 import yaml
 
-from tests.acceptance.container_processes import HOST, ContainerTestCase
+from tests.acceptance.container_image import ImageTestCase
+from tests.acceptance.container_processes import HOST, instructions
 from tests.functional.canaries import PASSWORD
-from tests.functional.manual_commands import commands_of
+from tests.functional.manual_commands import guide
 from tests.functional.processes import ROOT, FunctionalTestCase
 
 COMPOSE = ROOT / "deploy" / "container"
@@ -34,56 +36,87 @@ class SchemaTests(FunctionalTestCase):
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
 
-class ComposeTests(ContainerTestCase):
+class ComposeTests(ImageTestCase):
     """The image and the Compose files."""
 
-    def follow(self, page: str) -> Iterator[list[str]]:
-        """Run the commands of a page, and yield those that need an engine."""
-        for command in commands_of((ROOT / "docs" / page).read_text().splitlines()):
-            words = [word for word in command.text.split() if word != "-T"]
-            if ">" in words:
-                with (self.folder / words[-1]).open("wb") as file:
-                    subprocess.run(self.inside(*words[words.index("exec") + 1 : -2]), stdout=file, check=True)
-            elif "exec" in words:
-                self.execute(*words[words.index("exec") + 1 :], data=f"{PASSWORD}\n")
-            elif words[0] == "docker":
-                yield words[1:]
-            else:
-                self.execute(HOST, "sh", "-c", command.text.removeprefix("sudo "))
-
     def test_page(self) -> None:
-        """The image runs alone and as three nodes, which keep their data when TLS and a login are added."""
-        for words in self.follow("containers.md"):
-            match words:
-                case ["build", *_, path, "."]:
-                    self.assertTrue((ROOT / path).is_file())
-                case ["run", *_]:
-                    self.copy("node1", self.root / "image/etc/raftkv/node.yaml", "/etc/raftkv/node.yaml")
-                    self.start("node1", {})
-                    self.wait_healthy()
-                    self.execute(HOST, "raftkv", "set", "k", "alone", "-a", self.addresses["node1"])
-                case ["compose", "up", "--wait"]:
-                    self.stop("node1")
-                    shutil.rmtree(self.root / "node1")
-                    self.up("compose.yaml")
-                    for address in self.addresses.values():  # from outside, where the leader's name is unknown
-                        self.execute(HOST, "raftkv", "set", "k", "v", "-a", address)
-                case _:
-                    self.up(*(word for word in words if word.endswith(".yaml")))
-        self.assert_closed("localhost", "node2", "alice")
-        self.assertIn("is valid", self.execute(HOST, "raftkv", "snapshot", "status", "backup.snapshot"))
-        self.wait_healthy()
+        """The image runs alone and as three nodes, which get TLS and a login, and are restored and recovered."""
+        shutil.copytree(COMPOSE, self.folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("certs", ".env"))
+        self.follow("One node")
+        self.execute(HOST, "raftkv", "set", "k", "alone", "-a", self.addresses["node1"])
+        self.assertEqual(self.execute("node1", "id", "-un"), "raftkv\n")
+        self.execute("node1", "sh", "-c", "! touch /tmp/file && python -c 'import lmdb, rocksdict'")
+        self.docker("compose", "down", "--volumes")
 
-    def up(self, *names: str) -> None:
-        """Start the services of some Compose files."""
-        files = [yaml.safe_load((COMPOSE / name).read_text())["services"] for name in names]
-        shutil.copytree(COMPOSE, self.folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("certs"))
-        for name, service in files[0].items():
-            variables = {"HOSTNAME": service["hostname"]}
-            for services in files:
-                variables.update(services[name]["environment"])
-                for source, target, *_ in (volume.split(":") for volume in services[name]["volumes"]):
-                    if source.startswith("./"):
-                        self.copy(name, self.folder / source, target)
-            self.start(name, variables)
-        self.wait_healthy()
+        self.follow("Three nodes with Compose")
+        for address in self.addresses.values():  # from outside, where the leader's name is unknown
+            self.execute(HOST, "raftkv", "set", "k", "v", "-a", address)
+        self.follow("TLS and a login")
+        self.assert_closed("localhost", "node2", "alice")
+
+        self.follow("Backups")
+        self.execute("node1", "raftkv", "set", "k", "a mistake")
+        for section in ("Restore", "Lost majority"):
+            self.follow(section)
+            self.assert_closed("localhost", "node2", "alice")
+
+    def follow(self, section: str) -> None:
+        """Run the commands in a section of the page."""
+        for command in guide("containers.md", section):
+            if command.startswith("docker "):
+                self.docker(*command.split()[1:])
+            else:
+                self.execute(HOST, "sh", "-c", command.removeprefix("sudo "))
+
+    def docker(self, *words: str) -> None:
+        """Do what a container engine does for a command."""
+        match words:
+            case ["build", *_, path, "."]:
+                self.assertTrue((ROOT / path).is_file())
+            case ["run", *_]:
+                self.start("node1", {})
+                self.wait_healthy()
+            case ["compose", "up", "--wait"]:
+                for name in self.services()[0]:
+                    self.start(name, self.prepare(name))
+                self.wait_healthy()
+            case ["compose", "down", *options]:
+                for name in self.processes:
+                    self.stop(name)
+                    if options == ["--volumes"]:
+                        shutil.rmtree(self.root / name)
+            case ["volume", "rm", "--force", *volumes]:
+                for volume in volumes:
+                    shutil.rmtree(self.root / volume.removeprefix("raftkv_"))
+            case ["compose", "run", "--rm", "-T", name, *arguments]:
+                variables = map("=".join, self.prepare(name).items())
+                self.redirected(name, [*variables, *json.loads(instructions("ENTRYPOINT")[0]), *arguments])
+            case ["compose", "exec", "-T", name, *command]:
+                self.redirected(name, command)
+            case ["exec", name, *command] | ["compose", "exec", name, *command]:
+                self.execute(name, *command, data=f"{PASSWORD}\n")
+            case _:
+                self.fail(f"unknown command: docker {words}")
+
+    def redirected(self, name: str, words: list[str]) -> None:
+        """Run a command in a container; it may end with ``< FILE`` or ``> FILE`` for a file of the host."""
+        end = -2 if words[-2] in "<>" else len(words)
+        self.execute(HOST, "sh", "-c", f'"$@" {" ".join(words[end:])}', "sh", *self.inside(name, *words[:end]))
+
+    def services(self) -> list[dict[str, Any]]:
+        """Return the services of each Compose file in use."""
+        chosen = self.folder / ".env"
+        names = chosen.read_text().strip().removeprefix("COMPOSE_FILE=") if chosen.exists() else "compose.yaml"
+        return [yaml.safe_load((self.folder / name).read_text())["services"] for name in names.split(":")]
+
+    def prepare(self, name: str) -> dict[str, str]:
+        """Provide the volumes of a service, and return its variables."""
+        self.create_volume(name)
+        parts = [services[name] for services in self.services()]
+        variables = {"HOSTNAME": parts[0]["hostname"]}
+        for part in parts:
+            variables.update(part["environment"])
+            for source, target, *_ in (volume.split(":") for volume in part["volumes"]):
+                if source.startswith("./"):
+                    self.copy(name, self.folder / source, target)
+        return variables
