@@ -77,6 +77,13 @@ class ReloadTests(CommandTestCase):
         node.signal(signal.SIGHUP)
         self.wait_until(lambda: "applied: tls.dir, tls.mode, raft.logLevel" in node.log(), "the reload")
         self.assertEqual((node.set("k", "long").status, node.get("k")), (413, "long"))
+        self.assertEqual(node.control("POST", "/v1/reload").json["applied"], [])
+
+        def is_renewal_listed() -> bool:  # unless the node's periodic check has loaded the files first
+            self.certs.renew(within_days=400)
+            return node.control("POST", "/v1/reload").json["applied"] == ["tls.dir"]
+
+        self.wait_until(is_renewal_listed, "a reload that lists the renewed certificate")
 
     def test_b86_foreign_host(self) -> None:
         """Browsers with a foreign Host get 403, on the first routes only with httpHosts; programs pass (B86)."""
