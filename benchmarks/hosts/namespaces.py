@@ -65,8 +65,9 @@ class Network:
         self._add_namespace(host, pid)
         cable = f"link add name {host} up type veth peer name eth netns {self._namespace(host)}"
         self._ip(_ROUTER, cable, f"route add {address} dev {host}")
-        # Linux's default congestion control, whatever this machine uses. BBR would hide most effects of loss.
-        route = f"route add {_SUBNET}.0/24 via {_GATEWAY} dev eth onlink congctl cubic"
+        # Reno, whatever this machine uses. BBR hides most effects of loss, and CUBIC takes the jitter of a busy
+        # machine for congestion, which makes the rate of a transfer a matter of chance.
+        route = f"route add {_SUBNET}.0/24 via {_GATEWAY} dev eth onlink congctl reno"
         self._ip(host, f"address add {address} dev eth", "link set eth up", route)
         return address
 
