@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.etcd import call_batches
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.record_tables import ShardedRecordTable
+from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.reading.range_reads import RangeReads
 from raftkv.simulation.features import port_clients
@@ -28,6 +29,7 @@ def is_large(seed: int) -> bool:
 class PlantedBugTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.patch(port_clients, "_BURST_PAUSE_SECONDS", 0.2)  # so that one of the first seeds suffices
+        self.patch(port_clients, "_FLOODED_SHARE", 0)
 
     def test_stale_plain_read(self) -> None:
         """Reads on a kept connection skip the barrier."""
@@ -54,6 +56,20 @@ class PlantedBugTests(SynchronousTestCase):
             RpcForwarder, "write", lambda own, to, sent, *rest, **more: write(own, to, sent[::-1], *rest, **more)
         )
         assert_caught(self, run_with_ports, "wrong answer: the log has", start=0)
+
+    def test_refused_write_is_applied(self) -> None:
+        """An overloaded node passes the writes that it refuses to the store."""
+        start = RpcServerProtocol._start_writes
+
+        def start_anyway(own: RpcServerProtocol) -> None:
+            sent, refused = own._write_commands, own._authorizer.overload.refused
+            start(own)
+            if own._authorizer.overload.refused > refused:
+                own._login.access.write(sent, lambda outcome: None)
+
+        self.patch(port_clients, "_FLOODED_SHARE", 0.3)
+        self.patch(RpcServerProtocol, "_start_writes", start_anyway)
+        assert_caught(self, run_with_ports, "applied after all", "linearizability", start=0)
 
     def test_ignored_token(self) -> None:
         """The second page of a range begins at its start again."""

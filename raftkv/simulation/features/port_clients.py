@@ -26,7 +26,7 @@ from raftkv.simulation.checkers import Violation
 from raftkv.simulation.client_requests import Served
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.history import ClientOperation
-from raftkv.simulation.ports import etcd_requests, http_requests, rpc_requests
+from raftkv.simulation.ports import etcd_requests, floods, http_requests, rpc_requests
 from raftkv.simulation.ports.http_watch import HttpWatch
 from raftkv.simulation.ports.node_connections import NodeConnections, NotExpressible, Request
 from raftkv.simulation.ports.port_reads import shown_answer, states_up_to
@@ -54,6 +54,7 @@ _READS: Final[Mapping[str, Callable[..., Request]]] = {
 _WEIGHTS: Final = {"http": 4, "short_routes": 1, "rpc": 2, "grpc": 3, "gateway": 1}
 _GROUP_SECONDS: Final = 0.012  # for this long, a burst's requests to one node are collected
 _BURST_PAUSE_SECONDS: Final = 4.0  # mean
+_FLOODED_SHARE: Final = 0.3  # of the bursts
 
 
 class Ports(Feature):
@@ -64,6 +65,7 @@ class Ports(Feature):
     def __init__(self, simulation: Run) -> None:
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv ports {simulation.seed}")
+        self._floods = random.Random(f"raftkv floods {simulation.seed}")
         self._clients = {BURST_CLIENT, *(f"c{number}" for number in range(0, len(simulation.workload.clients), 2))}
         self._nodes: dict[str, NodeConnections] = {}
         # Requests that will be sent together, and the order in which they prefer the ports.
@@ -89,6 +91,8 @@ class Ports(Feature):
             self.simulation.workload.write_burst(name, 3)
             for _ in range(self._rng.choice((0, 2))):
                 self.simulation.workload.read_from(name, "linearizable")
+            if name in self._nodes and self._floods.random() < _FLOODED_SHARE:
+                floods.flood(self._nodes[name])
             self.start()
 
     # -- the nodes ---------------------------------------------------------------------------------------------------
@@ -166,6 +170,7 @@ class Ports(Feature):
         def responded(outcome: Any) -> None:
             if operation.is_read:
                 outcome = self._served(process, operation, outcome)
+            self.counts["refusals_in_overloads"] += floods.is_refusal(command, outcome)
             is_error = isinstance(outcome, RaftKVError)
             self.counts[f"{'errors' if is_error else 'results'}_through_{port}"] += 1
             answer(outcome if is_error or operation.is_read else (outcome,))
