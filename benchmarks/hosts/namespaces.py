@@ -83,7 +83,7 @@ class Network:
         """Set the round trip between two groups."""
         table = next(self._table_numbers)
         program = (sys.executable, "-I", str(Path(__file__).with_name("delay_line.py")))
-        command = [*self.wrapper(_ROUTER), "nice", "-n-10", *program, f"line{table}", str(round_trip_seconds / 2)]
+        command = [*self.wrapper(_ROUTER), *program, f"line{table}", str(round_trip_seconds / 2)]
         line = self._cleanups.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True))
         self._cleanups.callback(line.kill)
         if line.stdout is None or not line.stdout.readline():
