@@ -118,6 +118,7 @@ def _slowed(pids: Sequence[int]) -> Iterator[None]:
 
 
 def _stop_and_continue(pids: Sequence[int]) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the benchmark ends this process
     for pid in cycle(pids):
         os.kill(pid, signal.SIGCONT)
         time.sleep(_RUNNING_SECONDS)
