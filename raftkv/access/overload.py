@@ -62,7 +62,7 @@ class OverloadControl:
 
     :param limits: returns those in force.
     :param seconds: the reactor's clock.
-    :ivar few_requests: simulations, which have few clients, lower it.
+    :ivar few_requests: :data:`FEW_REQUESTS`; tests lower it.
     :ivar refused: number of requests since the start.
     """
 
@@ -168,7 +168,8 @@ class OverloadControl:
             is_overloaded or self._past[-1].slowest_seconds > self._usual_seconds + self._period_seconds
         ):
             recent = [*self._past][-_RATE_PERIODS:]
-            self._service_seconds = sum(each.seconds for each in recent) / sum(each.served for each in recent)
+            busy_seconds = sum(min(each.seconds, self._period_seconds + each.slowest_seconds) for each in recent)
+            self._service_seconds = busy_seconds / sum(each.served for each in recent)
 
     def _shows_overload(self, period: _Period, *, is_overloaded: bool) -> bool:
         """Return whether a period that has ended begins or prolongs an overload."""
