@@ -118,7 +118,7 @@ MUTANTS = (
     _mutant(
         "keepalives-in-any-group",
         "The RPC port keeps keepalives apart from other writes.",
-        Edit(RPC, "_RENEWING if only_renews(commands) else 0", "0"),
+        Edit(RPC, "_RENEWING if only_renews(commands) else ", "0 if only_renews(commands) else "),
         RULES,
     ),
     _mutant(
