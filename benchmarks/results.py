@@ -119,7 +119,7 @@ class Session:
         self, work: Workload, ours: Contestant, medians: Mapping[Contestant, float], measure: Measure
     ) -> dict[str, list[float]]:
         """Return our figure divided by each rival's, for each round; of a rival's interfaces, the better one counts."""
-        if measure.is_ratio or ours.peer != HOME:
+        if ours.peer != HOME:
             return {}
         paired, own = {}, self._by_round(work, ours, measure.figure)
         for rival in dict.fromkeys(each.rival for each in medians if each.peer != HOME):

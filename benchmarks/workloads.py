@@ -28,13 +28,11 @@ class Measure:
 
     :ivar figure: its name among the figures of a run.
     :ivar label: added to the title if a workload has several measures.
-    :ivar is_ratio: the figure is a ratio to the same contestant at rest, and is not compared with others.
     """
 
     figure: str
     better: Better
     label: str = ""
-    is_ratio: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -218,9 +216,7 @@ def _node_works() -> Iterator[Workload]:
         value_bytes=100,
         preloaded=True,
         outstanding=256,
-        measures=(
-            Measure(figure="rate_during_to_before", better="higher", label="rate relative to before", is_ratio=True),
-        ),
+        measures=(Measure(figure="rate_during_to_before", better="higher", label="rate relative to before"),),
     )
 
 

@@ -84,13 +84,6 @@ class LineTests(SynchronousTestCase):
         ours, _ = session({"raftkv": [60.0, float("nan")], "etcd": [10.0, 10.0]}).lines()
         self.assertEqual((ours.value, ours.rounds, ours.errors), (60.0, 1, 2.0))
 
-    def test_own_ratio(self) -> None:
-        """A figure that is a ratio already is not compared with the peers."""
-        measure = Measure(figure="rate_during_to_before", better="higher", is_ratio=True)
-        work = Workload(name="w", title="", kind="snapshot", measures=(measure,))
-        ours, _ = session({"raftkv": [0.9], "etcd": [0.1]}, work, "rate_during_to_before").lines()
-        self.assertEqual(ours.ratios, {})
-
 
 class Absent(Etcd):
     """An etcd that is not installed."""
