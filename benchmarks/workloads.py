@@ -139,7 +139,7 @@ def _mix_works() -> Iterator[Workload]:
         title="kube-apiserver",
         kind="kubernetes",
         weight=_MAJOR,
-        keys=400,
+        keys=200,
         value_bytes=2000,
         outstanding=8,
         measures=(_CPU,),
