@@ -33,7 +33,7 @@ from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.address_changes import with_real_transport
-from raftkv.simulation.outcome import Outcome, outcome_of
+from raftkv.simulation.outcome import Outcome, outcome_of, paused_collector
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import ClusterSettings, Life, SimulatedNode
@@ -231,6 +231,7 @@ class DiscoveringCluster(CheckedCluster):
         )
 
 
+@paused_collector()
 def run_discovery_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
     """Simulate one seed; of a reduction, only the time applies."""
     began, failure, details = time.process_time(), "", ""

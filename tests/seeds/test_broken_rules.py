@@ -17,7 +17,7 @@ from raftkv.kvstore.store import Store
 from raftkv.membership import founding
 from raftkv.persistence import log_index, log_segment
 from raftkv.persistence.storage import Storage
-from raftkv.raft import follower, quorum
+from raftkv.raft import follower, quorum, reads
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.election import ElectionState
 from raftkv.raft.leadership import LeaderState
@@ -321,5 +321,6 @@ class ShrinkageTests(BrokenRuleTestCase):
             return entry
 
         self.patch(LeaderState, "_append_configuration", append)
+        self.patch(reads, "MAX_UNDER_WAY", 1)  # or the round of the next read would confirm the stuck one
         self.shrink_to("leader")
         self.assert_caught("liveness", start=12)

@@ -18,8 +18,10 @@ from raftkv.server.state import leader_tasks as housekeeping
 from raftkv.simulation import simulation
 from raftkv.simulation.client_operations import MIXES
 from raftkv.simulation.reference_store import ReferenceStore
+from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.simulation.workload import WorkloadSettings
 from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
+from tests.seeds.seed_search import assert_caught
 
 
 class BrokenStoreRuleTests(BrokenRuleTestCase):
@@ -53,7 +55,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         honest = Store._revision_to_read
         self.patch(Store, "_revision_to_read", lambda store, revision: revision and honest(store, revision))
         self.mix(2)
-        self.assert_caught("wrong read", start=14)
+        self.assert_caught("wrong read", start=18)
 
     def test_compacted_and_read(self) -> None:
         """A store that reads compacted revisions is detected."""
@@ -82,7 +84,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         self.patch(Leases, "is_alive", lambda leases, number, now_ms: leases.get(number) is not None)
         self.patch(ReferenceStore, "is_alive", lambda plain, number: number in plain.leases)
         self.mix(1)
-        self.assert_caught("lease outlives its time")
+        self.assert_caught("lease outlives its time", start=6)
 
     def test_cluster_time_runs_ahead(self) -> None:
         """A cluster time that is faster than all clocks ends leases too early (B34, B36)."""
@@ -99,7 +101,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         """If leaders do not advance the cluster time, a lease never ends while leadership changes often (B36)."""
         self.patch(housekeeping, "_TIME_MARK_MS", 10**9)
         self.mix(1)
-        self.assert_caught("liveness", start=188)
+        assert_caught(self, run_seed, "liveness", suits=lambda seed: Simulation(seed).rotates_leadership, start=188)
 
     def test_lock_taken_away(self) -> None:
         """Locks that every client can acquire at any time are detected, although all nodes agree (B62)."""

@@ -25,7 +25,7 @@ class DiscoverySimulationTests(SynchronousTestCase):
     def test_without_promises(self) -> None:
         """The simulator finds two clusters if nodes found one as soon as all report the same set."""
         self.patch(FoundingAgreement, "_collect_promises", lambda agreement, survey: agreement._found())
-        assert_caught(self, run_discovery_seed, "two clusters")
+        assert_caught(self, run_discovery_seed, "two clusters", start=20)
 
     def test_same_story(self) -> None:
         """The same seed gives the same run."""

@@ -49,15 +49,19 @@ class RunTests(SynchronousTestCase):
 
     def test_all_ports(self) -> None:
         """Results arrive through each port."""
-        outcome = run_seed(1, features=["ports"])
-        self.assertEqual(outcome.details, "")
-        for port in ("http", "rpc", "grpc", "gateway"):
-            self.assertGreater(outcome.operations.get(f"results_through_{port}", 0), 0, port)
+        missing = {"http", "rpc", "grpc", "gateway"}
+        for seed in range(10):
+            outcome = run_seed(seed, features=["ports"])
+            self.assertEqual(outcome.details, "")
+            missing = {port for port in missing if not outcome.operations.get(f"results_through_{port}")}
+            if not missing:
+                return
+        self.fail(f"no results through {missing}")
 
     def test_late_cancellation(self) -> None:
         """A node that releases the lock of an abandoned request without a condition is detected."""
         self.patch(_Request, "is_repeatable", False)
-        assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=5)
+        assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=10)
 
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""

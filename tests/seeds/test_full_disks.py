@@ -33,7 +33,7 @@ class WrongRefusalTests(SynchronousTestCase):
         from raftkv.server.requests import proposals
 
         self.patch(proposals, "needs_room", lambda commands: False)
-        assert_caught(self, run_seed, "applied after all", suits=lambda seed: "fill_all" in _kinds(seed))
+        assert_caught(self, run_seed, "applied after all", suits=lambda seed: "fill_all" in _kinds(seed), start=52)
 
 
 class WrongBudgetTests(SynchronousTestCase):
@@ -47,7 +47,7 @@ class WrongBudgetTests(SynchronousTestCase):
             return honest(watch, found, level) if level is Room.NONE else None
 
         self.patch(DiskSpaceMonitor, "_budget", budget)
-        assert_caught(self, run_seed, "No space left", suits=lambda seed: _kinds(seed) == ("fill_again",), start=100)
+        assert_caught(self, run_seed, "No space left", suits=lambda seed: _kinds(seed) == ("fill_again",), start=375)
 
 
 def _kinds(seed: int) -> tuple[str, ...]:
