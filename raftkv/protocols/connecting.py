@@ -227,7 +227,7 @@ class ListeningPort:
         self._listening: Deferred[IListeningPort] | None = None
         self._port: IListeningPort | None = None
         self._stop_waiter: Deferred[None] | None = None
-        self.connections: set[MessageLineReceiver] = set()
+        self.connections: dict[MessageLineReceiver, None] = {}  # ordered, so that a simulation can be repeated
 
     def start(self) -> None:
         """Listen.
@@ -282,12 +282,12 @@ class ListeningPort:
         connection = self._build()
         if connection is None:
             return None
-        self.connections.add(connection)
+        self.connections[connection] = None
         connection.when_closed(lambda: self._closed(connection))
         return connection
 
     def _closed(self, connection: MessageLineReceiver) -> None:
-        self.connections.discard(connection)
+        del self.connections[connection]
         self._check_drained()
 
     def _check_drained(self) -> None:

@@ -28,7 +28,7 @@ class LimitsTestCase(RpcTestCase):
     def newest(self) -> Any:
         """Return the server's side of the connection that was opened since the last call."""
         known = self.__dict__.setdefault("_known", set())
-        (connection,) = self.service._port.connections - known
+        (connection,) = self.service._port.connections.keys() - known
         known.add(connection)
         return connection
 
