@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import errno
 import random
+import re
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -18,11 +19,11 @@ from typing import Any, ClassVar, Final
 
 from twisted.python.failure import Failure
 
-from raftkv.errors import ConfigurationError, RaftKVError
+from raftkv.errors import ConfigurationError, CorruptData, RaftKVError
 from raftkv.interfaces import Consistency, IBackup, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import pack_batch, put, unpack_payload
-from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, read_snapshot, rebuild_state
+from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, find, read_snapshot, rebuild_state
 from raftkv.offline.backup_restore import restore
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.segmented_log import LogSettings
@@ -234,10 +235,23 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
             # A command may create several revisions, and the archives may begin with a later snapshot.
             self._count("revisions not in archives")
             return
+        except CorruptData as error:
+            if not self._is_in_replaced_gap(revision, error):
+                raise
+            self._count("revisions in gaps of all archives")
+            return
         self._compare(past.store, self._state_of(past), f"the archives up to revision {revision}")
         if past.store.revision != revision:
             raise Violation("archive", f"expected revision {revision}, got {past.store.revision}")
         self._count("states rebuilt from archives")
+
+    def _is_in_replaced_gap(self, revision: int, error: CorruptData) -> bool:
+        """Return whether a revision is among missing entries, in place of which a node has archived a snapshot."""
+        if not (gap := re.search(r"entries (\d+) to (\d+) are missing", str(error))):
+            return False
+        first, last = map(int, gap.groups())
+        bases = find([*self._disks.values()], lambda name: name.endswith(".snapshot") and int(name[:20]) == last)
+        return bool(bases) and self._state_at(first - 1).revision < revision < self._state_at(last).revision
 
     def _rebuild(self, target: ReplayTarget) -> RebuiltState:
         return rebuild_state(
