@@ -56,6 +56,23 @@ class OverdueTests(PaceTestCase):
         """The same with commits."""
         self.check_log("lmdb")
 
+    def test_commits_without_a_pause(self):
+        """The only voter writes the snapshot that limits its log even if one commit follows the other."""
+        self.begin()
+        replica, (commits, _) = self.replica(), self.workers()
+
+        def take_next(info):
+            commits.stall()
+            replica.snapshotter.take(renews=True)
+
+        commits.stall()
+        self.overwrite(3)
+        replica.snapshotter.when_idle().addCallback(take_next)
+        commits.resume()
+        self.advance(2)
+        self.assertEqual((replica.snapshotter.taken, replica.snapshotter.is_busy), (1, True))
+        self.assertEqual(replica.snapshotter.states.fallback_index, replica.status()["snapshot_index"])
+
     def test_share_follows_replay(self):
         """A snapshot gets more of the time as the replay after a crash grows, but never all of it."""
         self.begin(snapshot_interval_seconds=600, snapshot_threshold_bytes=10**6)

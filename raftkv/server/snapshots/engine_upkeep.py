@@ -77,11 +77,14 @@ class EngineUpkeep:
         self._note_level(self._state_machine.store.feature_level)
         if engine.damage is not None and snapshotter.is_only_voter and not engine.is_replacing:
             ensureDeferred(self._rebuild(engine.damage)).addErrback(engine.disk_failed)
-        if not snapshotter.can_take:
+        if not snapshotter.can_save:
             return
+        # Also during a commit: under a full load one follows the other, and the log is kept until the next snapshot.
         if snapshotter.is_only_voter and not snapshotter.is_replaying and snapshotter.is_export_due(engine.snapshot):
             # Its failures are logged, and a later tick repeats it.
             snapshotter.export(self._node.snapshot_index).addErrback(lambda failure: failure.trap(RaftKVError))
+        if snapshotter.is_busy:
+            return
         self._unavoidable_bytes = overlay_of(self._state_machine.store).size_bytes
         if self._unavoidable_bytes >= self._overlay_bytes // 2:
             snapshotter.take_out_of_turn()

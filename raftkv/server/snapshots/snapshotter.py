@@ -300,9 +300,14 @@ class Snapshotter(Service):
         return self._state_machine().store.applied_index < min(self._recovered_index, self._node.last_index)
 
     @property
+    def can_save(self) -> bool:
+        """Whether the node has a state that may be saved."""
+        return not (self.has_given_up or self._state_machine().is_restoring) and self._is_trusted()
+
+    @property
     def can_take(self) -> bool:
         """Whether a snapshot could begin now."""
-        return not (self.has_given_up or self.is_busy or self._state_machine().is_restoring) and self._is_trusted()
+        return not self.is_busy and self.can_save
 
     @property
     def is_writing(self) -> bool:
