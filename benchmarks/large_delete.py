@@ -17,32 +17,16 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.load.sized_node import memory_of
 from benchmarks.processes import Server, free_ports, http_get, wait_until
 
 _MIB: Final = 1024 * 1024
 _PATIENCE_SECONDS: Final = 1800.0
-
-
-def _anonymous_bytes(pid: int | str) -> int:
-    with suppress(OSError):  # the process has ended
-        for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-            if line.startswith("RssAnon:"):
-                return int(line.split()[1]) * 1024
-    return 0
-
-
-def _children(pid: int) -> Iterator[str]:
-    """Yield the children that run their own program; before that, they share the memory of their parent."""
-    with suppress(OSError):  # a process or thread has ended
-        for task in Path(f"/proc/{pid}/task").iterdir():
-            for child in (task / "children").read_text().split():
-                if b"raftkv.engine" in Path(f"/proc/{child}/cmdline").read_bytes():
-                    yield child
 
 
 class Run:
@@ -115,8 +99,7 @@ class Run:
         def sample() -> None:
             while not done.wait(0.02):
                 if self.node.is_running:
-                    own = _anonymous_bytes(self.node.pid)
-                    both = own + sum(map(_anonymous_bytes, _children(self.node.pid)))
+                    own, both = memory_of(self.node.pid)
                     peaks[:] = max(peaks[0], own), max(peaks[1], both)
 
         sampler = threading.Thread(target=sample)

@@ -28,7 +28,12 @@ LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
     "encrypted_put": ["--rounds 1"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
-    "growth": ["keys --nodes 1 --first 1000 --last 1000", "clients --last 1"],
+    "growth": [
+        "keys --nodes 1 --first 1000 --last 1000",
+        "clients --last 1",
+        "gigabytes --scale 0.001",
+        "crash --keys 10000",
+    ],
     "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 0.1"],
     "keeping_pace": ["--keys 1000 --seconds 1"],
     "key_value": ["--keys 1000"],
