@@ -22,7 +22,7 @@ class UseTests(ClusterTestCase):
                 answer = writer.set("k", value)
                 self.assertEqual(answer.status, 200, answer.body)
                 self.assertEqual(reader.get("k"), value)
-        self.assertEqual(nodes[0].status()["revision"], 9)
+        self.assertEqual(nodes[-1].status()["revision"], 9)
         self.assertEqual(nodes[1].request("DELETE", "/delete?key=k").json["deleted"], True)
         self.assertIsNone(nodes[2].get("k"))
         self.assert_same_state(nodes)

@@ -39,7 +39,7 @@ class ArchivingTestCase(ReplicaTestCase):
     def more_surroundings(self) -> dict[str, Any]:
         self.archive_worker = ClockWorker(self.clock, lambda items: 0.002)
         archive = ArchiveEnvironment(disk=self.archive, worker=self.archive_worker, file_bytes=3000)
-        return {"archive": archive, "trailing_entries": 5}
+        return {"archive": archive, "trailing_entries": 5, "min_log_bytes": 0}
 
     @property
     def archiver(self) -> Any:
