@@ -231,3 +231,14 @@ class CheckConnectionTests(SynchronousTestCase):
         self.assertEqual(requests_after(WAIT_CHECK, ""), [3, 4, 1])
         connections.close()
         self.assertEqual([pipe.closed for pipe in pipes], [True] * 3)
+
+    def test_first_request_waits(self) -> None:
+        """Without an idle connection, the one for checks is opened before the wait, and not by the first check."""
+        pipes = [FakePipe(OK), FakePipe(OK)]
+
+        async def dial(origin: Origin) -> FakePipe:
+            return pipes.pop()
+
+        connections = Connections(dial, max_idle=1)
+        run(connections.exchange(replace(get(), headers={WAIT_HEADER: WAIT_REQUEST}), Progress()))
+        self.assertEqual(pipes, [])
