@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -114,6 +115,26 @@ class TicketsTests(SynchronousTestCase):
         self.confirm()
         self.apply(expire(10))
         self.assertEqual(answers, [(LOCK_HELD, 0)])
+
+    def test_client_gone_after_isolation(self) -> None:
+        """TCP ends the connection to a node that is silent for long, also if the client waits at another node."""
+        for sequence, (seconds, is_frozen, removals) in enumerate(((2, False, 1), (30, False, 0), (30, True, 0))):
+            _, give_up = self.waiting(in_session(b"c", sequence, lock(b"l", ttl_ms=5_000, wait_ms=60_000)))
+            self.lock_waiters.soft_state_changed(SimpleNamespace(leader="a" if is_frozen else None))
+            for _ in range(seconds):
+                self.now_seconds += 1
+                if not is_frozen:
+                    self.lock_waiters.tick()
+            self.lock_waiters.soft_state_changed(SimpleNamespace(leader="a"))
+            if not is_frozen:
+                self.lock_waiters.tick()
+            give_up()
+            self.assertEqual(len(self.submitted), removals, (seconds, is_frozen))
+            self.commit()
+        self.lock_waiters.tick()
+        _, give_up = self.waiting(in_session(b"c", 3, lock(b"l", ttl_ms=5_000, wait_ms=60_000)))
+        give_up()
+        self.assertEqual(len(self.submitted), 1)
 
     def test_at_once(self) -> None:
         """A free lock is answered as it comes, and so is a refusal."""
