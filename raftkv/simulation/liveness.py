@@ -48,8 +48,9 @@ class Liveness:
         return max(node.raft.current_term for node in self._cluster.nodes.values() if node.raft is not None)
 
     def has_replaced_dead_connections(self) -> bool:
-        """Return whether all open connections between nodes work; until then, a request may still fail."""
-        return not any(self._cluster.streams.stalled())
+        """Return whether all connections and attempts to connect work; until then, a request may still fail."""
+        streams = self._cluster.streams
+        return self._cluster.clock.seconds() > streams.lost_dials_end and not any(streams.stalled())
 
     def has_stable_members(self) -> bool:
         """Return whether all members are running and no change is in progress.

@@ -306,6 +306,7 @@ class StreamClient:
     def _arrive(self, factory: IProtocolFactory, connected: Deferred[IProtocol]) -> None:
         network, listener = self.streams.network, self.streams.listening.get(self.address)
         if listener is not None and self._is_blocked(listener.clock.name):
+            self.streams.lost_dials_end = network.clock.seconds() + _DIAL_SECONDS
             network.clock.callLater(_DIAL_SECONDS, self._fail, connected, error.TimeoutError())
         elif listener is None or listener.clock.is_dead:
             network.clock.callLater(network.delay(), self._fail, connected, error.ConnectionRefusedError())
@@ -357,6 +358,7 @@ class StreamNetwork:
     :ivar listening: the ports, by address.
     :ivar ends: both ends of all open connections, in order of creation.
     :ivar buffer_bytes: size of all send buffers, so that small messages fill them; 0 for what the protocols set.
+    :ivar lost_dials_end: the time at which all attempts to connect over blocked links have failed.
     """
 
     def __init__(self, network: SimulatedNetwork) -> None:
@@ -364,6 +366,7 @@ class StreamNetwork:
         self.listening: dict[str, _Listener] = {}
         self.ends: dict[StreamEnd, None] = {}
         self.buffer_bytes = 0
+        self.lost_dials_end = 0.0
         network.on_leave = self._left
         network.on_break = self._broken
 

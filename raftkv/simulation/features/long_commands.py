@@ -109,6 +109,7 @@ class LongCommands(Feature):
             "a lease without keepalives ends",
         )
         live.require(live.is_in_sync, "the long commands end")
+        cluster.settings = replace(cluster.settings, step_seconds=_STEP_SECONDS)  # a restart replays all of them
         cluster.clock.advance(2 * _RENEW_SECONDS)
         self._is_renewing = False
         self.counts["leases_kept_through_long_commands"] += 1
