@@ -11,7 +11,7 @@ from raftkv.protocols.raft_port.known_peers import KnownPeers
 from raftkv.raft.leadership import LeaderState
 from raftkv.raft.messages import Heartbeat, HeartbeatResponse, Message, ReadIndexRequest, ReadIndexResponse
 from raftkv.raft.quorum import has_quorum
-from raftkv.raft.reads import ForwardedReads
+from raftkv.raft.reads import ForwardedReads, ReadRounds
 from raftkv.server.node import assemble
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
@@ -305,3 +305,27 @@ class ConditionTests(ReadsTestCase):
             confirm(leader)
 
         self.assert_caught(situation, LeaderState, "_confirm_reads", confirm_all)
+
+    def test_older_leader(self) -> None:
+        """A leader with one round at a time must not take a follower's second request for a repeat of its first."""
+        self.patch(LeaderState, "_confirms_itself", lambda leader, request: False)
+        self.patch(ReadRounds, "may_overlap", False)
+        add = ReadRounds.add
+
+        def situation() -> None:
+            self.begin(5)
+            for name in ("n3", "n4", "n5"):
+                self.cluster.network.block(name, "n1")
+            self.read("n2")
+            echo = next(each for each in reversed(self.sent) if type(each) is HeartbeatResponse and each.sender == "n3")
+            self.depose("n2")
+            self.read("n2")
+            self.deliver(echo)
+
+        def join(rounds: ReadRounds, request: Any) -> None:
+            if any(each.peer == request.peer for each in rounds.under_way.get(rounds.number, ())):
+                rounds.under_way[rounds.number].append(request)
+            else:
+                add(rounds, request)
+
+        self.assert_caught(situation, ReadRounds, "add", join)
