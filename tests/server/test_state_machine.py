@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.errors import CorruptData, InvariantViolation
+from raftkv.errors import CorruptData, InvariantViolation, ShuttingDown
 from raftkv.kvstore import Restorer, Store
 from raftkv.kvstore.commands import pack_batch, put
 from raftkv.raft.configuration import Configuration
@@ -204,6 +204,12 @@ class RestoreTests(StateMachineTestCase):
         error = CorruptData("snapshots/5", 0, "flipped")
         self.loading[0].errback(error)
         self.assertEqual(self.fatal, [error])
+
+    def test_stop_within_a_restore(self) -> None:
+        """A stop that waits for the node's own snapshot continues when a restore cancels that; it is no failure."""
+        self.patch(self.machine, "_load", lambda snapshot: self.machine.stop() or fail(ShuttingDown()))
+        self.machine.restore(meta(5))
+        self.assertEqual(self.fatal, [])
 
     def test_entry_behind_a_snapshot_cannot_be_applied(self) -> None:
         """An entry that waited for a restore and cannot be applied stops the node; those behind it are not tried."""

@@ -280,6 +280,8 @@ class StateMachine:
         self._backlog = deque(entry for entry in self._backlog if entry.index > snapshot.index)
         loading = self._load(snapshot)
         self._loading = loading
+        if self._stopped:  # loading cancels the node's own snapshot, and a stop that waited for it continues at once
+            self.suspend()
         loading.addCallbacks(self._loaded, self._load_failed, callbackArgs=(loading, snapshot), errbackArgs=(loading,))
 
     def rebuild(self, snapshot: SnapshotMeta) -> None:
