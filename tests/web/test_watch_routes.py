@@ -488,16 +488,17 @@ class PollTests(WatchApiTestCase):
         self.write(delete_range(b"", b""))
         received = self.received()
         self.assertLess(len(received), 130 * KIB)
-        while not received.endswith(b"0\r\n\r\n"):
-            self.each(lambda server: server.connection.resumeProducing())
-            self.each(lambda server: server.clock.advance(0))
-            more = self.received()
-            self.assertTrue(more)
-            received += more
-        body, _ = unchunked(head_and_rest(received)[1])
-        answer = json.loads(body)
-        self.assertEqual([event["kv"]["key"] for event in answer["events"]], [f"k{n:04}" for n in range(2000)])
-        self.assertEqual(answer["revision"], 2001)
+        for server in self.servers:  # their pieces differ, since a worker's window grows for a client that reads
+            whole = received
+            while not whole.endswith(b"0\r\n\r\n"):
+                server.connection.resumeProducing()
+                server.clock.advance(0)
+                more = server.received()
+                self.assertTrue(more)
+                whole += more
+            answer = json.loads(unchunked(head_and_rest(whole)[1])[0])
+            self.assertEqual([event["kv"]["key"] for event in answer["events"]], [f"k{n:04}" for n in range(2000)])
+            self.assertEqual(answer["revision"], 2001)
 
     def test_large_answer_to_a_slow_reader(self) -> None:
         """A reader that stops in the middle of a large answer is dropped, and never takes the part for the whole."""
