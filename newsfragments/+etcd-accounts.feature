@@ -1,1 +1,0 @@
-Users and roles can have the names that are usual in etcd, such as ``Patroni`` and ``system:apiserver`` (feature level 5). ``auth.minPasswordLength`` sets the least length of a password. A user who may read a key sees the time of its lease, so ``raftkv mirror`` needs only ``read`` in its source.

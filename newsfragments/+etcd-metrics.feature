@@ -1,1 +1,0 @@
-A node with etcd's API exports ``etcd_server_has_leader`` and three more metrics under etcd's names, so that their alerts keep working after a move. The manual names the alerts that need raftkv's rules.

@@ -1,1 +1,0 @@
-The manual has a page on concepts, a checklist for production, and a table of releases and feature levels.

@@ -1,1 +1,0 @@
-An overloaded node refuses the requests that would wait longer than ``limits.maxQueueDelay``, as not applied, and serves the others in time. ``raftkv_overload_refusals_total`` counts them. Keepalives of the native client do not wait behind its other calls.

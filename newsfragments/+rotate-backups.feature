@@ -1,1 +1,0 @@
-The backup jobs for systemd and Kubernetes use the new ``raftkv snapshot rotate``. It recovers from a full volume, keeps the last two valid backups, and leaves space for the node. A failure fires the new alert ``RaftkvBackupFailed``. Install the new unit or manifest, and the alert rules.

@@ -1,1 +1,0 @@
-A backup, dump, configuration or packed file that is given to the wrong command is recognized, and the error names the right one. ``raftkv import`` accepts etcdctl's JSON with its fields in any order, and warns about an empty input.

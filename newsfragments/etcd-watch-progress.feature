@@ -1,1 +1,0 @@
-``limits.etcdWatchProgress`` sets the interval of the progress notifications of etcd's watches.

@@ -1,1 +1,0 @@
-``raft.leaderPriority`` keeps leadership on the nodes that you prefer, and a reload changes it. ``raftkv status``, ``/v1/cluster`` and the dashboard show the priority of each member and the round trip to it. The followers of a leader whose process has ended campaign in turns, which avoids a second election between distant nodes.

@@ -1,1 +1,0 @@
-Linearizable reads take one round trip on every node of a cluster of three, also while other reads are under way; they took up to four. A read whose confirmation takes longer than an election timeout succeeds.
