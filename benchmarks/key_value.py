@@ -33,7 +33,7 @@ from raftkv.config import NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import delete_range, grant, lock, pack_batch, prefix_range, put
+from raftkv.kvstore.commands import delete_range, grant, in_session, lock, pack_batch, prefix_range, put
 
 VALUE_BYTES: Final = 100
 PUTS_PER_SECOND: Final = 2000
@@ -69,12 +69,22 @@ def _locks(number: int, chance: random.Random) -> Command:
     return lock(key_of(number), ttl_ms=TTL_MS)
 
 
+def _sessions(number: int, chance: random.Random) -> Command:
+    return in_session(b"%016d" % number, 0, delete_range(*prefix_range(b"absent/")))
+
+
+def _results(number: int, chance: random.Random) -> Command:
+    return in_session(b"%016d" % (number // 1000), number % 1000, delete_range(*prefix_range(b"absent/")))
+
+
 MADE: Final[dict[str, tuple[str, Callable[[int, random.Random], Command], int]]] = {
     "key": ("a key of 31 bytes with a value of 100", _keys, 1_000_000),
     "revision": ("a past revision, with its value of 100 bytes", _revisions, 500_000),
     "lease": ("a lease without keys", _leases, 100_000),
     "ttl": ("a key with a time to live", _keys_with_ttl, 100_000),
     "lock": ("a lock that is held, with its lease", _locks, 100_000),
+    "session": ("a session with the result of one write", _sessions, 100_000),
+    "result": ("a further result in a session", _results, 100_000),
 }
 
 

@@ -648,8 +648,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="max_sessions",
         kind=Integer(1, 10_000_000),
         doc="Maximum number of clients with exactly-once writes within `limits.sessionTTL`; beyond it `429 "
-        "overloaded`. The leader's value applies. Each takes about 600 bytes, and 100 more for each "
-        "further write, up to 1,024. The default allows 150,000 new clients an hour.",
+        "overloaded`. The leader's value applies. For each client, a node keeps the results of the last 1,024 "
+        "writes in memory. The default allows 150,000 new clients an hour.",
     ),
     Setting(
         key="limits.sessionTTL",
