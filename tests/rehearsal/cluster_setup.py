@@ -96,7 +96,8 @@ class Setup:
             "raft.snapshotThreshold": "1MiB",
             "raft.maxSnapshots": 2,
             "raft.engineCacheBytes": "2MiB",
-            "raft.engineOverlayBytes": "16MiB",  # an import has 4 MiB in flight, which must not outrun a commit
+            # A bulk load exceeds this, but not twice this: then a leader with a slow commit would rightly step down.
+            "raft.engineOverlayBytes": "24MiB",
             "raft.logCacheBytes": "2MiB",
             "raft.logSegmentBytes": "2MiB",
             "raft.diskReserve": "8MiB",
