@@ -8,9 +8,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.interfaces import Standing
-from raftkv.protocols.connecting import Unreachable
+from raftkv.protocols.connecting import ProtocolFactory, Unreachable
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
-from raftkv.protocols.handshake import Hello, Purpose, encode_hello
+from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, encode_hello
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort, probe_state
 from tests.protocols.support import Network, identity, warnings
 
@@ -68,6 +68,25 @@ class StateProbeTests(SynchronousTestCase):
             (answer,) = self.ask(**arguments)
             self.assertIsInstance(answer, Unreachable)
             self.assertIn(words, str(answer))
+
+    def test_member_with_another_cluster_id(self) -> None:
+        """A recovered cluster has another id than the one from ``raft.peers``. Its members raise an alarm if they are
+        refused for that, so a node whose disk was replaced only says that it is empty.
+        """
+        reasons: list[str] = []
+        member = HandshakeProtocol(
+            identity=identity("a", "recovered"),
+            dials_for=Purpose.RAFT,
+            accepts=(Purpose.RAFT,),
+            clock=self.clock,
+            limits=FrameLimits(),
+            warnings=warnings(self.clock)[1],
+        )
+        member.refused = reasons.append
+        self.network.client("b:raft").connect(ProtocolFactory(lambda: member))
+        self.network.flush()
+        (reason,) = reasons
+        self.assertIn("its data directory is empty", reason)
 
     def test_nonsense(self) -> None:
         """A malformed response is refused."""

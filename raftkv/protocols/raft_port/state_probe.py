@@ -157,6 +157,10 @@ class EmptyNodeProtocol(HandshakeProtocol):
 
     founding: FoundingReport | None = None
 
+    def accepts_other_cluster(self, hello: Hello) -> bool:
+        """Leave members to :meth:`check_peer`. This node may yet join their cluster, so they need no alarm."""
+        return hello.purpose is not Purpose.PROBE
+
     def check_peer(self, hello: Hello) -> None:
         """Refuse all other purposes."""
         if hello.identity.node_id == self._identity.node_id and not is_discovery_probe(hello):
