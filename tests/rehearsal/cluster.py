@@ -39,6 +39,7 @@ from tests.rehearsal.machine import family, memory_bytes
 USER = "app"
 GREEDY, MODEST = "greedy", "modest"  #: each names a tenant's user, role and namespace
 ELECTION = "election"  #: the disturbance while the operator causes a change of the leader
+OPENED = "opened"  #: the disturbance while the operator has opened a closed cluster
 FULL_DISK = "full disk"  #: the disturbance while the operator fills the disks
 NO_RESPONSE = (OSError, http.client.HTTPException)
 

@@ -10,7 +10,7 @@ from tests.functional.processes import ROOT, Node
 from tests.rehearsal.actions import save_backup, wait_for_no_alarm
 from tests.rehearsal.checks import check_data
 from tests.rehearsal.clients import COMPACTION
-from tests.rehearsal.cluster import ELECTION, empty_disk, kill
+from tests.rehearsal.cluster import ELECTION, OPENED, empty_disk, kill
 from tests.rehearsal.cluster_setup import LOCK_SECONDS
 from tests.rehearsal.journal import OUTAGE, Fault, counted
 from tests.rehearsal.scenario import Rehearsal, action
@@ -58,7 +58,8 @@ def lose_majority(run: Rehearsal) -> None:
         survivor.start()  # step 6
         cluster.wait_ready(survivor)
         check_old_grants(run, survivor, grants, started)
-        _rejoin(run, survivor, lost)
+        with journal.disturbing(*([OPENED] if _must_open(run) else [])):
+            _rejoin(run, survivor, lost)
         journal.wait_until(lambda: _voters(run) == len(cluster.nodes), "all nodes to vote")  # step 8
         save_backup(run, survivor)
         wait_for_no_alarm(run)
@@ -84,10 +85,14 @@ def _recover(run: Rehearsal, survivor: Node, kept: int) -> None:
     run.journal.count(_LOST_WRITES, run.ledger.lose(recovered, continued))
 
 
+def _must_open(run: Rehearsal) -> bool:
+    return run.cluster.setup.accounts and not run.cluster.setup.tls
+
+
 def _rejoin(run: Rehearsal, survivor: Node, lost: list[Node]) -> None:
     """Follow step 7."""
     cluster = run.cluster
-    if must_open := cluster.setup.accounts and not cluster.setup.tls:
+    if must_open := _must_open(run):
         cluster.run("auth", "open", at=survivor)
     for node in lost:
         empty_disk(node)

@@ -21,7 +21,7 @@ from raftkv.client.sync import KVClient
 from raftkv.errors import Compacted
 from tests.functional.canaries import PASSWORD
 from tests.rehearsal.clients import judged
-from tests.rehearsal.cluster import ELECTION, FULL_DISK, MODEST, NO_RESPONSE, USER
+from tests.rehearsal.cluster import ELECTION, FULL_DISK, MODEST, NO_RESPONSE, OPENED, USER
 from tests.rehearsal.cluster_setup import CALL_SECONDS, ELECTION_SECONDS, LOCK_SECONDS, LOGIN_SECONDS
 from tests.rehearsal.connections import LOST_LOGIN
 from tests.rehearsal.greedy_tenant import REFUSED, GreedyTenant
@@ -189,6 +189,8 @@ async def use_aetcd(run: Rehearsal) -> None:
                 journal.unserved("a healthy client lost its lock", message, LOCK_SECONDS)
             elif journal.was_disturbed(FULL_DISK, since=since) and (is_unavailable or "space exceeded" in message):
                 journal.count("expected: calls refused on a full disk")
+            elif journal.was_disturbed(OPENED, since=since) and "authentication is not enabled" in message:
+                journal.count("expected: logins of aetcd to an open cluster")
             elif not is_unavailable:
                 journal.fault("a call was refused", message)
             elif journal.was_disturbed(ELECTION, *(node.name for node in run.cluster.nodes), since=since):
