@@ -54,8 +54,13 @@ class RealNetworkTests(SynchronousTestCase):
         return found
 
     def test_recovery(self) -> None:
-        """Nodes and clients replace silent connections, keep locks and places, and repeat only what is safe."""
-        self.assertEqual(self.check_rows("recovery")["forwarded-write"]["unknown without a session"], 2)
+        """Nodes and clients replace silent connections, and keep locks and places."""
+        self.check_rows("recovery")
+
+    def test_forwarded_writes(self) -> None:
+        """Only writes with a session are repeated. This runs alone, since they must be sent before the election."""
+        (found,) = self.figures([(node_scenarios.forwarded_write, SETUP)])
+        self.assertEqual((found["failures with a session"], found["unknown without a session"]), (0, 2))
 
     def test_slow_links(self) -> None:
         """Large values, full links and distance cause no election and no failure."""
