@@ -34,7 +34,7 @@ LONG_RUNS = {
         "gigabytes --scale 0.001",
         "crash --keys 10000",
     ],
-    "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 0.1"],
+    "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 1"],  # a round includes its TLS handshakes
     "keeping_pace": ["--keys 1000 --seconds 1"],
     "key_value": ["--keys 1000"],
     "kubernetes": ["--scale 0.001 --rounds 1"],
