@@ -46,9 +46,12 @@ class DiskSpace:
     kept_bytes: int = 0
 
 
-def look(disk: IDisk, storage: IStorage, reserve: DiskReserve) -> DiskSpace:
-    """Check the disk, and refill the reserve if there is enough space. Blocks."""
-    is_whole = reserve.is_whole or reserve.fill(spare_bytes=reserve.size_bytes // _SPARE_SHARE)
+def look(disk: IDisk, storage: IStorage, reserve: DiskReserve, others_bytes: int = 0) -> DiskSpace:
+    """Check the disk, and refill the reserve if there is enough space. Blocks.
+
+    :param others_bytes: space that must remain for files that are being written.
+    """
+    is_whole = reserve.is_whole or reserve.fill(spare_bytes=reserve.size_bytes // _SPARE_SHARE + others_bytes)
     # Read the log's space before the free space. If a segment is allocated in between, its space is missing in both
     # numbers instead of counted twice.
     log_bytes = storage.room_bytes()
@@ -63,7 +66,7 @@ class DiskSpaceMonitor:
     and the free space minus the space that other files may use until the next check.
 
     :param calls: runs blocking functions.
-    :param look: returns the state of the disk; blocks.
+    :param look: returns the state of the disk; blocks. Its argument is ``others_bytes`` of :func:`look`.
     :param log_bytes: returns how much the log can write without more disk space.
     :param reserve: the reserve on the disk.
     :param segment_bytes: size of the next allocation of the log; with twice as much, space counts as sufficient again.
@@ -85,7 +88,7 @@ class DiskSpaceMonitor:
         *,
         node: RaftNode,
         calls: BlockingCalls,
-        look: Callable[[], DiskSpace],
+        look: Callable[[int], DiskSpace],
         log_bytes: Callable[[], int],
         reserve: DiskReserve,
         segment_bytes: int,
@@ -169,7 +172,10 @@ class DiskSpaceMonitor:
         if not self._looking:
             self._looking = True
             self._node.begin_look()
-            self._calls.run(self._look).addCallbacks(self._found, self._failed)
+            # The reserve must not take back the space of the snapshot that would allow to compact the log.
+            is_lent = self._level is Room.NONE and self._snapshot_in_progress()
+            others_bytes = self._most_others_write() if is_lent else 0
+            self._calls.run(partial(self._look, others_bytes)).addCallbacks(self._found, self._failed)
 
     def _take_at_once(self, *, free_bytes: int = 0) -> None:
         """Report the space that is known without a check: the segment, the reserve, and the given free space."""

@@ -82,8 +82,8 @@ class SpaceWatchTests(SynchronousTestCase):
         self.calls.start()
         self.make_watch(800)
 
-    def make_watch(self, reserve_bytes: int) -> None:
-        self.reserve = DiskReserve(MemoryDisk(), size_bytes=reserve_bytes, segment_bytes=160)
+    def make_watch(self, reserve_bytes: int, disk: MemoryDisk | None = None) -> None:
+        self.reserve = DiskReserve(disk or MemoryDisk(), size_bytes=reserve_bytes, segment_bytes=160)
         self.reserve.fill()
         self.watch = DiskSpaceMonitor(
             node=self.node,  # type: ignore[arg-type]
@@ -102,7 +102,7 @@ class SpaceWatchTests(SynchronousTestCase):
             election_ticks=3,
         )
 
-    def look(self) -> DiskSpace:
+    def look(self, others_bytes: int = 0) -> DiskSpace:
         self.looks += 1
         if self.failure is not None:
             raise self.failure
@@ -125,6 +125,22 @@ class SpaceWatchTests(SynchronousTestCase):
         assert budget is not None
         self.assertEqual((budget.segment_bytes, budget.batch_bytes), (160, 40))
         return level, budget.begun_bytes, budget.more_bytes
+
+    def test_refill_during_a_snapshot(self) -> None:
+        """The reserve leaves a running snapshot its space, unless the disk has enough for both."""
+        for free_mib, level_meanwhile in ((20, Room.NONE), (40, Room.AMPLE)):
+            disk = MemoryDisk()
+            disk.free_bytes = lambda: 0
+            self.look = lambda *more, disk=disk: look(disk, StandInStorage(70), self.reserve, *more)
+            self.make_watch(800, disk)
+            self.tick()
+            disk.free_bytes = lambda free_mib=free_mib: free_mib * MIB
+            self.snapshot_in_progress, self.snapshot_bytes = True, 15 * MIB
+            self.tick()
+            self.assertEqual(self.last()[0], level_meanwhile)
+            self.snapshot_in_progress = False
+            self.tick()
+            self.assertEqual(self.last()[0], Room.AMPLE)
 
     def test_thresholds(self) -> None:
         """Space is scarce below the next need, and ample again from twice that, so that the level does not flap."""
