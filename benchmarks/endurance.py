@@ -88,6 +88,8 @@ def main(minutes: float, rate: int, clients: int, keys: int, engine: str, as_jso
                 visitors.wait_until_begun()
                 for step in _steps(mix, load, cluster, folder, errors):
                     steps.append(step)
+                    if not visitors.is_running:
+                        visitors.result()  # reports a failure now, and not after the hour
                     if len(steps) % 12 == 0:
                         (last,) = periods(steps[-12:], 1)
                         click.echo(", ".join(f"{name} {value:g}" for name, value in last.items()), err=True)

@@ -39,7 +39,7 @@ class Generator:
     @property
     def is_running(self) -> bool:
         """Whether it is still measuring; valid after :meth:`wait_until_begun`."""
-        return not self._messages.poll()
+        return not (self._messages.closed or self._messages.poll())
 
     def result(self) -> dict[str, Any]:
         """Wait for the generator, and return its figures.
@@ -60,6 +60,6 @@ def _run(load: Load, messages: Connection) -> None:
     signal.alarm(round(LIMIT_SECONDS + load.warmup_seconds + 2 * load.seconds + load.requests / 1000))
     module = importlib.import_module(f"benchmarks.load.{load.generator}")
     gc.freeze()
-    if load.generator != "clients":
+    if load.generator not in ("clients", "visitors"):  # a closed client has two descriptors until it is collected
         gc.disable()  # no cycles are created, and a collection here would look like a slow server
     messages.send(module.run(load, lambda: messages.send(None)))
