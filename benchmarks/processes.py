@@ -116,11 +116,6 @@ class Server:
         """Return the CPU time of its first thread."""
         return int(Path(f"/proc/{self.pid}/schedstat").read_text().split()[0]) / 1e9
 
-    def written_bytes(self) -> int:
-        """Return how much it and its ended children have written to disks, by Linux's count of changed pages."""
-        counts = dict(line.split(": ") for line in Path(f"/proc/{self.pid}/io").read_text().splitlines())
-        return int(counts["write_bytes"])
-
     def memory_bytes(self) -> int:
         """Return its resident memory; 0 if it is not running."""
         try:

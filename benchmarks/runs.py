@@ -108,8 +108,9 @@ class Runs(ExitStack):
         self._lengths = lengths
         self._folder = folder
         self._states = states
-        # The commits of a large state would continue during the run of another contestant.
-        self._keeps_clusters = keeps_clusters and work.kind != "failover" and not work.is_large
+        # The commits of a large state would continue during the run of another contestant, and the writes of an
+        # idle cluster would be counted for the other.
+        self._keeps_clusters = keeps_clusters and work.kind not in ("failover", "written") and not work.is_large
         self._kept: dict[Contestant, Callable[[], Figures]] = {}
         self.kept_servers: list[Server] = []
         self._launched: dict[Contestant, tuple[Cluster, ExitStack]] = {}
