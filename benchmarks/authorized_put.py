@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from time import process_time_ns
 from typing import Any, cast
 
+from twisted.internet.task import Clock
+
 from benchmarks.store_apply import BATCH, VALUE_BYTES, key_of
 from raftkv.config import Limits
 from raftkv.kvstore import Store
@@ -50,7 +52,7 @@ class InstantLeader:
             forwarder=cast(Any, None),
             leader_rpc_addr=str,
             cluster_clock=ClusterClock(monotonic=float, wall=float, applied_ms=int),
-            seconds=float,
+            clock=Clock(),
             wake=lambda: None,
             limits=Limits(),
         )

@@ -26,7 +26,8 @@ from raftkv.kvstore.lease_commands import may_use
 from raftkv.kvstore.leases import GRANTED, OF_LOCK
 from raftkv.kvstore.store import Store
 
-_CHANGING_LEASES: Final = frozenset((GRANT, REVOKE, EXPIRE, LOCK, UNLOCK))
+#: While an entry with one of these commands is being applied, its keepalives have no certain result.
+CHANGING_LEASES: Final = frozenset((GRANT, REVOKE, EXPIRE, LOCK, UNLOCK))
 
 
 class LeaseForecast:
@@ -65,7 +66,7 @@ class LeaseForecast:
         is_known = True
         for command in map(innermost, commands):
             code = command[0]
-            if code in _CHANGING_LEASES:
+            if code in CHANGING_LEASES:
                 # The store may be in the middle of this entry, and have a lease that an earlier command did not find.
                 is_known = self.index > self._applied_index + 1
                 if code == REVOKE:

@@ -491,6 +491,10 @@ class Store:
         found = self._leases_and_locks.leases.get(lease)
         return None if found is None else found[2]
 
+    def lease_has_tickets(self, lease: int) -> bool:
+        """Return whether a client holds a lock with this lease, or waits for one."""
+        return lease in self._leases_and_locks.locks.leases
+
     def lease_owner(self, lease: int) -> tuple[int, int] | None:
         """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
         return self._leases_and_locks.leases.owner(lease)

@@ -8,6 +8,7 @@ from itertools import combinations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.lock_waiters import _Request
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
@@ -67,3 +68,16 @@ class RunTests(SynchronousTestCase):
         """A lease that ends because its keepalive waits for a long command is detected."""
         self.patch(DelayedKeepalives, "tick", lambda keepalives, now: None)
         assert_caught(self, partial(run_seed, features=["long-commands"]), "renewed lease lost")
+
+    def test_batched_keepalives(self) -> None:
+        """Leases survive faults if keepalives wait for writes."""
+        # The simulated load is light, and its leases are short.
+        self.patch(keepalive_batching, "TIMEOUT_CREDITS", 0)
+        self.patch(keepalive_batching, "MIN_REMAINING_MS", 0)
+        waited, end_wait = [], keepalive_batching.KeepaliveBatching.end_wait
+        self.patch(
+            keepalive_batching.KeepaliveBatching, "end_wait", lambda it: waited.append(end_wait(it)) or waited[-1]
+        )
+        for seed in range(4):
+            self.assertEqual(run_seed(seed, features=["accounts", "long-commands"]).details, "")
+        self.assertGreater(sum(waited), 10)

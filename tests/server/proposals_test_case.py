@@ -48,7 +48,7 @@ class ProposalsTestCase(SynchronousTestCase):
             cluster_clock=ClusterClock(
                 monotonic=self.clock.seconds, wall=lambda: 1000.0, applied_ms=lambda: self.store.cluster_time_ms
             ),
-            seconds=self.clock.seconds,
+            clock=self.clock,
             wake=self._wake,
             limits=self.limits,
         )
