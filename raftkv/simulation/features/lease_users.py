@@ -17,7 +17,7 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, commands
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import CONTROL_USER, Caller
-from raftkv.kvstore.commands import FOREIGN_LEASE, KEEPALIVE, OK, REVOKE
+from raftkv.kvstore.commands import FOREIGN_LEASE, GRANT, KEEPALIVE, OK, REVOKE
 from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checked_cluster import CheckedCluster
@@ -57,6 +57,7 @@ class LeaseWorkload(ClusterObserver):
         self._is_prepared = self._is_over = False
         self._leases: list[_Lease] = []
         self._needed: dict[str, set[str]] = {}  # the roles that a request needs, by its unique address
+        self._grants: Counter[int] = Counter()  # by lease; another client may choose the number of an ended one
         self._index = 0
         cluster.observers.append(self)
 
@@ -126,7 +127,7 @@ class LeaseWorkload(ClusterObserver):
 
         def answered(result: Result) -> None:
             self._counts["renewals_with_keys_of_administrators"] += result[0] == OK and has_admin_key
-            if result[0] != FOREIGN_LEASE:
+            if result[0] != FOREIGN_LEASE or self._grants[lease.number] > 1:
                 return
             self._counts["lease_requests_refused"] += 1
             lacks_role = _SECOND in lease.sent and (caller.token or not all(self._has_second_role[first_state:]))
@@ -154,7 +155,9 @@ class LeaseWorkload(ClusterObserver):
                 self._note_users(name)
             elif command[:2] == (commands.ADD_TOKEN, _SECRET):
                 self._is_prepared = True
-            elif address in self._needed:
+            elif commands.innermost(command)[0] == GRANT:
+                self._grants[result[1]] += 1
+            elif address in self._needed and self._grants[command[2]] <= 1:
                 self._counts["lease_requests_authorized"] += 1
                 held = {_FIRST, _SECOND} if self._has_second_role[-1] and not token else {_FIRST}
                 if missing := self._needed[address] - held:
