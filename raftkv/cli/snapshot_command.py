@@ -86,20 +86,19 @@ def save(file: str, consistency: str, **options: Any) -> None:
     metavar="PERCENT",
     default=20,
     show_default=True,
-    help="Share of the file system that backups leave free.",
+    help="If less of the file system would be free, a new backup replaces old ones.",
 )
 @_timeout_option
 @cluster_options
 def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
     """Save a backup to FOLDER, with the time as its name, and delete old ones there. For a timer or a cron job.
 
-    If space is short, the oldest backups are deleted first, but never the last two valid ones. A failure is also
+    If space is short, the new backup replaces the oldest ones, but never the last two valid ones. A failure is also
     reported to a node, for its metrics.
     """
     calls, backups = take_calls(options), BackupFolder(folder, free_percent=free_percent)
     try:
         with _plain_errors(), backups.locked():
-            backups.prepare()
             file = backups.next_path(datetime.now(UTC))
             with backup_file(file, backups.make_room) as backup:
                 fetched = _fetch(calls, backup, "linearizable")

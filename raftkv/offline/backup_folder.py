@@ -29,7 +29,7 @@ _SLACK: Final = 1.01  # a file needs more than its size: whole blocks, and their
 class BackupFolder:
     """The backups in one folder. Files with other names are left alone.
 
-    :param free_percent: the share of the file system that backups leave free.
+    :param free_percent: the folder does not grow into this last share of the file system.
     :ivar deleted: the names of the deleted files.
     """
 
@@ -38,6 +38,7 @@ class BackupFolder:
         self._path = Path(path)
         self._free_percent = free_percent
         self._is_valid = cache(_is_valid)
+        self._excess_bytes = 0  # what the new backup takes of the free share
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -58,45 +59,55 @@ class BackupFolder:
         time = max([now, *(earlier + timedelta(seconds=1) for earlier in self._backups().values())])
         return str(self._path / time.strftime(_NAME_FORMAT))
 
-    def prepare(self) -> None:
-        """Make room for a backup like the last one, since the node may need this disk to write its snapshot."""
-        backups = list(self._backups())
-        self._free(backups[-1].stat().st_size if backups else 0)
-
     def make_room(self, size_bytes: int) -> None:
-        """Delete the oldest backups until a new one fits.
+        """Delete the oldest backups so that a new one fits, but only if it then does.
+
+        A repeated call deletes no more, so downloads that keep failing do not empty the folder.
 
         :raises NoRoom: it does not fit beside those that are never deleted.
         """
-        if missing_bytes := self._free(size_bytes):
-            share = f", and {self._free_percent:g} % of the file system stay free" if self._free_percent else ""
-            reason = f"the backup has {size_bytes} bytes, and {missing_bytes} bytes more space are needed"
-            raise NoRoom("write", str(self._path), f"{reason}; the last {MIN_KEPT} backups are kept{share}")
-
-    def keep(self, count: int) -> None:
-        """Delete the oldest backups beyond a number."""
-        while len(self._backups()) > count and self._delete_oldest():
-            pass
-
-    def _free(self, size_bytes: int) -> int:
-        """Make as much room as is needed and allowed; return the number of bytes that are still missing."""
         total, _, free = shutil.disk_usage(self._path)
         # Not measured again after a deletion: some file systems report the space only seconds later.
-        missing_bytes = int(size_bytes * _SLACK + total * self._free_percent / 100) - free
-        while missing_bytes > 0 and (freed_bytes := self._delete_oldest()):
-            missing_bytes -= freed_bytes
-        return max(missing_bytes, 0)
+        missing_bytes, share_bytes = int(size_bytes * _SLACK) - free, int(total * self._free_percent / 100)
+        self._excess_bytes = 0
+        if missing_bytes + share_bytes <= 0:
+            return
+        spare = self._spare()
+        spare_bytes = sum(spare.values())
+        # If other files have taken the share, winning it back could cost all backups.
+        keeps_share = free >= share_bytes and spare_bytes >= missing_bytes + share_bytes
+        replaces = not keeps_share and len(self._backups()) >= MIN_KEPT
+        needed_bytes = missing_bytes if replaces else missing_bytes + share_bytes
+        if needed_bytes > spare_bytes:
+            reason = f"the backup has {size_bytes} bytes, and {needed_bytes - spare_bytes} bytes more space are needed"
+            reason += f"; the last {MIN_KEPT} backups are kept"
+            if share_bytes and not replaces:
+                reason += f", and {self._free_percent:g} % of the file system stay free (--leave-free)"
+            raise NoRoom("write", str(self._path), reason)
+        if replaces and needed_bytes <= 0:
+            self._excess_bytes = min(size_bytes, missing_bytes + share_bytes)
+        for path, freed_bytes in spare.items():
+            if needed_bytes > 0:
+                self._delete(path)
+                needed_bytes -= freed_bytes
 
-    def _delete_oldest(self) -> int:
-        """Delete one backup, and return its size, at least 1; 0 if none may be deleted."""
+    def keep(self, count: int) -> None:
+        """After a new backup was saved, delete the oldest ones that it replaces, and those beyond a number."""
+        surplus = max(len(self._backups()) - count, 1 if self._excess_bytes else 0)
+        if not surplus:
+            return
+        for position, (path, size_bytes) in enumerate(self._spare().items()):
+            # Rounded down: otherwise each backup of a growing store would replace two.
+            if position >= surplus and size_bytes > self._excess_bytes:
+                break
+            self._delete(path)
+            self._excess_bytes -= size_bytes
+
+    def _spare(self) -> dict[Path, int]:
+        """Return the backups that may be deleted with their sizes, the oldest first."""
         backups = list(self._backups())
         kept = list(islice(filter(self._is_valid, reversed(backups)), MIN_KEPT))
-        for path in backups:
-            if path not in kept:
-                size_bytes = path.stat().st_size
-                self._delete(path)
-                return max(size_bytes, 1)
-        return 0
+        return {path: path.stat().st_size for path in backups if path not in kept}
 
     def _backups(self) -> dict[Path, datetime]:
         """Return the backups with the times in their names, the oldest first."""

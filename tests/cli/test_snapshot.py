@@ -336,16 +336,47 @@ class RotateTests(DownloadTestCase):
 
     def test_share_stays_free(self) -> None:
         """Backups leave a share of the file system to the data."""
+        self.capacity = 5.5
         self.assertEqual(self.rotate("--leave-free=20").exit_code, 0)
-        self.assert_left(2, 3)
+        self.assert_left(1, 2, 3)
+
+    def test_other_files_take_the_share(self) -> None:
+        """A new backup replaces one old one, even if that is a little smaller."""
+        self.capacity = 100
+        (self.volume / "other").write_bytes(self.image * 82)
+        self.old[0].write_bytes(self.image[:-10])
+        self.assertEqual(self.rotate("--leave-free=20").exit_code, 0)
+        self.assert_left(1, 2, 3)
+
+    def test_share_stops_growth(self) -> None:
+        """A backup that has no older one to replace does not take the share."""
+        for path in self.old[1:]:
+            path.unlink()
+        self.assertIn("70 % of the file system stay free", self.rotate("--leave-free=70").stderr)
+        self.assertEqual(sorted(self.volume.glob("2*")), self.old[:1])
+
+    def test_no_node_sends_a_backup(self) -> None:
+        """Nothing is deleted on a full volume if there is no new backup."""
+        self.answer(503)
+        self.assertEqual(self.rotate("--leave-free=20").exit_code, 1)
+        self.assert_left(0, 1, 2, 3)
+
+    def test_deleting_would_not_help(self) -> None:
+        """The run fails and reports that, and deletes nothing, if the new backup would not fit afterwards."""
+        for path in self.old[:2]:
+            path.write_bytes(b"small")
+        self.capacity = 2.5
+        done = self.rotate()
+        self.assertEqual((done.exit_code, _Handler.reports), (1, ["saved=false"]))
+        self.assertIn("the last 2 backups are kept", done.stderr)
+        self.assert_left(0, 1, 2, 3)
 
     def test_last_valid_backups_stay(self) -> None:
-        """The run fails and reports that, rather than delete one of the last two backups that are undamaged."""
-        self.old[3].write_bytes(self.image[:100] + b"?" + self.image[101:])
-        done = self.rotate("--leave-free=50")
-        self.assertEqual((done.exit_code, _Handler.reports), (1, ["saved=false"]))
-        self.assertIn("the last 2 backups are kept, and 50 % of the file system stay free", done.stderr)
-        self.assertEqual(sorted(self.volume.glob("2*")), self.old[1:3])
+        """A damaged backup makes room, rather than one of the last two that are undamaged."""
+        for path in self.old[2:]:
+            path.write_bytes(self.image[:100] + b"?" + self.image[101:])
+        self.assertEqual(self.rotate().exit_code, 0)
+        self.assert_left(0, 1, 3)
 
     def test_number(self) -> None:
         """With enough space, backups are deleted only beyond their number and after a success, whatever their age."""
