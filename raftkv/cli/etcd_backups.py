@@ -134,6 +134,11 @@ def export_to_etcd(
     warnings = [f"skipped the {each}" for each in skipped]
     if not accounts.is_closed:
         warnings.append("authentication is off: etcd will serve all clients, unless it runs with --client-cert-auth")
+    if accounts.is_root_added:
+        warnings.append(
+            "added the user 'root' without a password, since etcd needs it to end leases; with --client-cert-auth, "
+            "a certificate with the common name root has all rights"
+        )
     if export.largest_bytes > _ETCD_REQUEST_BYTES:
         warnings.append(f"to write its largest key again, etcd needs --max-request-bytes above {export.largest_bytes}")
     if size_bytes > _ETCD_QUOTA_BYTES // 2:

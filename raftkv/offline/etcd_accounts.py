@@ -27,6 +27,7 @@ class EtcdAccounts:
 
     :ivar users: the fields of their messages by name; likewise ``roles``.
     :ivar can_be_administered: whether a user with the role ``root`` has a password, or had a common name.
+    :ivar is_root_added: whether the user ``root`` was added, since the backup has no such administrator.
     :ivar unsupported: describes what was left out.
     """
 
@@ -34,6 +35,7 @@ class EtcdAccounts:
     users: dict[str, dict[str, Any]] = field(default_factory=dict)
     roles: dict[str, dict[str, Any]] = field(default_factory=dict)
     can_be_administered: bool = False
+    is_root_added: bool = False
     unsupported: list[str] = field(default_factory=list)
 
     def buckets(self) -> dict[bytes, list[tuple[bytes, bytes]]]:
@@ -63,7 +65,7 @@ def translate_accounts(accounts: Accounts, passwords: Mapping[str, str]) -> Etcd
     """Return the accounts for etcd.
 
     :param passwords: bcrypt hashes by user. etcd cannot verify raftkv's, which are Argon2.
-    :raises ConfigurationError: one of them is for a user that etcd does not get.
+    :raises ConfigurationError: one of them is for a user that etcd does not get, or a certificate would gain rights.
     """
     result = EtcdAccounts(is_closed=not accounts.is_open)
     users = [user for user in accounts.users() if user.number != ANONYMOUS_USER]
@@ -74,9 +76,25 @@ def translate_accounts(accounts: Accounts, passwords: Mapping[str, str]) -> Etcd
         _add_user(result, accounts, user, roles, passwords.get(user.name, ""))
     if result.is_closed and any(user.roles for user in accounts.users() if user.number == ANONYMOUS_USER):
         result.unsupported.append("rights of clients without credentials (the user 'anonymous')")
+    if result.is_closed and ROOT.encode() not in result.users.get(ROOT, {}).get("roles", ()):
+        _add_root(result, accounts)
     if unknown := [name for name in passwords if not result.users.get(name, {}).get("password")]:
         raise ConfigurationError(f"--passwords: expected an enabled user of the backup, got {unknown[0][:128]!r}")
     return result
+
+
+def _add_root(result: EtcdAccounts, accounts: Accounts) -> None:
+    """etcd ends leases and checks its health as the user ``root``, which needs the role ``root`` for that."""
+    if owner := accounts.user_by_certificate(f"cn:{ROOT}"):
+        raise ConfigurationError(
+            f"the certificate cn:{ROOT} of the user {owner.name!r} would have all rights in etcd; "
+            "replace it and save a new backup, or use --without-accounts"
+        )
+    if ROOT in result.users:
+        result.unsupported.append(f"user {ROOT!r}, which would have all rights in etcd")
+    result.roles[ROOT] = {}
+    result.users[ROOT] = {"roles": [ROOT.encode()], "options": {"no_password": False}}
+    result.is_root_added = True
 
 
 def _add_role(result: EtcdAccounts, role: AccessRole) -> str | None:

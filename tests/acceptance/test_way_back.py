@@ -116,7 +116,7 @@ class WayBackTests(EtcdctlTestCase):
         self.wait_until(lambda: output().split() == ["DELETE", "a"], "the event")
 
     def test_closed(self) -> None:
-        """etcd stays closed, its administrator logs in and sets passwords, and users have their rights."""
+        """etcd stays closed, its administrator logs in and sets passwords, users have their rights, and leases end."""
         apply(
             store := random_store(0, 0),
             set_role("web", [Grant("default", b"w", b"x", ("read", "write")), Grant("default", b"a", b"b", ("read",))]),
@@ -131,3 +131,7 @@ class WayBackTests(EtcdctlTestCase):
         ask("--user=Ops:way back", "user", "passwd", "app@example.org", "--interactive=false", data="new\n")
         self.assertEqual((ask(app, "get", "a"), ask(app, "put", "w", "2")), ("a\n1\n", "OK\n"))
         self.assertIn("permission denied", ask(app, "put", "a", "2"))
+        self.assertIn("authentication failed", ask("--user=root:any", "get", "a"))
+        lease = ask(app, "lease", "grant", "5").split()[1]
+        self.assertEqual(ask(app, "put", "w", "3", f"--lease={lease}"), "OK\n")
+        self.wait_until(lambda: not ask(app, "get", "w"), "the end of the lease")

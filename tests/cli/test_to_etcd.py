@@ -95,10 +95,20 @@ class ToEtcdTests(SynchronousTestCase):
         self.assertIn("no administrator (a:b) could log in", self.refusal("--skip-unsupported"))
         self.assertIn("got 'typo'", self.refusal(passwords=f"typo:{BCRYPT_HASH}"))
         self.assertNotIn("secret", self.refusal(passwords="a:b:secret"))
-        self.assertEqual(self.convert(passwords=f"a:b:{BCRYPT_HASH}\r\n\n").stderr, "")
+        self.assertIn("added the user 'root'", self.convert(passwords=f"a:b:{BCRYPT_HASH}\r\n\n").stderr)
         self.assertEqual((self.written().is_closed, self.written().users[0].password), (True, BCRYPT_HASH.encode()))
         self.assertIn("authentication is off", self.convert("--without-accounts").stderr)
         self.assertEqual((self.written().is_closed, self.written().users), (False, []))
+
+    def test_user_root(self):
+        """etcd needs an administrator with this name. No other user or certificate becomes that administrator."""
+        self.change(set_user("boss", roles=["admin"], certificates=["cn:boss"]), set_user("root"), set_open(False))
+        self.assertIn("user 'root', which would have all rights", self.refusal())
+        self.assertIn("got 'root'", self.refusal("--skip-unsupported", passwords=f"root:{BCRYPT_HASH}"))
+        self.change(set_user("web", certificates=["cn:root"]))
+        self.assertIn("cn:root of the user 'web'", self.refusal("--skip-unsupported"))
+        self.change(set_user("web", certificates=[]), set_user("root", roles=["admin"]))
+        self.assertEqual(self.convert(passwords=f"root:{BCRYPT_HASH}").stderr, "")
 
     def test_no_new_rights(self):
         """Accounts that would have more rights in etcd are left out, and every loss is named."""
@@ -114,7 +124,7 @@ class ToEtcdTests(SynchronousTestCase):
         self.assertRegex(self.convert("--skip-unsupported").stderr, names)
         written = self.written()
         roles = {user.name: [*user.roles] for user in written.users}
-        self.assertEqual(roles, {b"Chief": [b"root"], b"boss": [b"app"], b"web": [b"app"]})
+        self.assertEqual(roles, {b"Chief": [b"root"], b"boss": [b"app"], b"root": [b"root"], b"web": [b"app"]})
         self.assertEqual([(one.permType, one.key) for one in written.roles[0].permissions], [(0, b"a")])
 
     def test_encrypted(self):
