@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import socket
 import time
 from collections.abc import Iterable
 
@@ -116,6 +117,23 @@ class FullDiskTests(FunctionalTestCase):
             codes = self.fill([node], 500)
             self.assertEqual(codes[-1:], ["disk_full"], codes)
         return sum(map(self.shows_full, nodes)) >= 2 and self.has(self.leader(nodes), "cluster_full")
+
+    def test_pipelined_reads_on_lagging_follower(self) -> None:
+        """A stale read that starts when the read before it is refused does not stop the node."""
+        *others, full = self.start(["n3"])
+        while "disk_full" not in full.status()["alarms"]:
+            self.assertLess(len(self.acknowledged), 2000)
+            self.fill(others, 20)
+        self.wait_until(lambda: full.status()["role"] == "follower" and self.put(full, "a")[0] == 200, "a write")
+        self.assertEqual(self.put(others[0], "b"), (200, ""))
+        with socket.create_connection(("127.0.0.1", full.http_port), 30) as connection:
+            connection.sendall(
+                b"GET /get?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n"
+                b"GET /get?key=a&consistency=stale HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+            )
+            responses = connection.makefile("rb").read()
+        self.assertEqual(responses.count(b"HTTP/1.1 "), 2, responses)
+        self.assertEqual(full.stop(), 0, full.log()[-2000:])
 
     def test_all(self) -> None:
         """B50: with three full disks, writes are refused as not applied, reads and deletes succeed, and with larger

@@ -309,30 +309,35 @@ class Reads:
         message = (
             f"the read was not confirmed within {limits.request_timeout_seconds:g} seconds (limits.requestTimeout)"
         )
-        for read in self._arrived:
-            if now - read.arrived >= limits.request_timeout_seconds:
-                self._answer(read, RequestTimeout(message, "not_applied"))
-            elif self._node.leader is None and now - read.arrived >= limits.leader_wait_seconds:
-                self._answer(read, self._no_leader())
-        self._arrived = [read for read in self._arrived if not read.answered]
-        for context, asked in list(self._asked.items()):
-            for read in asked.reads:
+        is_leaderless = self._node.leader is None
+        expired: list[tuple[_Read, RaftKVError]] = []
+
+        def remaining(reads: list[_Read], *, needs_leader: bool = False, is_spared: bool = False) -> list[_Read]:
+            kept = []
+            for read in reads:
                 if now - read.arrived >= limits.request_timeout_seconds:
-                    self._answer(read, RequestTimeout(message, "not_applied"))
+                    expired.append((read, RequestTimeout(message, "not_applied")))
+                elif is_spared and now - read.arrived >= self._full_disk_wait_seconds:
+                    expired.append((read, StateBehind()))
+                elif needs_leader and now - read.arrived >= limits.leader_wait_seconds:
+                    expired.append((read, self._no_leader()))
+                else:
+                    kept.append(read)
+            return kept
+
+        self._arrived = remaining(self._arrived, needs_leader=is_leaderless)
+        for context, asked in list(self._asked.items()):
+            asked.reads = remaining(asked.reads)
             if now - asked.asked >= limits.request_timeout_seconds:
                 self._asked.pop(context, None)
         for index, asked in self._applying.items():
             # The leader sends no entries to a node with a full disk, so this index may not arrive for a long time.
             is_spared = self._node.disk_is_full and self._node.last_index < index
-            needs_leader = self._node.leader is None and self._node.commit_index < index
-            for read in asked.reads:
-                if now - read.arrived >= limits.request_timeout_seconds:
-                    self._answer(read, RequestTimeout(message, "not_applied"))
-                elif is_spared and now - read.arrived >= self._full_disk_wait_seconds:
-                    self._answer(read, StateBehind())
-                elif needs_leader and now - read.arrived >= limits.leader_wait_seconds:
-                    self._answer(read, self._no_leader())
-            asked.reads = [read for read in asked.reads if not read.answered]
+            needs_leader = is_leaderless and self._node.commit_index < index
+            asked.reads = remaining(asked.reads, needs_leader=needs_leader, is_spared=is_spared)
+        # Last, since a callback may start the next read of its connection.
+        for read, error in expired:
+            self._answer(read, error)
 
     def _answer(self, read: _Read, error: RaftKVError | None) -> None:
         if read.answered:
