@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from raftkv.access.account_management import AccountKind, Document
+from raftkv.access.account_management import Document
 from raftkv.access.authorizer import Authorizer, RouteRight
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
@@ -21,6 +21,7 @@ from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail_with
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import flag_field, json_object, milliseconds_field, text_field
+from raftkv.web.klein_app import app
 from raftkv.web.lease_routes import limit_of
 from raftkv.web.request_credentials import cookie_header
 from raftkv.web.request_parameters import (
@@ -32,45 +33,42 @@ from raftkv.web.request_parameters import (
     refuse_lock,
     text_of,
 )
-from raftkv.web.routes import PAGE, HttpRoute, RouteMethod
+from raftkv.web.routes import PAGE, Operation
 
 #: Returns the response, given the query parameters and the JSON body.
-_Handler = Callable[[Exchange, Parameters, Document], Coroutine[Any, Any, Document | HttpResponse]]
+_Coroutine = Callable[["AccountRoutes", Exchange, Parameters, Document], Coroutine[Any, Any, Document | HttpResponse]]
 
 _USER: Final = frozenset({"user"})
 _AUDIT: Final = PAGE | _USER | {"prefix", "from_revision", "namespace"}
 
 
-def _method(
-    handler: _Handler, right: RouteRight, summary: str, response: str, *, document: str = "", **more: Any
-) -> RouteMethod:
-    """Return the method of a route. Its body may have the fields of the schema ``document``."""
+def _operation(
+    summary: str, *, right: RouteRight, document: str = "", **more: Any
+) -> Callable[[_Coroutine], Callable[[AccountRoutes, Exchange, Parameters], None]]:
+    """Like :class:`Operation`, for a coroutine. The body may have the fields of the schema ``document``."""
     schema = account_requests()[document] if document else {}
+    if document:
+        more |= {"body": "json", "document": document, "needs_document": "required" in schema}
 
-    def serve(exchange: Exchange, parameters: Parameters) -> None:
-        def answer(found: Document | HttpResponse) -> None:
-            exchange.answer(found if isinstance(found, HttpResponse) else json_response(found))
+    def declare(handler: _Coroutine) -> Callable[[AccountRoutes, Exchange, Parameters], None]:
+        @Operation(summary, right=right, **more)
+        def serve(routes: AccountRoutes, exchange: Exchange, parameters: Parameters) -> None:
+            def answer(found: Document | HttpResponse) -> None:
+                exchange.answer(found if isinstance(found, HttpResponse) else json_response(found))
 
-        if exchange.is_write:
-            refuse_conditions(exchange.headers)
-            refuse_lock(exchange.headers)
-        body: Document = {}
-        if exchange.body:
-            check_json_type(exchange.headers)
-            body = json_object(exchange.body, schema["properties"], is_secret="password" in schema["properties"])
-        handled = Deferred.fromCoroutine(handler(exchange, parameters, body))
-        handled.addCallback(answer).addErrback(partial(fail_with, exchange))
+            if exchange.is_write:
+                refuse_conditions(exchange.headers)
+                refuse_lock(exchange.headers)
+            body: Document = {}
+            if exchange.body:
+                check_json_type(exchange.headers)
+                body = json_object(exchange.body, schema["properties"], is_secret="password" in schema["properties"])
+            handled = Deferred.fromCoroutine(handler(routes, exchange, parameters, body))
+            handled.addCallback(answer).addErrback(partial(fail_with, exchange))
 
-    return RouteMethod(
-        serve=serve,
-        right=right,
-        summary=summary,
-        body="json" if document else "none",
-        document=document,
-        needs_document="required" in schema,
-        response=response,
-        **more,
-    )
+        return serve
+
+    return declare
 
 
 class AccountRoutes:
@@ -81,81 +79,71 @@ class AccountRoutes:
         self._authorizer = authorizer
         self._management = authorizer.management
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        table = {
-            "/v1/auth/login": {b"POST": _method(self.login, "public", "Log in", "NewToken", document="Login")},
-            "/v1/auth/logout": {b"POST": _method(self.logout, "login", "Revoke the token of the request", "Empty")},
-            "/v1/auth/self": {b"GET": _method(self.own_rights, "login", "Read the caller's rights", "OwnRights")},
-            **self._collection("/v1/auth/users", "user"),
-            **self._collection("/v1/auth/roles", "role"),
-            "/v1/auth/tokens": {
-                b"GET": _method(self.tokens, "login", "List tokens", "Tokens", query=_USER),
-                b"POST": _method(self.add_token, "login", "Create a token", "NewToken", document="AddToken"),
-            },
-            "/v1/auth/tokens/{id}": {b"DELETE": _method(self.revoke_token, "login", "Revoke a token", "Empty")},
-            "/v1/auth/check": {
-                b"POST": _method(self.check, "admin", "Check a right of a user", "Decision", document="CheckRight")
-            },
-            "/v1/auth/callers": {
-                b"GET": _method(
-                    self.callers, "admin", "List this node's callers", "Callers", query=_USER, is_local=True
-                )
-            },
-            "/v1/auth/close": {
-                b"POST": _method(self.close, "admin", "Require credentials", "Openness", document="CloseCluster")
-            },
-            "/v1/auth/open": {b"POST": _method(self.open, "admin", "Serve clients without credentials", "Openness")},
-            **self._collection("/v1/namespaces", "namespace"),
-            "/v1/audit": {
-                b"GET": _method(self.audit, "admin", "List changes and their authors", "Audit", query=_AUDIT)
-            },
-        }
-        # Logins come in floods, which should take little time from other requests.
-        return tuple(
-            HttpRoute(template=path, methods=methods, is_direct=path.endswith("/login"))
-            for path, methods in table.items()
-        )
-
-    def _collection(self, path: str, kind: AccountKind) -> dict[str, dict[bytes, RouteMethod]]:
-        management, schema = self._management, kind.title()
-        force = frozenset({"force"} if kind == "namespace" else ())
-
-        async def listed(exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-            return management.listed(exchange.access, kind)
-
-        async def get(exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-            return management.shown(exchange.access, kind, _name_after(path, exchange))
-
-        async def put(exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-            return await management.put(exchange.access, kind, _name_after(path, exchange), body)
-
-        async def remove(exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-            name = _name_after(path, exchange)
-            return await management.remove(exchange.access, kind, name, force=flag_of(parameters, "force"))
-
-        return {
-            path: {b"GET": _method(listed, "admin", f"List the {kind}s", f"{schema}s")},
-            path + "/{name}": {
-                b"GET": _method(get, "admin", f"Read a {kind}", schema),
-                b"PUT": _method(put, "admin", f"Create or change a {kind}", schema, document=f"Set{schema}"),
-                b"DELETE": _method(remove, "admin", f"Remove a {kind}", "Empty", query=force),
-            },
-        }
-
+    # Logins come in floods, which should take little time from other requests.
+    @app.route("/v1/auth/login", methods=["POST"])
+    @_operation("Log in", right="public", response="NewToken", document="Login", is_direct=True)
     async def login(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document | HttpResponse:
         wants_cookie = flag_field(body, "cookie")
         session = await self._authorizer.login(exchange.peer, text_field(body, "user"), text_field(body, "password"))
         return _with_cookie(exchange, session, session["token"]) if wants_cookie else session
 
+    @app.route("/v1/auth/logout", methods=["POST"])
+    @_operation("Revoke the token of the request", right="login", response="Empty")
     async def logout(self, exchange: Exchange, parameters: Parameters, body: Document) -> HttpResponse:
         return _with_cookie(exchange, await self._management.end_session(exchange.access), "")
 
+    @app.route("/v1/auth/self", methods=["GET"])
+    @_operation("Read the caller's rights", right="login", response="OwnRights")
     async def own_rights(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return self._management.own_rights(exchange.access)
 
+    @app.route("/v1/auth/users", methods=["GET"])
+    @_operation("List the users", right="admin", response="Users")
+    async def users(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.listed(exchange.access, "user")
+
+    @app.route("/v1/auth/users/<path:name>", methods=["GET"])
+    @_operation("Read a user", right="admin", response="User")
+    async def get_user(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.shown(exchange.access, "user", _name_of(exchange))
+
+    @app.route("/v1/auth/users/<path:name>", methods=["PUT"])
+    @_operation("Create or change a user", right="admin", response="User", document="SetUser")
+    async def put_user(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return await self._management.put(exchange.access, "user", _name_of(exchange), body)
+
+    @app.route("/v1/auth/users/<path:name>", methods=["DELETE"])
+    @_operation("Remove a user", right="admin", response="Empty")
+    async def remove_user(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return await self._management.remove(exchange.access, "user", _name_of(exchange), force=False)
+
+    @app.route("/v1/auth/roles", methods=["GET"])
+    @_operation("List the roles", right="admin", response="Roles")
+    async def roles(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.listed(exchange.access, "role")
+
+    @app.route("/v1/auth/roles/<path:name>", methods=["GET"])
+    @_operation("Read a role", right="admin", response="Role")
+    async def get_role(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.shown(exchange.access, "role", _name_of(exchange))
+
+    @app.route("/v1/auth/roles/<path:name>", methods=["PUT"])
+    @_operation("Create or change a role", right="admin", response="Role", document="SetRole")
+    async def put_role(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return await self._management.put(exchange.access, "role", _name_of(exchange), body)
+
+    @app.route("/v1/auth/roles/<path:name>", methods=["DELETE"])
+    @_operation("Remove a role", right="admin", response="Empty")
+    async def remove_role(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return await self._management.remove(exchange.access, "role", _name_of(exchange), force=False)
+
+    @app.route("/v1/auth/tokens", methods=["GET"])
+    @_operation("List tokens", right="login", response="Tokens", query=_USER)
     async def tokens(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return self._management.tokens(exchange.access, _text(parameters, "user"))
 
+    @app.route("/v1/auth/tokens", methods=["POST"])
+    @_operation("Create a token", right="login", response="NewToken", document="AddToken")
     async def add_token(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         roles, ttl_ms = body.get("roles"), 0
         if roles is not None and (type(roles) is not list or not all(type(role) is str for role in roles)):
@@ -165,9 +153,13 @@ class AccountRoutes:
         user, note = _optional_name(body, "user"), _optional(body, "note")
         return await self._management.add_token(exchange.access, user=user, roles=roles, ttl_ms=ttl_ms, note=note)
 
+    @app.route("/v1/auth/tokens/<id>", methods=["DELETE"])
+    @_operation("Revoke a token", right="login", response="Empty")
     async def revoke_token(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-        return await self._management.revoke_token(exchange.access, _name_after("/v1/auth/tokens", exchange))
+        return await self._management.revoke_token(exchange.access, _name_of(exchange))
 
+    @app.route("/v1/auth/check", methods=["POST"])
+    @_operation("Check a right of a user", right="admin", response="Decision", document="CheckRight")
     async def check(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return self._management.explain(
             exchange.access,
@@ -177,15 +169,44 @@ class AccountRoutes:
             key=_optional(body, "key").encode("utf-8"),
         )
 
+    @app.route("/v1/auth/callers", methods=["GET"])
+    @_operation("List this node's callers", right="admin", response="Callers", query=_USER, is_local=True)
     async def callers(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return self._management.callers(exchange.access, _text(parameters, "user"))
 
+    @app.route("/v1/auth/close", methods=["POST"])
+    @_operation("Require credentials", right="admin", response="Openness", document="CloseCluster")
     async def close(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return await self._management.close(exchange.access, plaintext=flag_field(body, "plaintext"))
 
+    @app.route("/v1/auth/open", methods=["POST"])
+    @_operation("Serve clients without credentials", right="admin", response="Openness")
     async def open(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return await self._management.open(exchange.access)
 
+    @app.route("/v1/namespaces", methods=["GET"])
+    @_operation("List the namespaces", right="admin", response="Namespaces")
+    async def namespaces(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.listed(exchange.access, "namespace")
+
+    @app.route("/v1/namespaces/<path:name>", methods=["GET"])
+    @_operation("Read a namespace", right="admin", response="Namespace")
+    async def get_namespace(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.shown(exchange.access, "namespace", _name_of(exchange))
+
+    @app.route("/v1/namespaces/<path:name>", methods=["PUT"])
+    @_operation("Create or change a namespace", right="admin", response="Namespace", document="SetNamespace")
+    async def put_namespace(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return await self._management.put(exchange.access, "namespace", _name_of(exchange), body)
+
+    @app.route("/v1/namespaces/<path:name>", methods=["DELETE"])
+    @_operation("Remove a namespace", right="admin", response="Empty", query=frozenset({"force"}))
+    async def remove_namespace(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        name, force = _name_of(exchange), flag_of(parameters, "force")
+        return await self._management.remove(exchange.access, "namespace", name, force=force)
+
+    @app.route("/v1/audit", methods=["GET"])
+    @_operation("List changes and their authors", right="admin", response="Audit", query=_AUDIT)
     async def audit(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         of_path = exchange.access.rights.namespace_name
         return self._management.audit(
@@ -199,8 +220,10 @@ class AccountRoutes:
         )
 
 
-def _name_after(path: str, exchange: Exchange) -> str:
-    return percent_decoded("name", exchange.path[len(path) + 1 :].removesuffix(b"/")).decode("utf-8", "replace")
+def _name_of(exchange: Exchange) -> str:
+    """Return the parameter at the end of the path."""
+    raw = exchange.path[exchange.route.index("{") :]
+    return percent_decoded("name", raw.removesuffix(b"/")).decode("utf-8", "replace")
 
 
 def _text(parameters: Parameters, name: str) -> str:

@@ -21,8 +21,9 @@ from raftkv.web.http.error_responses import fail_with
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.request_parser import shown
 from raftkv.web.json_documents import json_object
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters, check_json_type, flag_of, percent_decoded, refuse_lock
-from raftkv.web.routes import HttpRoute, RouteMethod
+from raftkv.web.routes import Operation
 
 _MEMBERS_PATH: Final = b"/v1/cluster/members/"
 _METRICS: Final[Headers] = ((b"Content-Type", CONTENT_TYPE_PLAIN_0_0_4.encode("ascii")), NO_STORE)
@@ -55,77 +56,24 @@ class NodeRoutes:
         self._node = node
         self._registry = registry
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        # Load balancers also check with OPTIONS, and read only the status, so it must be the same.
-        live = RouteMethod(serve=self.live, right="public", summary="Whether the process responds", response="Health")
-        ready = RouteMethod(
-            serve=self.ready, right="public", summary="Whether the node can serve clients", response="Health"
-        )
-        return (
-            HttpRoute(
-                template="/v1/status",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.status, right="monitor", summary="State of this node", response="Status"
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/cluster",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.cluster, right="monitor", summary="Members of the cluster", response="Cluster"
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/cluster/status",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.member_statuses,
-                        right="monitor",
-                        summary="State of all members",
-                        response="MemberStatuses",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/reload",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.reload,
-                        right="operate",
-                        is_local=True,
-                        summary="Read this node's configuration file again",
-                        response="Reloaded",
-                    )
-                },
-            ),
-            HttpRoute(template="/health/live", methods={b"GET": live, b"OPTIONS": live}),
-            HttpRoute(template="/health/ready", methods={b"GET": ready, b"OPTIONS": ready}),
-            HttpRoute(
-                template="/metrics",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.metrics,
-                        right="monitor",
-                        summary="Metrics for Prometheus",
-                        media_types=("text/plain",),
-                    )
-                },
-            ),
-        )
-
+    @app.route("/v1/status", methods=["GET"])
+    @Operation("State of this node", right="monitor", response="Status")
     def status(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(json_response(self._node.status()))
 
+    @app.route("/v1/cluster", methods=["GET"])
+    @Operation("Members of the cluster", right="monitor", response="Cluster")
     def cluster(self, exchange: Exchange, parameters: Parameters) -> None:
         host = b"" if exchange.peer.is_control else exchange.headers.get(b"host", b"")
         _answer_when_done(exchange, self._node.cluster().addCallback(as_reached, self._guessed_http_addr, host))
 
+    @app.route("/v1/cluster/status", methods=["GET"])
+    @Operation("State of all members", right="monitor", response="MemberStatuses")
     def member_statuses(self, exchange: Exchange, parameters: Parameters) -> None:
         _answer_when_done(exchange, self._node.member_statuses())
 
+    @app.route("/v1/reload", methods=["POST"])
+    @Operation("Read this node's configuration file again", right="operate", is_local=True, response="Reloaded")
     def reload(self, exchange: Exchange, parameters: Parameters) -> None:
         refuse_lock(exchange.headers)
         refuse_conditions(exchange.headers)
@@ -137,15 +85,22 @@ class NodeRoutes:
             raise BadRequest(str(error)) from None
         exchange.answer(json_response(changes))
 
+    # Load balancers also check with OPTIONS, and read only the status, so it must be the same.
+    @app.route("/health/live", methods=["GET", "OPTIONS"])
+    @Operation("Whether the process responds", right="public", response="Health")
     def live(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(_healthy(exchange, "live"))
 
+    @app.route("/health/ready", methods=["GET", "OPTIONS"])
+    @Operation("Whether the node can serve clients", right="public", response="Health")
     def ready(self, exchange: Exchange, parameters: Parameters) -> None:
         is_ready, reason = self._node.is_ready()
         if not is_ready:
             raise NotReady(reason if exchange.access.may_monitor else "the node is not ready")
         exchange.answer(_healthy(exchange, "ready"))
 
+    @app.route("/metrics", methods=["GET"])
+    @Operation("Metrics for Prometheus", right="monitor", media_types=("text/plain",))
     def metrics(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(HttpResponse(200, _METRICS, generate_latest(self._registry)))
 
@@ -156,78 +111,26 @@ class MemberRoutes:
     def __init__(self, node: INode) -> None:
         self._node = node
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        return (
-            HttpRoute(
-                template="/v1/cluster/members",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.change,
-                        right="operate",
-                        summary="Add, remove, promote or demote members",
-                        body="json",
-                        document="ChangeMembers",
-                        response="Cluster",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/cluster/members/{id}",
-                methods={
-                    b"DELETE": RouteMethod(
-                        serve=self.remove, right="operate", summary="Remove a member", query=_FORCE, response="Cluster"
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/cluster/members/{id}/promote",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.promote,
-                        right="operate",
-                        summary="Make a learner a voter",
-                        query=_FORCE,
-                        response="Cluster",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/cluster/transfer-leadership",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.transfer,
-                        right="operate",
-                        summary="Transfer the leadership",
-                        body="json",
-                        document="TransferLeadership",
-                        needs_document=False,
-                        response="Leadership",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/cluster/feature-level",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.lower_feature_level,
-                        right="operate",
-                        summary="Lower the feature level before a downgrade",
-                        body="json",
-                        document="LowerFeatureLevel",
-                        response="FeatureLevel",
-                    )
-                },
-            ),
-        )
-
+    @app.route("/v1/cluster/members", methods=["POST"])
+    @Operation(
+        "Add, remove, promote or demote members",
+        right="operate",
+        body="json",
+        document="ChangeMembers",
+        response="Cluster",
+    )
     def change(self, exchange: Exchange, parameters: Parameters) -> None:
         _refuse_dependencies(exchange.headers)
         check_json_type(exchange.headers)
         _answer_when_done(exchange, self._node.change_members(json_object(exchange.body, _CHANGE_FIELDS)))
 
+    @app.route("/v1/cluster/members/<id>", methods=["DELETE"])
+    @Operation("Remove a member", right="operate", query=_FORCE, response="Cluster")
     def remove(self, exchange: Exchange, parameters: Parameters) -> None:
         self._change_one("remove", exchange, parameters)
 
+    @app.route("/v1/cluster/members/<id>/promote", methods=["POST"])
+    @Operation("Make a learner a voter", right="operate", query=_FORCE, response="Cluster")
     def promote(self, exchange: Exchange, parameters: Parameters) -> None:
         self._change_one("promote", exchange, parameters)
 
@@ -236,12 +139,29 @@ class MemberRoutes:
         document = {change: [_member_of_path(exchange)], "force": flag_of(parameters, "force")}
         _answer_when_done(exchange, self._node.change_members(document))
 
+    @app.route("/v1/cluster/transfer-leadership", methods=["POST"])
+    @Operation(
+        "Transfer the leadership",
+        right="operate",
+        body="json",
+        document="TransferLeadership",
+        needs_document=False,
+        response="Leadership",
+    )
     def transfer(self, exchange: Exchange, parameters: Parameters) -> None:
         _refuse_dependencies(exchange.headers)
         check_json_type(exchange.headers)
         document = json_object(exchange.body, ("to",)) if exchange.body else {}
         _answer_when_done(exchange, self._node.transfer_leadership(document))
 
+    @app.route("/v1/cluster/feature-level", methods=["POST"])
+    @Operation(
+        "Lower the feature level before a downgrade",
+        right="operate",
+        body="json",
+        document="LowerFeatureLevel",
+        response="FeatureLevel",
+    )
     def lower_feature_level(self, exchange: Exchange, parameters: Parameters) -> None:
         _refuse_dependencies(exchange.headers)
         check_json_type(exchange.headers)

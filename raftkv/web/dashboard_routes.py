@@ -21,8 +21,9 @@ from raftkv.interfaces import INode
 from raftkv.web.conditional_requests import tag_is_listed
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse
 from raftkv.web.http.request_parser import shown
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters, accepts_gzip, prefers_html
-from raftkv.web.routes import HttpRoute, RouteMethod, Serve
+from raftkv.web.routes import Operation, Serve
 
 _PATH: Final = b"/dashboard/"
 _PAGE: Final = "index.html"
@@ -33,6 +34,7 @@ _TYPES: Final = {
     "svg": b"image/svg+xml",
     "txt": b"text/plain; charset=utf-8",
 }
+_MEDIA_TYPES: Final = tuple(content_type.decode("ascii").partition(";")[0] for content_type in _TYPES.values())
 _REVALIDATE: Final = (b"Cache-Control", b"no-cache")
 
 #: Even if a key or value got into the page as HTML, it could neither run scripts nor send anything elsewhere.
@@ -98,24 +100,13 @@ class DashboardRoutes:
         self._node = node
         self._check = check
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        check = RouteMethod(
-            serve=self._check, right="public", summary="Whether the node can serve clients", response="Health"
-        )
-        page = RouteMethod(
-            serve=self.page,
-            right="public",
-            summary="The dashboard for browsers, and the health check for all others",
-            response="Health",
-            media_types=("text/html",),
-        )
-        types = tuple(content_type.decode("ascii").partition(";")[0] for content_type in _TYPES.values())
-        file = RouteMethod(serve=self.file, right="public", summary="A file of the dashboard", media_types=types)
-        return (
-            HttpRoute(template="/", methods={b"GET": page, b"OPTIONS": check}),
-            HttpRoute(template="/dashboard/{name}", methods={b"GET": file}),
-        )
-
+    @app.route("/", methods=["GET"])
+    @Operation(
+        "The dashboard for browsers, and the health check for all others",
+        right="public",
+        response="Health",
+        media_types=("text/html",),
+    )
     def page(self, exchange: Exchange, parameters: Parameters) -> None:
         if not prefers_html(exchange.headers):
             self._check(exchange, parameters)
@@ -126,6 +117,13 @@ class DashboardRoutes:
             response = HttpResponse(503, (*headers, NO_STORE), response.body)
         exchange.answer(response)
 
+    @app.route("/", methods=["OPTIONS"])
+    @Operation("Whether the node can serve clients", right="public", response="Health")
+    def check(self, exchange: Exchange, parameters: Parameters) -> None:
+        self._check(exchange, parameters)
+
+    @app.route("/dashboard/<path:name>", methods=["GET"])
+    @Operation("A file of the dashboard", right="public", media_types=_MEDIA_TYPES)
     def file(self, exchange: Exchange, parameters: Parameters) -> None:
         name = exchange.path[len(_PATH) :]
         file = _FILES.get(name.decode("ascii", "replace"))

@@ -33,8 +33,9 @@ from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import BodySource, ChunkedSource, OpenBodies, ResponseBody, StreamedResponse
 from raftkv.web.json_documents import MAX_STRUCTURE_BYTES, check_structure
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters
-from raftkv.web.routes import HttpRoute, RouteMethod
+from raftkv.web.routes import Handler, Operation
 
 _Respond = Callable[[Response | EtcdError], None]
 
@@ -63,6 +64,14 @@ _ENCODED_PLACEHOLDER: Final = b'{"version":"-1"}'
 _HEADER: Final = b'{"header":{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}'
 _RECORD: Final = b',"kvs":[{"key":"%b","create_revision":"%d","mod_revision":"%d","version":"%d","value":"%b"}]'
 _ONE_RECORD: Final = b"%b" + _RECORD + b',"count":"1"}\n'
+_METHODS_BY_PATH: Final = {path: method for method in METHODS.values() for path in method.gateway_paths}
+
+
+def _route_each_method(handler: Handler) -> Handler:
+    """Route the paths of all methods of etcd's API, which gRPC serves from the same list."""
+    for path in _METHODS_BY_PATH:
+        app.route(path, methods=["POST"])(handler)
+    return handler
 
 
 class EtcdGateway:
@@ -80,20 +89,16 @@ class EtcdGateway:
         self._limits = limits
         self._turns = TurnBudget(clock)
 
-    def routes(self) -> Iterator[HttpRoute]:
-        version = RouteMethod(serve=self.version, right="public", summary="The version of etcd's API")
-        yield HttpRoute(template="/version", methods={b"GET": version})
-        for method in METHODS.values():
-            serve = partial(self.serve, method)
-            post = RouteMethod(serve=serve, right="etcd", summary=method.path, body="json", checks_query=False)
-            for path in method.gateway_paths:
-                yield HttpRoute(template=path, is_direct=True, methods={b"POST": post})
-
+    @app.route("/version", methods=["GET"])
+    @Operation("The version of etcd's API", right="public")
     def version(self, exchange: Exchange, parameters: Parameters) -> None:
         minor = minor_version(self._api.version)
         exchange.answer(json_response({"etcdserver": self._api.version, "etcdcluster": minor, "storage": minor}))
 
-    def serve(self, method: EtcdMethod, exchange: Exchange, parameters: Parameters) -> None:
+    @_route_each_method
+    @Operation("A call of etcd's API", right="etcd", body="json", checks_query=False, is_direct=True)
+    def serve(self, exchange: Exchange, parameters: Parameters) -> None:
+        method = _METHODS_BY_PATH[exchange.route]
         if not passes_overload(method.path, exchange.body) and self._refuses():
             exchange.answer(gateway_error(etcd_error(overload_error())))
             return

@@ -8,8 +8,9 @@ from urllib.parse import parse_qs
 from raftkv.etcd.cluster_service import FULL_DISK_ALARMS
 from raftkv.interfaces import INode
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse, json_response
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters
-from raftkv.web.routes import HttpRoute, RouteMethod
+from raftkv.web.routes import Operation
 
 _TEXT: Final[Headers] = ((b"Content-Type", b"text/plain; charset=utf-8"), NO_STORE)
 _OK: Final = HttpResponse(200, _TEXT, b"ok\n")
@@ -21,13 +22,8 @@ class EtcdHealthRoutes:
     def __init__(self, node: INode) -> None:
         self._node = node
 
-    def routes(self) -> list[HttpRoute]:
-        routes = []
-        for template, serve in (("/health", self.health), ("/livez", self.live), ("/readyz", self.ready)):
-            check = RouteMethod(serve=serve, right="public", summary="etcd's health check", checks_query=False)
-            routes.append(HttpRoute(template=template, methods={b"GET": check, b"OPTIONS": check}))
-        return routes
-
+    @app.route("/health", methods=["GET", "OPTIONS"])
+    @Operation("etcd's health check", right="public", checks_query=False)
     def health(self, exchange: Exchange, parameters: Parameters) -> None:
         query = parse_qs(exchange.query.decode("latin-1"))
         reason = "" if query.get("serializable") == ["true"] else self._reason_not_ready()
@@ -36,9 +32,13 @@ class EtcdHealthRoutes:
         document = {"health": "false" if reason else "true", "reason": reason}
         exchange.answer(json_response(document, 503 if reason else 200))
 
+    @app.route("/livez", methods=["GET", "OPTIONS"])
+    @Operation("etcd's health check", right="public", checks_query=False)
     def live(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(_OK)
 
+    @app.route("/readyz", methods=["GET", "OPTIONS"])
+    @Operation("etcd's health check", right="public", checks_query=False)
     def ready(self, exchange: Exchange, parameters: Parameters) -> None:
         excluded = parse_qs(exchange.query.decode("latin-1")).get("exclude", ())
         reason = "" if "linearizable_read" in excluded else self._reason_not_ready()

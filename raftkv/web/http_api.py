@@ -38,16 +38,16 @@ from raftkv.web.http.exchange import BODILESS, REASONS, CommonHeaders, Exchange,
 from raftkv.web.http.request_parser import body_too_large, shown
 from raftkv.web.http.response_body import OpenBodies, StreamedResponse
 from raftkv.web.http.twisted_request import DeferredResource, RequestBody
-from raftkv.web.key_routes import KEY_PREFIX, KEY_ROUTE, KeyRoutes
-from raftkv.web.klein_app import ApiKlein
+from raftkv.web.key_routes import KEY_PREFIX, KeyRoutes
+from raftkv.web.klein_app import app
 from raftkv.web.lease_routes import LeaseRoutes
 from raftkv.web.lock_routes import ElectionRoutes, LockRoutes
 from raftkv.web.openapi import OpenApiRoute
 from raftkv.web.prometheus_metrics import OverloadMetric, RequestMetrics, make_registry
-from raftkv.web.range_routes import RangeRoutes
+from raftkv.web.range_routes import EmptyKeyRoutes, RangeRoutes
 from raftkv.web.request_credentials import NAMESPACE_PATH, cookie_header, credentials_of, split_namespace
 from raftkv.web.request_parameters import check_origin, query_parameters
-from raftkv.web.routes import HttpRoute, RouteMethod, with_slash
+from raftkv.web.routes import HttpRoute, RouteMethod
 from raftkv.web.snapshot_routes import SnapshotRoutes
 from raftkv.web.store_access import StoreAccess
 from raftkv.web.transaction_routes import TransactionRoutes
@@ -60,6 +60,7 @@ class Api:
     """The HTTP API of one node, without sockets.
 
     :ivar app: the Klein application; ``app.resource()`` is the whole API as a resource of ``twisted.web``.
+    :ivar routes: all its paths, with the right and the handler of each method.
     :ivar access_log: whether connections log each request.
     :ivar common_headers: headers of all responses.
     :ivar seconds: the reactor's clock.
@@ -110,29 +111,29 @@ class Api:
         collectors = (OverloadMetric(self.overload), *collectors)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
         node_routes = NodeRoutes(node, registry, reload, guessed_http_addr)
-        routes = (
-            *KeyRoutes(store).routes(),
-            *RangeRoutes(store, tokens, TurnBudget(clock)).routes(),
-            *TransactionRoutes(store, tokens).routes(),
-            *LeaseRoutes(store, tokens).routes(),
-            *LockRoutes(store, tokens).routes(),
-            *ElectionRoutes(store).routes(),
-            *WatchRoutes(node, limits, clock).routes(),
-            *node_routes.routes(),
-            *DashboardRoutes(node, node_routes.ready).routes(),
-            *MemberRoutes(node).routes(),
-            *SnapshotRoutes(backups).routes(),
-            *AccountRoutes(authorizer, limits).routes(),
-            *description.routes(),
+        keys, ranges = KeyRoutes(store), RangeRoutes(store, tokens, TurnBudget(clock))
+        routes = app.routes_of(
+            keys,
+            ranges,
+            TransactionRoutes(store, tokens),
+            LeaseRoutes(store, tokens),
+            LockRoutes(store, tokens),
+            ElectionRoutes(store),
+            WatchRoutes(node, limits, clock),
+            node_routes,
+            DashboardRoutes(node, node_routes.ready),
+            MemberRoutes(node),
+            SnapshotRoutes(backups),
+            AccountRoutes(authorizer, limits),
+            description,
         )
         description.described = routes
         if etcd is not None:
             gateway = EtcdGateway(etcd, limits, clock, self.open_bodies, self.refuses)
-            routes += (*gateway.routes(), *EtcdHealthRoutes(node).routes())
-        by_template = {route.template: route for route in routes}
+            routes += app.routes_of(gateway, EtcdHealthRoutes(node))
         self.probes = {route.template.encode(): route for route in routes if route.template in _PROBES}
-        self.routes = (*routes, with_slash(by_template["/v1/kv"], by_template[KEY_ROUTE]))
-        self.app = ApiKlein.serving(self.routes, partial(_routed, self), partial(_unrouted, self))
+        self.routes = routes + app.routes_of(EmptyKeyRoutes(keys, ranges))
+        self.app = app.serving(self.routes, partial(_routed, self), partial(_unrouted, self))
 
     def max_body_bytes(self, method: bytes, path: bytes) -> tuple[int, str]:
         """Return the maximum size of a request's body, and the setting that defines it.

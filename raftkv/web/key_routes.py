@@ -30,6 +30,7 @@ from raftkv.web.json_documents import (
     ttl_ms_field,
     value_field,
 )
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import (
     Parameters,
     check_encoding,
@@ -41,7 +42,7 @@ from raftkv.web.request_parameters import (
     ttl_ms_of,
     wants_raw_bytes,
 )
-from raftkv.web.routes import BYTES_TYPE, CONSISTENCY, HttpRoute, RouteMethod
+from raftkv.web.routes import BYTES_TYPE, KEY_READ, LIFETIME, Operation
 from raftkv.web.store_access import Render, StoreAccess
 
 if TYPE_CHECKING:
@@ -54,7 +55,6 @@ RAW_HEADERS: Final[Headers] = ((b"Content-Type", b"application/octet-stream"), (
 # A cache keeps the two representations apart, and asks before each use whether its copy is current.
 REVALIDATED: Final[Headers] = ((b"Vary", b"Accept"), (b"Cache-Control", b"no-cache"))
 _KEY: Final = frozenset({"key"})
-_REVISION: Final = frozenset({"revision"})
 _SET_FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "lease", "ttl"})
 _INCREMENT_FIELDS: Final = frozenset({"key", "key_base64", "by", "ttl"})
 _LOWEST_INTEGER: Final = -(2**63)
@@ -67,106 +67,24 @@ class KeyRoutes:
         self._store = store
         self._limits = store.limits
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        read, write = _REVISION | CONSISTENCY, frozenset({"lease", "ttl"})
-        return (
-            HttpRoute(
-                template="/get",
-                is_direct=True,
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.get,
-                        right="keys",
-                        summary="Read a key",
-                        query=_KEY | read,
-                        required=_KEY,
-                        response="Record",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/set",
-                is_direct=True,
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.set,
-                        right="keys",
-                        summary="Set a key",
-                        body="json",
-                        document="SetKey",
-                        response="Written",
-                        is_store_write=True,
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/delete",
-                is_direct=True,
-                methods={
-                    b"DELETE": RouteMethod(
-                        serve=self.delete,
-                        right="keys",
-                        summary="Delete a key",
-                        query=_KEY,
-                        required=_KEY,
-                        response="Deleted",
-                        is_store_write=True,
-                    )
-                },
-            ),
-            HttpRoute(
-                template=KEY_ROUTE,
-                is_direct=True,
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.get_key,
-                        right="keys",
-                        summary="Read a key",
-                        query=read,
-                        response="Record",
-                        media_types=(BYTES_TYPE,),
-                    ),
-                    b"PUT": RouteMethod(
-                        serve=self.put_key,
-                        right="keys",
-                        summary="Set a key to the body",
-                        query=write,
-                        body="value",
-                        response="Written",
-                        is_store_write=True,
-                    ),
-                    b"DELETE": RouteMethod(
-                        serve=self.delete_key,
-                        right="keys",
-                        summary="Delete a key",
-                        response="Deleted",
-                        is_store_write=True,
-                    ),
-                },
-            ),
-            HttpRoute(
-                template="/v1/increment",
-                is_direct=True,
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.increment,
-                        right="keys",
-                        summary="Add to a counter",
-                        body="json",
-                        document="Increment",
-                        response="Counter",
-                        is_store_write=True,
-                    )
-                },
-            ),
-        )
+    # -- /get, /set, /delete -----------------------------------------------------------------------------------------
 
-    # -- /get, /set, /delete, /v1/increment --------------------------------------------------------------------------
-
+    @app.route("/get", methods=["GET"])
+    @Operation("Read a key", right="keys", query=_KEY | KEY_READ, required=_KEY, response="Record", is_direct=True)
     def get(self, exchange: Exchange, parameters: Parameters) -> None:
         key = self._key_parameter(parameters)
         self._read(exchange, key, parameters, _plain_response)
 
+    @app.route("/set", methods=["POST"])
+    @Operation(
+        "Set a key",
+        right="keys",
+        body="json",
+        document="SetKey",
+        response="Written",
+        is_store_write=True,
+        is_direct=True,
+    )
     def set(self, exchange: Exchange, parameters: Parameters) -> None:
         headers = exchange.headers
         check_json_type(headers)
@@ -178,18 +96,14 @@ class KeyRoutes:
         command = commands.put(key, value, lease=lease, ttl_ms=ttl_ms)
         self._store.write_checked(exchange, command, partial(_set_response, key))
 
+    @app.route("/delete", methods=["DELETE"])
+    @Operation(
+        "Delete a key", right="keys", query=_KEY, required=_KEY, response="Deleted", is_store_write=True, is_direct=True
+    )
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
         refuse_conditions(exchange.headers)
         key = self._key_parameter(parameters)
         self._store.write_checked(exchange, commands.delete(key), partial(_delete_response, key))
-
-    def increment(self, exchange: Exchange, parameters: Parameters) -> None:
-        check_json_type(exchange.headers)
-        document = json_object(exchange.body, _INCREMENT_FIELDS)
-        key = key_field(document, self._limits.max_key_bytes)
-        by = number_field(document, "by", lowest=_LOWEST_INTEGER, default=1)
-        ttl_ms = ttl_ms_field(document, self._store.limits) if "ttl" in document else 0
-        self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, key))
 
     def _key_parameter(self, parameters: Parameters) -> bytes:
         key = parameters.get("key")
@@ -205,12 +119,24 @@ class KeyRoutes:
             return number_field(document, "lease", lowest=0, default=0), 0
         return 0, ttl_ms_field(document, self._store.limits)
 
-    # -- /v1/kv/{key} ------------------------------------------------------------------------------------------------
+    # -- /v1/kv/{key}, /v1/increment ---------------------------------------------------------------------------------
 
+    @app.route("/v1/kv/<path:key>", methods=["GET"])
+    @Operation("Read a key", right="keys", query=KEY_READ, response="Record", media_types=(BYTES_TYPE,), is_direct=True)
     def get_key(self, exchange: Exchange, parameters: Parameters) -> None:
         key = self._key_of_path(exchange)
         self._read(exchange, key, parameters, _tagged_response)
 
+    @app.route("/v1/kv/<path:key>", methods=["PUT"])
+    @Operation(
+        "Set a key to the body",
+        right="keys",
+        query=LIFETIME,
+        body="value",
+        response="Written",
+        is_store_write=True,
+        is_direct=True,
+    )
     def put_key(self, exchange: Exchange, parameters: Parameters) -> None:
         key = self._key_of_path(exchange)
         check_encoding(exchange.headers)
@@ -232,6 +158,8 @@ class KeyRoutes:
         make = partial(commands.put, key, exchange.body, lease=lease, ttl_ms=ttl_ms)
         self._write_if(condition, exchange, make, partial(_set_response, key))
 
+    @app.route("/v1/kv/<path:key>", methods=["DELETE"])
+    @Operation("Delete a key", right="keys", response="Deleted", is_store_write=True, is_direct=True)
     def delete_key(self, exchange: Exchange, parameters: Parameters) -> None:
         key = self._key_of_path(exchange)
         condition = condition_of(exchange.headers)
@@ -239,6 +167,24 @@ class KeyRoutes:
             self._store.write_checked(exchange, commands.delete(key), partial(_delete_response, key))
         else:
             self._write_if(condition, exchange, partial(commands.delete, key), partial(_delete_response, key))
+
+    @app.route("/v1/increment", methods=["POST"])
+    @Operation(
+        "Add to a counter",
+        right="keys",
+        body="json",
+        document="Increment",
+        response="Counter",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def increment(self, exchange: Exchange, parameters: Parameters) -> None:
+        check_json_type(exchange.headers)
+        document = json_object(exchange.body, _INCREMENT_FIELDS)
+        key = key_field(document, self._limits.max_key_bytes)
+        by = number_field(document, "by", lowest=_LOWEST_INTEGER, default=1)
+        ttl_ms = ttl_ms_field(document, self._store.limits) if "ttl" in document else 0
+        self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, key))
 
     def _key_of_path(self, exchange: Exchange) -> bytes:
         # From the raw path: routers merge slashes, and cannot distinguish a%2Fb from a/b.

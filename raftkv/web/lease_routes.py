@@ -16,8 +16,9 @@ from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import json_object, json_seconds, ttl_ms_field
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters, check_json_type, number, number_of
-from raftkv.web.routes import CONSISTENCY, PAGE, HttpRoute, RouteMethod
+from raftkv.web.routes import CONSISTENCY, PAGE, Operation
 from raftkv.web.store_access import StoreAccess
 
 if TYPE_CHECKING:
@@ -36,88 +37,8 @@ class LeaseRoutes:
         self._store = store
         self._tokens = tokens
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        return (
-            HttpRoute(
-                template="/v1/leases",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.list,
-                        right="keys",
-                        summary="List the leases",
-                        query=PAGE | CONSISTENCY,
-                        response="Leases",
-                    ),
-                    b"POST": RouteMethod(
-                        serve=self.grant,
-                        right="keys",
-                        summary="Grant a lease",
-                        body="json",
-                        document="GrantLease",
-                        response="Lease",
-                        is_store_write=True,
-                    ),
-                },
-            ),
-            HttpRoute(
-                template="/v1/leases/{id}",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.get,
-                        right="keys",
-                        summary="Read a lease and its keys",
-                        query=CONSISTENCY | {"limit"},
-                        response="Lease",
-                    ),
-                    b"DELETE": RouteMethod(
-                        serve=self.revoke,
-                        right="keys",
-                        passes_overload=True,
-                        summary="Revoke a lease and delete its keys",
-                        response="RevokedLease",
-                        is_store_write=True,
-                    ),
-                },
-            ),
-            HttpRoute(
-                template="/v1/leases/{id}/keepalive",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.keep_alive,
-                        right="keys",
-                        passes_overload=True,
-                        summary="Renew a lease",
-                        response="Lease",
-                        is_store_write=True,
-                    )
-                },
-            ),
-        )
-
-    def grant(self, exchange: Exchange, parameters: Parameters) -> None:
-        check_json_type(exchange.headers)
-        ttl_ms = ttl_ms_field(json_object(exchange.body, _GRANT_FIELDS), self._store.limits)
-        self._store.write(exchange, commands.grant(ttl_ms), partial(_granted, ttl_ms))
-
-    def keep_alive(self, exchange: Exchange, parameters: Parameters) -> None:
-        lease = _lease_of_path(exchange)
-        self._store.write(exchange, commands.keepalive(lease), partial(_renewed, lease))
-
-    def revoke(self, exchange: Exchange, parameters: Parameters) -> None:
-        lease = _lease_of_path(exchange)
-        self._store.write(exchange, commands.revoke(lease), partial(_revoked, lease))
-
-    def get(self, exchange: Exchange, parameters: Parameters) -> None:
-        lease = _lease_of_path(exchange)
-        limit = limit_of(parameters)
-
-        def serve(state: Store) -> HttpResponse:
-            found = living_lease(state, lease)
-            keys = key_list_fields(state.lease_keys(lease, limit=limit))
-            return json_response({**_lease_document(found, state), **keys, "count": found.keys})
-
-        self._store.read(exchange, parameters, serve)
-
+    @app.route("/v1/leases", methods=["GET"])
+    @Operation("List the leases", right="keys", query=PAGE | CONSISTENCY, response="Leases")
     def list(self, exchange: Exchange, parameters: Parameters) -> None:
         limit = limit_of(parameters)
         after = after_of(parameters, self._tokens, "leases", 0)
@@ -129,6 +50,57 @@ class LeaseRoutes:
             return json_response({"leases": listed, "count": state.lease_count, "continue": token})
 
         self._store.read(exchange, parameters, serve)
+
+    @app.route("/v1/leases", methods=["POST"])
+    @Operation(
+        "Grant a lease",
+        right="keys",
+        body="json",
+        document="GrantLease",
+        response="Lease",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def grant(self, exchange: Exchange, parameters: Parameters) -> None:
+        check_json_type(exchange.headers)
+        ttl_ms = ttl_ms_field(json_object(exchange.body, _GRANT_FIELDS), self._store.limits)
+        self._store.write(exchange, commands.grant(ttl_ms), partial(_granted, ttl_ms))
+
+    @app.route("/v1/leases/<id>", methods=["GET"])
+    @Operation(
+        "Read a lease and its keys", right="keys", query=CONSISTENCY | {"limit"}, response="Lease", is_direct=True
+    )
+    def get(self, exchange: Exchange, parameters: Parameters) -> None:
+        lease = _lease_of_path(exchange)
+        limit = limit_of(parameters)
+
+        def serve(state: Store) -> HttpResponse:
+            found = living_lease(state, lease)
+            keys = key_list_fields(state.lease_keys(lease, limit=limit))
+            return json_response({**_lease_document(found, state), **keys, "count": found.keys})
+
+        self._store.read(exchange, parameters, serve)
+
+    @app.route("/v1/leases/<id>", methods=["DELETE"])
+    @Operation(
+        "Revoke a lease and delete its keys",
+        right="keys",
+        passes_overload=True,
+        response="RevokedLease",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def revoke(self, exchange: Exchange, parameters: Parameters) -> None:
+        lease = _lease_of_path(exchange)
+        self._store.write(exchange, commands.revoke(lease), partial(_revoked, lease))
+
+    @app.route("/v1/leases/<id>/keepalive", methods=["POST"])
+    @Operation(
+        "Renew a lease", right="keys", passes_overload=True, response="Lease", is_store_write=True, is_direct=True
+    )
+    def keep_alive(self, exchange: Exchange, parameters: Parameters) -> None:
+        lease = _lease_of_path(exchange)
+        self._store.write(exchange, commands.keepalive(lease), partial(_renewed, lease))
 
 
 def _lease_of_path(exchange: Exchange) -> int:

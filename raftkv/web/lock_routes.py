@@ -29,6 +29,7 @@ from raftkv.web.json_documents import (
     ttl_ms_field,
     value_field,
 )
+from raftkv.web.klein_app import app
 from raftkv.web.lease_routes import after_of, limit_of
 from raftkv.web.request_parameters import (
     Parameters,
@@ -38,7 +39,7 @@ from raftkv.web.request_parameters import (
     percent_decoded,
     range_of,
 )
-from raftkv.web.routes import CONSISTENCY, PAGE, RANGE, TOKEN, HttpRoute, RouteMethod
+from raftkv.web.routes import CONSISTENCY, PAGE, RANGE, TOKEN, Operation
 from raftkv.web.store_access import StoreAccess
 
 if TYPE_CHECKING:
@@ -59,74 +60,8 @@ class LockRoutes:
         self._store = store
         self._tokens = tokens
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        return (
-            HttpRoute(
-                template="/v1/locks",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.list,
-                        right="keys",
-                        summary="List the locks",
-                        query=RANGE | PAGE | CONSISTENCY,
-                        response="Locks",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/locks/{name}",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.get,
-                        right="keys",
-                        summary="Read the holder of a lock",
-                        query=CONSISTENCY,
-                        response="Lock",
-                    ),
-                    b"POST": RouteMethod(
-                        serve=self.acquire,
-                        right="keys",
-                        summary="Acquire a lock, or wait for it",
-                        body="json",
-                        document="AcquireLock",
-                        needs_document=False,
-                        response="Acquired",
-                        is_store_write=True,
-                    ),
-                    b"DELETE": RouteMethod(
-                        serve=self.release,
-                        right="keys",
-                        passes_overload=True,
-                        summary="Release a lock",
-                        query=TOKEN,
-                        response="Released",
-                        is_store_write=True,
-                    ),
-                },
-            ),
-        )
-
-    def acquire(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        check_json_type(exchange.headers)
-        document = json_object(exchange.body, _LOCK_FIELDS) if exchange.body else {}
-        lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
-        command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms)
-        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
-
-    def release(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        token = number_of(parameters, "token")
-        self._store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
-
-    def get(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-
-        def serve(state: Store) -> HttpResponse:
-            return json_response(_lock_document(text, state.lock(name), state))
-
-        self._store.read(exchange, parameters, serve)
-
+    @app.route("/v1/locks", methods=["GET"])
+    @Operation("List the locks", right="keys", query=RANGE | PAGE | CONSISTENCY, response="Locks")
     def list(self, exchange: Exchange, parameters: Parameters) -> None:
         limit = limit_of(parameters)
         after = after_of(parameters, self._tokens, "locks", b"")
@@ -139,6 +74,50 @@ class LockRoutes:
             return json_response({"locks": listed, "continue": token})
 
         self._store.read(exchange, parameters, serve)
+
+    @app.route("/v1/locks/<path:name>", methods=["GET"])
+    @Operation("Read the holder of a lock", right="keys", query=CONSISTENCY, response="Lock", is_direct=True)
+    def get(self, exchange: Exchange, parameters: Parameters) -> None:
+        name, text = self._name(exchange)
+
+        def serve(state: Store) -> HttpResponse:
+            return json_response(_lock_document(text, state.lock(name), state))
+
+        self._store.read(exchange, parameters, serve)
+
+    @app.route("/v1/locks/<path:name>", methods=["POST"])
+    @Operation(
+        "Acquire a lock, or wait for it",
+        right="keys",
+        body="json",
+        document="AcquireLock",
+        needs_document=False,
+        response="Acquired",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def acquire(self, exchange: Exchange, parameters: Parameters) -> None:
+        name, text = self._name(exchange)
+        check_json_type(exchange.headers)
+        document = json_object(exchange.body, _LOCK_FIELDS) if exchange.body else {}
+        lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
+        command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms)
+        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
+
+    @app.route("/v1/locks/<path:name>", methods=["DELETE"])
+    @Operation(
+        "Release a lock",
+        right="keys",
+        passes_overload=True,
+        query=TOKEN,
+        response="Released",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def release(self, exchange: Exchange, parameters: Parameters) -> None:
+        name, text = self._name(exchange)
+        token = number_of(parameters, "token")
+        self._store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         name = percent_decoded("name", exchange.path[len(_LOCKS_PATH) :])
@@ -164,75 +143,8 @@ class ElectionRoutes:
     def __init__(self, store: StoreAccess) -> None:
         self._store = store
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        return (
-            HttpRoute(
-                template="/v1/elections/{name}",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.get, right="keys", summary="Read the leader", query=CONSISTENCY, response="Election"
-                    ),
-                    b"POST": RouteMethod(
-                        serve=self.campaign,
-                        right="keys",
-                        summary="Campaign, until elected",
-                        body="json",
-                        document="Campaign",
-                        needs_document=False,
-                        response="Acquired",
-                        is_store_write=True,
-                    ),
-                    b"PUT": RouteMethod(
-                        serve=self.proclaim,
-                        right="keys",
-                        summary="Change the leader's value",
-                        query=TOKEN,
-                        required=TOKEN,
-                        body="json",
-                        document="Proclaim",
-                        response="Proclaimed",
-                        is_store_write=True,
-                    ),
-                    b"DELETE": RouteMethod(
-                        serve=self.resign,
-                        right="keys",
-                        passes_overload=True,
-                        summary="Resign",
-                        query=TOKEN,
-                        response="Released",
-                        is_store_write=True,
-                    ),
-                },
-            ),
-        )
-
-    def campaign(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        check_json_type(exchange.headers)
-        document = json_object(exchange.body, _VALUE_FIELDS | _LOCK_FIELDS) if exchange.body else {}
-        value = b""
-        if not _VALUE_FIELDS.isdisjoint(document):
-            value = value_field(document, self._store.limits.max_value_bytes)
-        lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
-        command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms, key=name, value=value)
-        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
-
-    def proclaim(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        token = number_of(parameters, "token")
-        if not token:
-            raise BadRequest("token: missing; expected the query parameter token=T")
-        check_json_type(exchange.headers)
-        value = value_field(json_object(exchange.body, _VALUE_FIELDS), self._store.limits.max_value_bytes)
-        # Only if the key exists: after a delete by another client, it would be created without the lease of the lock.
-        put = commands.put(name, value, commands.EXISTS, lease=commands.KEEP_LEASE)
-        self._store.write(exchange, commands.fenced(name, token, put), partial(_proclaimed, text))
-
-    def resign(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        token = number_of(parameters, "token")
-        self._store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
-
+    @app.route("/v1/elections/<path:name>", methods=["GET"])
+    @Operation("Read the leader", right="keys", query=CONSISTENCY, response="Election", is_direct=True)
     def get(self, exchange: Exchange, parameters: Parameters) -> None:
         name, text = self._name(exchange)
 
@@ -251,6 +163,66 @@ class ElectionRoutes:
             return json_response({"name": text, "leader": leader, "candidates": candidates})
 
         self._store.read(exchange, parameters, serve)
+
+    @app.route("/v1/elections/<path:name>", methods=["POST"])
+    @Operation(
+        "Campaign, until elected",
+        right="keys",
+        body="json",
+        document="Campaign",
+        needs_document=False,
+        response="Acquired",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def campaign(self, exchange: Exchange, parameters: Parameters) -> None:
+        name, text = self._name(exchange)
+        check_json_type(exchange.headers)
+        document = json_object(exchange.body, _VALUE_FIELDS | _LOCK_FIELDS) if exchange.body else {}
+        value = b""
+        if not _VALUE_FIELDS.isdisjoint(document):
+            value = value_field(document, self._store.limits.max_value_bytes)
+        lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
+        command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms, key=name, value=value)
+        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
+
+    @app.route("/v1/elections/<path:name>", methods=["PUT"])
+    @Operation(
+        "Change the leader's value",
+        right="keys",
+        query=TOKEN,
+        required=TOKEN,
+        body="json",
+        document="Proclaim",
+        response="Proclaimed",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def proclaim(self, exchange: Exchange, parameters: Parameters) -> None:
+        name, text = self._name(exchange)
+        token = number_of(parameters, "token")
+        if not token:
+            raise BadRequest("token: missing; expected the query parameter token=T")
+        check_json_type(exchange.headers)
+        value = value_field(json_object(exchange.body, _VALUE_FIELDS), self._store.limits.max_value_bytes)
+        # Only if the key exists: after a delete by another client, it would be created without the lease of the lock.
+        put = commands.put(name, value, commands.EXISTS, lease=commands.KEEP_LEASE)
+        self._store.write(exchange, commands.fenced(name, token, put), partial(_proclaimed, text))
+
+    @app.route("/v1/elections/<path:name>", methods=["DELETE"])
+    @Operation(
+        "Resign",
+        right="keys",
+        passes_overload=True,
+        query=TOKEN,
+        response="Released",
+        is_store_write=True,
+        is_direct=True,
+    )
+    def resign(self, exchange: Exchange, parameters: Parameters) -> None:
+        name, text = self._name(exchange)
+        token = number_of(parameters, "token")
+        self._store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         """Return the name of the lock, and that of the election."""

@@ -1,4 +1,4 @@
-"""Describes the HTTP API in OpenAPI 3.1, from the table of routes: ``GET /openapi.json``."""
+"""Describes the HTTP API in OpenAPI 3.1, from the declarations of its routes: ``GET /openapi.json``."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ from raftkv.web.api_schemas import (
     reference,
 )
 from raftkv.web.http.exchange import Exchange, json_response
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import LARGEST_INTEGER, MAX_CLIENT_ID_BYTES, Parameters
-from raftkv.web.routes import BYTES_TYPE, EVENT_STREAM_TYPE, HttpRoute, RouteMethod
+from raftkv.web.routes import BYTES_TYPE, EVENT_STREAM_TYPE, HttpRoute, Operation, RouteMethod
 
 _DESCRIPTION: Final = (
     "A replicated, linearizable key-value store. Every node serves this API. A write with `X-Client-Id` and "
@@ -57,10 +58,8 @@ class OpenApiRoute:
         self.described: Iterable[HttpRoute] = ()
         self._limits = limits
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        get = RouteMethod(serve=self.get, right="public", summary="Describe this API in OpenAPI", response="OpenApi")
-        return (HttpRoute(template="/openapi.json", methods={b"GET": get}),)
-
+    @app.route("/openapi.json", methods=["GET"])
+    @Operation("Describe this API in OpenAPI", right="public", response="OpenApi")
     def get(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(json_response(openapi_document(self.described, self._limits)))
 

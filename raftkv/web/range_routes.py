@@ -25,6 +25,8 @@ from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import ChunkedSource, StreamedResponse
 from raftkv.web.json_documents import record_document
+from raftkv.web.key_routes import KeyRoutes
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import (
     Parameters,
     consistency_of,
@@ -34,7 +36,7 @@ from raftkv.web.request_parameters import (
     range_of,
     text_of,
 )
-from raftkv.web.routes import CONSISTENCY, PAGE, RANGE, HttpRoute, RouteMethod
+from raftkv.web.routes import CONSISTENCY, KEY_READ, LIFETIME, PAGE, RANGE, Operation
 from raftkv.web.store_access import StoreAccess, staleness_header
 
 _READ: Final = RANGE | PAGE | CONSISTENCY | {"revision", "reverse", "keys_only", "count_only", "delimiter"}
@@ -48,27 +50,8 @@ class RangeRoutes:
         self._tokens = tokens
         self._turns = turns
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        return (
-            HttpRoute(
-                template="/v1/kv",
-                is_direct=True,
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.get, right="keys", summary="Read a range of keys", query=_READ, response="Range"
-                    ),
-                    b"DELETE": RouteMethod(
-                        serve=self.delete,
-                        right="keys",
-                        summary="Delete a range of keys",
-                        query=RANGE,
-                        response="DeletedRange",
-                        is_store_write=True,
-                    ),
-                },
-            ),
-        )
-
+    @app.route("/v1/kv", methods=["GET"])
+    @Operation("Read a range of keys", right="keys", query=_READ, response="Range", is_direct=True)
     def get(self, exchange: Exchange, parameters: Parameters) -> None:
         question = RangeQuery(
             request=self._request(parameters),
@@ -95,6 +78,15 @@ class RangeRoutes:
 
         ranges.when_readable(position, consistency, max_stale, readable)
 
+    @app.route("/v1/kv", methods=["DELETE"])
+    @Operation(
+        "Delete a range of keys",
+        right="keys",
+        query=RANGE,
+        response="DeletedRange",
+        is_store_write=True,
+        is_direct=True,
+    )
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
         found = range_of(parameters, self._store.limits)
         if found is None:
@@ -135,6 +127,33 @@ class RangeRoutes:
         else:
             source = ChunkedSource(_LargeRange(ranges, document, pieces, first).next_chunk)
             exchange.stream(StreamedResponse(200, JSON + headers, source))
+
+
+class EmptyKeyRoutes:
+    """Serves ``/v1/kv/``, which could mean the range of all keys, or a key with an empty name.
+
+    A request with parameters that only a range has is for the range. Any other gets the error for an empty name, so
+    that a script with an unset variable does not read or delete everything.
+    """
+
+    def __init__(self, keys: KeyRoutes, ranges: RangeRoutes) -> None:
+        self._keys = keys
+        self._ranges = ranges
+
+    @app.route("/v1/kv/", methods=["GET"])
+    @Operation("Read a range of keys", right="keys", query=_READ)
+    def get(self, exchange: Exchange, parameters: Parameters) -> None:
+        (self._keys.get_key if KEY_READ.issuperset(parameters) else self._ranges.get)(exchange, parameters)
+
+    @app.route("/v1/kv/", methods=["PUT"])
+    @Operation("Refuse an empty key", right="keys", query=LIFETIME, body="value", is_store_write=True)
+    def put(self, exchange: Exchange, parameters: Parameters) -> None:
+        self._keys.put_key(exchange, parameters)
+
+    @app.route("/v1/kv/", methods=["DELETE"])
+    @Operation("Delete a range of keys", right="keys", query=RANGE, is_store_write=True)
+    def delete(self, exchange: Exchange, parameters: Parameters) -> None:
+        (self._ranges.delete if parameters else self._keys.delete_key)(exchange, parameters)
 
 
 def _deleted(result: Result) -> HttpResponse:

@@ -1,22 +1,25 @@
-"""Describes routes: the path, and for each method its query parameters, its body and the function that serves it.
+"""Describes routes: for each method of a path, its right, its query parameters, its body and its response.
 
-The routes themselves are declared in the modules ``*_routes``, one for each topic.
+The modules ``*_routes`` declare them above their handlers; :mod:`raftkv.web.klein_app` has an example.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
-from typing import Final, Literal
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Final, Literal, TypeVar
 
 from raftkv.access.authorizer import RouteRight
 from raftkv.web.http.exchange import Exchange
 from raftkv.web.request_parameters import Parameters
 
 Serve = Callable[[Exchange, Parameters], None]
+Handler = TypeVar("Handler", bound=Callable[[Any, Exchange, Parameters], None])  #: a method that is a ``Serve``
 
 #: Query parameters that several routes have.
 CONSISTENCY: Final = frozenset({"consistency", "max_stale"})
+KEY_READ: Final = CONSISTENCY | {"revision"}
+LIFETIME: Final = frozenset({"lease", "ttl"})
 PAGE: Final = frozenset({"limit", "continue"})
 RANGE: Final = frozenset({"prefix", "start", "end"})
 TOKEN: Final = frozenset({"token"})
@@ -26,15 +29,14 @@ BYTES_TYPE: Final = "application/octet-stream"
 EVENT_STREAM_TYPE: Final = "text/event-stream"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RouteMethod:
-    """One method of a route.
+@dataclass(frozen=True)
+class Operation:
+    """The decorator that describes a handler, for the checks before it is called and for OpenAPI.
 
-    :ivar serve: answers the exchange, now or later, or raises the error to answer it with.
     :ivar right: what the client needs; ``etcd`` if etcd's API admits the client, with its own credentials and errors.
     :ivar is_local: whether a method for ``operate`` or ``admin`` only concerns this node, and works without a leader.
     :ivar query: the allowed query parameters.
-    :ivar checks_query: false to ignore unknown and repeated ones, as etcd does; ``serve`` then gets no parameters.
+    :ivar checks_query: false to ignore unknown and repeated ones, as etcd does; the handler then gets no parameters.
     :ivar required: those that are required.
     :ivar body: what the method reads: nothing, a JSON document, or the bytes of a value.
     :ivar document: name of the document's schema in :mod:`raftkv.web.api_schemas`.
@@ -43,11 +45,13 @@ class RouteMethod:
     :ivar media_types: other types of a successful response.
     :ivar is_store_write: whether the method writes to the store, and accepts the headers of such writes.
     :ivar passes_overload: whether an overloaded node serves a method for ``keys``; it serves all other methods.
+    :ivar is_direct: whether connections execute its endpoint without a request of ``twisted.web``, for speed. They then
+        serve any number of pipelined requests in a row, so the handler must not compute for long.
     """
 
-    serve: Serve
-    right: RouteRight | Literal["etcd"]
     summary: str
+    _: KW_ONLY
+    right: RouteRight | Literal["etcd"]
     query: frozenset[str] = frozenset()
     checks_query: bool = True
     required: frozenset[str] = frozenset()
@@ -59,6 +63,21 @@ class RouteMethod:
     is_store_write: bool = False
     is_local: bool = False
     passes_overload: bool = False
+    is_direct: bool = False
+
+    def __call__(self, handler: Handler) -> Handler:
+        vars(handler)["operation"] = self
+        return handler
+
+
+@dataclass(frozen=True, kw_only=True)
+class RouteMethod(Operation):
+    """One method of a route, on one node.
+
+    :ivar serve: answers the exchange, now or later, or raises the error to answer it with.
+    """
+
+    serve: Serve
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,12 +86,10 @@ class HttpRoute:
 
     :ivar template: the path. ``{key}`` and ``{name}`` match the rest of a path with its slashes, ``{id}`` one segment.
     :ivar methods: HEAD is served as GET, and OPTIONS lists the methods unless it has an entry.
-    :ivar is_direct: whether connections execute its endpoint without a request of ``twisted.web``, for speed.
     """
 
     template: str
     methods: Mapping[bytes, RouteMethod]
-    is_direct: bool = False
 
     def allowed(self) -> tuple[str, ...]:
         """Return the methods for the header ``Allow``."""
@@ -80,21 +97,3 @@ class HttpRoute:
         if "GET" in methods:
             methods.insert(methods.index("GET") + 1, "HEAD")
         return (*methods, "OPTIONS")
-
-
-def with_slash(collection: HttpRoute, item: HttpRoute) -> HttpRoute:
-    """Return the route of a collection with a slash at the end, such as ``/v1/kv/``.
-
-    It is ambiguous: it could also be an item with an empty name. A request with parameters that only the collection has
-    is for the collection. Any other gets the error for an empty name, so that a script with an unset variable does not
-    read or delete everything.
-    """
-
-    def either(whole: RouteMethod, one: RouteMethod) -> RouteMethod:
-        def serve(exchange: Exchange, parameters: Parameters) -> None:
-            (one if one.query.issuperset(parameters) else whole).serve(exchange, parameters)
-
-        return replace(whole, serve=serve)
-
-    shared = {method: either(whole, item.methods[method]) for method, whole in collection.methods.items()}
-    return HttpRoute(template=collection.template + "/", methods={**item.methods, **shared})

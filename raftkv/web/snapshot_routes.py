@@ -18,8 +18,9 @@ from raftkv.web.conditional_requests import tag_is_listed
 from raftkv.web.http.error_responses import error_response, fail_with
 from raftkv.web.http.exchange import Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import ChunkedSource, StreamedResponse
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters, consistency_of, flag_of
-from raftkv.web.routes import BYTES_TYPE, HttpRoute, RouteMethod
+from raftkv.web.routes import BYTES_TYPE, Operation
 
 PIECE_BYTES: Final = 64 * 1024
 _MAX_PIECE_BYTES: Final = 1024 * 1024
@@ -43,77 +44,13 @@ class SnapshotRoutes:
     def __init__(self, backups: IBackups | None) -> None:
         self._backups = backups
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        return (
-            HttpRoute(
-                template="/v1/snapshots",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.list,
-                        right="monitor",
-                        summary="List the snapshots of this node",
-                        response="Snapshots",
-                    ),
-                    b"POST": RouteMethod(
-                        serve=self.take,
-                        right="operate",
-                        is_local=True,
-                        summary="Take a snapshot",
-                        query=_CONSISTENCY | {"compact"},
-                        response="Snapshot",
-                    ),
-                },
-            ),
-            HttpRoute(
-                template="/v1/snapshots/latest",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.latest,
-                        right="backup",
-                        summary="Download a snapshot as a backup",
-                        query=_CONSISTENCY | {"fresh"},
-                        media_types=(BYTES_TYPE,),
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/snapshots/progress",
-                methods={
-                    b"GET": RouteMethod(
-                        serve=self.progress,
-                        right="backup",
-                        summary="Show how much of a snapshot is written",
-                        response="SnapshotProgress",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/snapshots/report",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.report,
-                        right="backup",
-                        summary="Report whether a backup was saved",
-                        query=frozenset({"saved"}),
-                        required=frozenset({"saved"}),
-                        response="BackupReport",
-                    )
-                },
-            ),
-            HttpRoute(
-                template="/v1/archive",
-                methods={
-                    b"POST": RouteMethod(
-                        serve=self.archive,
-                        right="operate",
-                        is_local=True,
-                        summary="Archive all committed entries",
-                        response="Archive",
-                    )
-                },
-            ),
-        )
+    @app.route("/v1/snapshots", methods=["GET"])
+    @Operation("List the snapshots of this node", right="monitor", response="Snapshots")
+    def list(self, exchange: Exchange, parameters: Parameters) -> None:
+        _when_done(exchange, self._available().list(), lambda found: _send(exchange, {"snapshots": found}))
 
+    @app.route("/v1/snapshots", methods=["POST"])
+    @Operation("Take a snapshot", right="operate", is_local=True, query=_CONSISTENCY | {"compact"}, response="Snapshot")
     def take(self, exchange: Exchange, parameters: Parameters) -> None:
         backups, compacts = self._available(), flag_of(parameters, "compact")
         if compacts and "consistency" in parameters:
@@ -121,12 +58,10 @@ class SnapshotRoutes:
         taking = backups.compact() if compacts else backups.take(consistency_of(parameters))
         _when_done(exchange, taking, lambda facts: _send(exchange, facts))
 
-    def progress(self, exchange: Exchange, parameters: Parameters) -> None:
-        _when_done(exchange, self._available().progress(), lambda facts: _send(exchange, facts))
-
-    def list(self, exchange: Exchange, parameters: Parameters) -> None:
-        _when_done(exchange, self._available().list(), lambda found: _send(exchange, {"snapshots": found}))
-
+    @app.route("/v1/snapshots/latest", methods=["GET"])
+    @Operation(
+        "Download a snapshot as a backup", right="backup", query=_CONSISTENCY | {"fresh"}, media_types=(BYTES_TYPE,)
+    )
     def latest(self, exchange: Exchange, parameters: Parameters) -> None:
         backups = self._available()
         is_fresh = flag_of(parameters, "fresh")
@@ -146,6 +81,19 @@ class SnapshotRoutes:
         else:
             found(None)
 
+    @app.route("/v1/snapshots/progress", methods=["GET"])
+    @Operation("Show how much of a snapshot is written", right="backup", response="SnapshotProgress")
+    def progress(self, exchange: Exchange, parameters: Parameters) -> None:
+        _when_done(exchange, self._available().progress(), lambda facts: _send(exchange, facts))
+
+    @app.route("/v1/snapshots/report", methods=["POST"])
+    @Operation(
+        "Report whether a backup was saved",
+        right="backup",
+        query=frozenset({"saved"}),
+        required=frozenset({"saved"}),
+        response="BackupReport",
+    )
     def report(self, exchange: Exchange, parameters: Parameters) -> None:
         if "saved" not in parameters:
             raise BadRequest("saved: expected true or false")
@@ -153,6 +101,8 @@ class SnapshotRoutes:
         self._available().report(is_saved)
         _send(exchange, {"saved": is_saved})
 
+    @app.route("/v1/archive", methods=["POST"])
+    @Operation("Archive all committed entries", right="operate", is_local=True, response="Archive")
     def archive(self, exchange: Exchange, parameters: Parameters) -> None:
         _when_done(exchange, self._available().archive(), lambda facts: _send(exchange, facts))
 

@@ -33,8 +33,9 @@ from raftkv.web.json_documents import (
     ttl_ms_field,
     value_field,
 )
+from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge, checked_key
-from raftkv.web.routes import CONSISTENCY, RANGE, HttpRoute, RouteMethod
+from raftkv.web.routes import CONSISTENCY, RANGE, Operation
 from raftkv.web.store_access import StoreAccess
 
 if TYPE_CHECKING:
@@ -66,45 +67,31 @@ class TransactionRoutes:
         self._limits = store.limits
         self._tokens = tokens
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        transact = RouteMethod(
-            serve=self.transact,
-            right="keys",
-            summary="Compare keys, then apply one of two lists",
-            body="json",
-            document="Transaction",
-            response="TransactionResult",
-            is_store_write=True,
-        )
-        get_keys = RouteMethod(
-            serve=self.get_keys,
-            right="keys",
-            summary="Read several keys at one revision",
-            query=CONSISTENCY,
-            body="json",
-            document="GetKeys",
-            response="Records",
-        )
-        compact = RouteMethod(
-            serve=self.compact,
-            right="operate",
-            summary="Discard old revisions",
-            body="json",
-            document="Compact",
-            response="Compacted",
-            is_store_write=True,
-        )
-        return (
-            HttpRoute(template="/v1/txn", is_direct=True, methods={b"POST": transact}),
-            HttpRoute(template="/v1/get", is_direct=True, methods={b"POST": get_keys}),
-            HttpRoute(template="/v1/compact", methods={b"POST": compact}),
-        )
-
+    @app.route("/v1/txn", methods=["POST"])
+    @Operation(
+        "Compare keys, then apply one of two lists",
+        right="keys",
+        body="json",
+        document="Transaction",
+        response="TransactionResult",
+        is_store_write=True,
+        is_direct=True,
+    )
     def transact(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
         command = self._transaction(json_object(exchange.body, _BRANCHES), "", 1)
         self._store.write(exchange, command, partial(self._answer, command))
 
+    @app.route("/v1/get", methods=["POST"])
+    @Operation(
+        "Read several keys at one revision",
+        right="keys",
+        query=CONSISTENCY,
+        body="json",
+        document="GetKeys",
+        response="Records",
+        is_direct=True,
+    )
     def get_keys(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
         document = json_object(exchange.body, ("keys", "keys_base64"))
@@ -126,6 +113,15 @@ class TransactionRoutes:
 
         self._store.read(exchange, parameters, serve)
 
+    @app.route("/v1/compact", methods=["POST"])
+    @Operation(
+        "Discard old revisions",
+        right="operate",
+        body="json",
+        document="Compact",
+        response="Compacted",
+        is_store_write=True,
+    )
     def compact(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
         revision = number_field(json_object(exchange.body, _COMPACT_FIELDS), "revision", lowest=1)

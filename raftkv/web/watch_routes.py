@@ -21,6 +21,7 @@ from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import NO_STORE, Exchange, HttpResponse, json_response
 from raftkv.web.http.request_parser import shown
 from raftkv.web.http.response_body import StreamedResponse
+from raftkv.web.klein_app import app
 from raftkv.web.lease_routes import limit_of
 from raftkv.web.lock_routes import ELECTIONS_PATH
 from raftkv.web.long_poll import LongPoll
@@ -35,7 +36,7 @@ from raftkv.web.request_parameters import (
     seconds_of,
     text_of,
 )
-from raftkv.web.routes import EVENT_STREAM_TYPE, RANGE, HttpRoute, RouteMethod
+from raftkv.web.routes import EVENT_STREAM_TYPE, RANGE, Operation
 
 MIN_PROGRESS_SECONDS: Final = 0.1
 MAX_PROGRESS_SECONDS: Final = 3600.0
@@ -55,45 +56,39 @@ class WatchRoutes:
         self._limits = limits
         self._clock = clock
 
-    def routes(self) -> tuple[HttpRoute, ...]:
-        watch = RouteMethod(
-            serve=self.watch,
-            right="keys",
-            passes_overload=True,
-            summary="Watch keys for changes",
-            query=RANGE | _WATCH | {"key"},
-            response="Events",
-            media_types=_STREAM,
-        )
-        observe = RouteMethod(
-            serve=self.observe,
-            right="keys",
-            passes_overload=True,
-            summary="Watch the leader of an election",
-            query=_WATCH,
-            response="Events",
-            media_types=_STREAM,
-        )
-        listed = RouteMethod(
-            serve=self.list,
-            right="operate",
-            is_local=True,
-            summary="List the open watches of this node",
-            query=frozenset({"limit"}),
-            response="Watches",
-        )
-        return (
-            HttpRoute(template="/v1/watch", is_direct=True, methods={b"GET": watch}),
-            HttpRoute(template="/v1/watches", methods={b"GET": listed}),
-            HttpRoute(template="/v1/elections/{name}/observe", methods={b"GET": observe}),
-        )
-
+    @app.route("/v1/watch", methods=["GET"])
+    @Operation(
+        "Watch keys for changes",
+        right="keys",
+        passes_overload=True,
+        query=RANGE | _WATCH | {"key"},
+        response="Events",
+        media_types=_STREAM,
+        is_direct=True,
+    )
     def watch(self, exchange: Exchange, parameters: Parameters) -> None:
         self._serve(exchange, parameters, *self._range(parameters))
 
+    @app.route("/v1/watches", methods=["GET"])
+    @Operation(
+        "List the open watches of this node",
+        right="operate",
+        is_local=True,
+        query=frozenset({"limit"}),
+        response="Watches",
+    )
     def list(self, exchange: Exchange, parameters: Parameters) -> None:
         exchange.answer(json_response(self._node.open_watches(limit_of(parameters))))
 
+    @app.route("/v1/elections/<path:name>/observe", methods=["GET"])
+    @Operation(
+        "Watch the leader of an election",
+        right="keys",
+        passes_overload=True,
+        query=_WATCH,
+        response="Events",
+        media_types=_STREAM,
+    )
     def observe(self, exchange: Exchange, parameters: Parameters) -> None:
         """Watch the key that holds the value of the leader."""
         raw = exchange.path[len(ELECTIONS_PATH) : -len(_OBSERVE)]

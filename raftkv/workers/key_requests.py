@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any, Final, cast
 
 from raftkv.config import Limits
-from raftkv.errors import KeyNotFound, MethodNotAllowed, RaftKVError
+from raftkv.errors import KeyNotFound, RaftKVError
 from raftkv.interfaces import Command, Consistency, Record
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.web.host_check import is_from_browser
@@ -19,7 +19,7 @@ from raftkv.web.http.error_responses import error_response
 from raftkv.web.http.exchange import Exchange, HttpResponse
 from raftkv.web.http.request_parser import parse_headers, parse_request_line
 from raftkv.web.key_routes import KeyRoutes
-from raftkv.web.klein_app import ApiKlein
+from raftkv.web.klein_app import app
 from raftkv.web.request_credentials import NAMESPACE_PATH, credentials_of, split_namespace
 from raftkv.web.request_parameters import Parameters, consistency_of, max_stale_of, number_of, query_parameters
 from raftkv.web.routes import HttpRoute
@@ -62,9 +62,7 @@ class _RecordingStore(StoreAccess):
 
 
 def _serve(route: HttpRoute, request: KeyRequest) -> None:
-    method = route.methods.get(request.method)
-    if method is None:
-        raise MethodNotAllowed(request.method.decode("ascii"), route.allowed())
+    method = route.methods[request.method]
     method.serve(request, query_parameters(request.query, method.query))
 
 
@@ -74,7 +72,7 @@ class KeyRequestParser(KeyRoutes):
     def __init__(self, limits: Limits) -> None:
         super().__init__(_RecordingStore(limits))
         self.limits = replace(limits)  # a reload may change the original
-        self._app = ApiKlein.serving(self.routes(), _serve)
+        self._app = app.serving(app.routes_of(self), _serve)
         self._max_head_bytes = min(_MAX_HEAD_BYTES, limits.max_header_bytes)
         self._max_body_bytes = min(MAX_REQUEST_BYTES, limits.max_value_bytes, limits.max_body_bytes)
 
@@ -87,7 +85,7 @@ class KeyRequestParser(KeyRoutes):
         try:
             verb, target, minor, _ = parse_request_line(data, 0, line_end)
             path, _, query = target.partition(b"?")
-            endpoint = self._app.direct_endpoint(path)
+            endpoint = self._app.direct_endpoint(verb, path)
             if endpoint is None or minor != b"1":
                 return False
             if path.startswith(NAMESPACE_PATH):

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import base64
 
+from twisted.internet.protocol import connectionDone
+from twisted.internet.testing import StringTransport
+from twisted.web.server import Site
+
 from raftkv.kvstore import commands
-from tests.web.api_test_case import ApiTestCase
+from tests.web.api_test_case import ApiTestCase, parse_responses, request
 
 
 class OriginalEndpointTests(ApiTestCase):
@@ -71,6 +75,19 @@ class OriginalEndpointTests(ApiTestCase):
             self.ask("DELETE", "/delete?key=a", "If-None-Match: *"), 400, "bad_request", "If-None-Match"
         )
         self.assertEqual(self.direct.key_value.commands, [])
+
+
+class TwistedSiteTests(OriginalEndpointTests):
+    """The same tests, with the Klein application under Twisted's own ``Site``."""
+
+    def ask(self, method, target, *headers, body=None):
+        site = Site(self.direct.api.app.resource(), reactor=self.direct.clock)
+        channel, transport = site.buildProtocol(None), StringTransport()
+        channel.makeConnection(transport)
+        channel.dataReceived(request(method, target, *headers, body=body))
+        channel.connectionLost(connectionDone)
+        (response,) = parse_responses(transport.value())
+        return response
 
 
 class KeyResourceTests(ApiTestCase):

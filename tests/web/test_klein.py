@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from klein import Klein
 from treq.testing import StubTreq
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
+from werkzeug.routing import Map, Rule
 
 from raftkv.config import Limits
 from raftkv.web import klein_app
+from raftkv.web.routes import Operation
 from tests.support.fake_node import FakeNode, ports_of
 from tests.web.api_test_case import ApiServer, parse_responses, request
 from tests.workers.memory_worker import WorkerServer
@@ -69,24 +70,61 @@ class ResourceTests(SynchronousTestCase):
 
     def test_routes_are_data(self) -> None:
         """Each route has a summary, and the most frequent ones are served directly."""
-        self.assertEqual(
-            [route.template for route in self.api.routes if route.is_direct],
-            [
-                "/get",
-                "/set",
-                "/delete",
-                "/v1/kv/{key}",
-                "/v1/increment",
-                "/v1/kv",
-                "/v1/txn",
-                "/v1/get",
-                "/v1/watch",
-                "/v1/auth/login",
-            ],
-        )
+        for method, path, endpoint in (
+            (b"POST", b"/set", "/set"),
+            (b"HEAD", b"/v1/kv/a/b", "/v1/kv/{key}"),
+            (b"POST", b"/v1/leases", "/v1/leases"),
+            (b"DELETE", b"/v1/leases/7", "/v1/leases/{id}"),
+            (b"POST", b"/ns/shop/v1/leases/7/keepalive", "/v1/leases/{id}/keepalive"),
+            (b"POST", b"/v1/locks/a/b", "/v1/locks/{name}"),
+            (b"PUT", b"/v1/elections/a/b", "/v1/elections/{name}"),
+            (b"GET", b"/v1/elections/a/observe", None),
+            (b"POST", b"/v1/leases/7/unknown", None),
+            (b"GET", b"/v1/leases", None),
+            (b"GET", b"/metrics", None),
+            (b"POST", b"/v3/kv/put", None),
+        ):
+            self.assertEqual(self.api.app.direct_endpoint(method, path), endpoint, path)
         for route in self.api.routes:
             for operation in route.methods.values():
                 self.assertTrue(operation.summary)
+
+    def test_wrong_method(self):
+        """A method that a path does not have is refused, and not given to a less specific route."""
+        self.assertEqual(self.ask("POST", "/v1/elections/a/observe")[0], 405)
+        self.assertEqual(self.key_value.commands, [])
+
+    def test_routes_of_other_nodes(self):
+        """A node without etcd's API does not serve its routes, although they are in the shared URL map."""
+        status, body = self.ask("POST", "/v3/kv/put")
+        self.assertEqual((status, b'"code":"not_found"' in body), (404, True))
+
+
+class DeclarationTests(SynchronousTestCase):
+    """``@app.route`` and ``@Operation``."""
+
+    def test_right_is_required(self):
+        """A route without a right cannot be declared, and leaves no rule."""
+        app = klein_app.ApiKlein()
+        error = self.assertRaises(TypeError, app.route("/new", methods=["GET"]), lambda *_: None)
+        self.assertIn("/new has no right", str(error))
+        self.assertRaises(TypeError, Operation, "A new route")
+        self.assertEqual([*app.url_map.iter_rules()], [])
+
+    def test_two_handlers(self):
+        """A second handler cannot replace the first one, and with it the right."""
+        app = klein_app.ApiKlein()
+
+        class Routes:
+            first = app.route("/new", methods=["GET"])(Operation("", right="admin")(lambda *_: None))
+            second = app.route("/new", methods=["GET"])(Operation("", right="public")(lambda *_: None))
+
+        self.assertRaises(ValueError, app.routes_of, Routes())
+
+    def test_all_are_served(self):
+        """A node with etcd's API serves every declared route."""
+        routes = ports_of(FakeNode(), Clock()).api.routes
+        self.assertEqual({route.template for route in routes}, set(klein_app.app.endpoints))
 
 
 class RouteTableTests(SynchronousTestCase):
@@ -101,12 +139,12 @@ class RouteTableTests(SynchronousTestCase):
         ("/delete", "DELETE", "/delete?key=a", None),
     )
 
-    def setUp(self):
-        self.patch(klein_app, "_endpoints_class", klein_app._endpoints_class.__wrapped__)  # no shared URL map
-
-    def servers(self, route):
-        """Return a server for each path, built with another ``Klein.route``. Its workers keep the original one."""
-        patch = self.patch(Klein, "route", route)
+    def servers(self, endpoint, path):
+        """Return servers in whose URL map an endpoint has another path, or none. Workers keep the original map."""
+        original = klein_app.app.url_map
+        paths = {rule.endpoint: rule.rule for rule in original.iter_rules()} | {endpoint: path}
+        rules = [Rule(each, endpoint=name) for name, each in paths.items() if each]
+        patch = self.patch(klein_app.app, "_url_map", Map(rules, strict_slashes=False, converters=original.converters))
         servers = [ApiServer(uses_direct_path=each, limits=Limits()) for each in (True, False)]
         restore = patch.restore
 
@@ -123,13 +161,8 @@ class RouteTableTests(SynchronousTestCase):
 
     def test_removed_route(self):
         """A route that is not in the application is 404, also for a known caller, and the others still work."""
-        original = Klein.route
         for removed in ("/get", "/set", "/delete", "/v1/kv/{key}"):
-
-            def route(app, url, removed=removed, **options):
-                return (lambda handler: handler) if options["endpoint"] == removed else original(app, url, **options)
-
-            for server in self.servers(route):
+            for server in self.servers(removed, None):
                 for endpoint, method, target, body in self.requests * 2:
                     response = self.ask(server, method, target, body)
                     is_unknown = response.status == 404 and response.error["code"] == "not_found"
@@ -138,11 +171,6 @@ class RouteTableTests(SynchronousTestCase):
 
     def test_route_among_keys(self):
         """A more specific rule takes its path from the route for keys."""
-        original = Klein.route
-
-        def route(app, url, **options):
-            return original(app, "/v1/kv/live" if url == "/health/live" else url, **options)
-
-        for server in self.servers(route):
+        for server in self.servers("/health/live", "/v1/kv/live"):
             self.assertEqual([self.ask(server, "PUT", "/v1/kv/a", b"1").status for _ in range(2)], [200, 200])
             self.assertEqual(self.ask(server, "GET", "/v1/kv/live", None).status, 200)

@@ -541,10 +541,15 @@ class HttpConnection(Protocol):
             return
         path, _, query = target.partition(b"?")
         app = site.api.app
-        endpoint = app.direct_endpoint(path) if site.uses_direct_path else None
+        endpoint = app.direct_endpoint(self._method, path) if site.uses_direct_path else None
         if endpoint is not None:
             peer = self._peer = self._peer or facts_of(self.transport)
-            if plain is None and endpoint == KEY_ROUTE and not path.startswith(NAMESPACE_PATH):
+            if (
+                plain is None
+                and endpoint == KEY_ROUTE
+                and not path.startswith(NAMESPACE_PATH)
+                and app.prefix_of(endpoint)
+            ):
                 self._plain_keys = PlainKeys(site.api, site.puts, peer, self._send_success, self._respond)
             exchange = self._exchange = Exchange(
                 self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer
