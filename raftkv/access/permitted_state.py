@@ -78,8 +78,8 @@ class PermittedState:
     def count(self, start: bytes, end: bytes | None, revision: int = 0) -> int:
         return self._store.count(*self._stored_range(start, end or b""), revision)
 
-    def quick_count(self, start: bytes, end: bytes | None, revision: int, *, max_looks: int) -> int | None:
-        return self._store.quick_count(*self._stored_range(start, end or b""), revision, max_looks=max_looks)
+    def count_in_steps(self, start: bytes, end: bytes | None, revision: int) -> Steps[int]:
+        return self._store.count_in_steps(*self._stored_range(start, end or b""), revision)
 
     def _stored_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         return self._rights.require_range(READ, start, end).range(start, end)

@@ -2,8 +2,8 @@
 revisions.
 
 The history is a sequence of slots, one for each revision: the key, its new record, and its previous one. The record of
-a key at an earlier revision is found by going back from one previous record to the next. So a write costs only three
-references.
+a key at an earlier revision is found by going back from one previous record to the next, beginning at a nearby version
+from :mod:`raftkv.kvstore.version_index`. So a write costs little more than three references.
 
 Compaction removes the oldest slots. Their memory is freed in small portions by :meth:`History.tidy`, which does not
 affect the state or its digest. The oldest revision that is left keeps its changes, but not more than a few previous
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -35,7 +35,8 @@ from raftkv.kvstore.revision_slots import (
     without_previous,
     without_value,
 )
-from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget, complete
+from raftkv.kvstore.version_index import INDEXED_VERSIONS, VersionIndex
+from raftkv.kvstore.work_steps import BYTES_AS_KEY, PORTION_KEYS, ShardedDict, Steps, WorkBudget, complete
 
 SEGMENT_REVISIONS: Final = 1024  #: size of a segment, so that freeing one is not a pause
 SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes of log entries, for the size of the history
@@ -63,7 +64,7 @@ class History:
 
     __slots__ = (
         *("_earlier", "_earlier_compaction", "_firsts", "_replaced", "_segments", "_shared", "_sizes"),
-        *("_tail", "_tail_bytes", "_tail_first", "forgotten_bytes", "note", "removed"),
+        *("_tail", "_tail_bytes", "_tail_first", "forgotten_bytes", "note", "removed", "versions"),
     )
 
     def __init__(self) -> None:
@@ -79,6 +80,7 @@ class History:
         self._shared: set[int] = set()  # ids of segments that a snapshot is reading, which keeps them alive
         self._earlier: Steps[History] | None = None  # loads the postponed changes
         self._earlier_compaction = 0  # the revision to which they are compacted then
+        self.versions = VersionIndex()
         self.note: Callable[[Any], None] = self._tail.extend
 
     @property
@@ -139,6 +141,11 @@ class History:
             self._sizes.append(self._tail_bytes)
             self._replaced.append(replaced_bytes(self._tail))
             self._begin_tail(self.next_revision, [])
+            self._index_versions()
+
+    def _index_versions(self) -> None:
+        if self.versions.revision < (last := self.next_revision - 1):
+            self.versions.add(self.blocks_after(max(self.versions.revision, self.first_revision - 1)), last)
 
     def _begin_tail(self, first_revision: int, tail: list[Any]) -> None:
         self._tail_first = first_revision
@@ -155,6 +162,16 @@ class History:
         return history
 
     # -- reading -------------------------------------------------------------------------------------------------
+
+    def nearer_change(self, key: bytes, revision: int, changed: int) -> int:
+        """Return a change of a key that is only a few versions after ``revision``.
+
+        :param changed: any later revision that has changed the key.
+        """
+        if changed - revision <= INDEXED_VERSIONS:
+            return changed
+        self._index_versions()
+        return min(self.versions.first_after(key, revision) or changed, changed)
 
     def previous(self, revision: int, key: bytes) -> Previous:
         """Return the state of a key before its change at a revision.
@@ -191,12 +208,23 @@ class History:
 
     def slots_after(self, revision: int) -> Iterator[Slot]:
         """Yield the changes after a revision, up to the one that is the last when the iteration begins."""
-        for number in range(revision + 1, self.next_revision):
-            segment, place = self._place(number)
-            if type(segment[place]) is bytes:
-                yield segment[place], segment[place + 1], segment[place + 2]
-            else:
-                yield from slots_in(chain.from_iterable(blocks_of(segment[place : place + _STRIDE])))
+        return slots_in(chain.from_iterable(self.blocks_after(revision)))
+
+    def blocks_after(self, revision: int) -> Iterator[Sequence[Any]]:
+        """Yield the same changes in flat blocks of up to ``PORTION_KEYS``."""
+        last = self.next_revision - 1
+        while revision < last:
+            segment, place = self._place(revision + 1)
+            parts = segment[place : place + _STRIDE * min(last - revision, PORTION_KEYS)]
+            revision += len(parts) // _STRIDE
+            start = 0
+            if not all(parts[1::_STRIDE]):
+                for at in [at for at in range(0, len(parts), _STRIDE) if type(parts[at]) is not bytes]:
+                    if start < at:
+                        yield parts[start:at]
+                    start = at + _STRIDE
+                    yield from blocks_of(parts[at:start])
+            yield parts[start:]
 
     def _place(self, revision: int) -> tuple[list[Any], int]:
         first, segment = self._tail_first, self._tail
@@ -272,6 +300,7 @@ class History:
 
         :param ended: called with key and revision for each freed slot that has deleted a key.
         """
+        allowed = limit
         while self.removed and limit > 0:
             first, segment = self.removed[0]
             if id(segment) in self._shared:
@@ -287,6 +316,7 @@ class History:
                 continue
             while segment and limit > 0:
                 limit -= _free_last(segment, first + len(segment) // _STRIDE - 1, ended)
+        self.versions.forget_before(self.first_revision, allowed - limit)
         return bool(self.removed)
 
     def discard(self, limit: int) -> bool:
@@ -336,6 +366,7 @@ class History:
                 history._firsts.append(first)
         history._firsts.reverse()
         history._begin_tail(next_revision, [])
+        history._index_versions()
         return history
 
     def postpone(self, earlier: Steps[History]) -> None:
@@ -367,6 +398,7 @@ class History:
         self._sizes.extendleft(reversed(earlier._sizes))
         self._replaced.extendleft(reversed(earlier._replaced))
         self._firsts[:0] = earlier._firsts
+        self.versions = earlier.versions  # the later changes are added to it again
         self.compact(self._earlier_compaction)
         complete(self.forget_previous(WorkBudget()))
         return False

@@ -18,32 +18,25 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.ordered_keys import prefix_end
 from raftkv.kvstore.read_results import RangePage
 from raftkv.kvstore.records import Records
-from raftkv.kvstore.revision_slots import Slot, value_bytes
+from raftkv.kvstore.revision_slots import slots_in, value_bytes
+from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 Item = tuple[bytes, Record]
 
-_FEW_KEYS = 8  # are read quickly, whatever their values
+_CHANGES_AS_KEY = 8  # so many changes are counted in the time that a key is looked up,
+_CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk
 _AFTER = b"\x00"  # appended to a key, it gives the next possible key
-
-
-def items(
-    records: Records, start: bytes, end: bytes | None, revision: int, *, reverse: bool
-) -> Iterator[tuple[bytes, Record]]:
-    """Yield the keys and records of a range, in order, at a revision that was not compacted.
-
-    Except at revision 0, nothing may change until all are read. Values of the history may be on disk.
-
-    :param revision: 0 for the current state, with the changes of the current transaction.
-    """
-    for key, record in _looks(records, start, end, revision, reverse=reverse):
-        if record is not None:
-            yield key, record
 
 
 def _looks(
     records: Records, start: bytes, end: bytes | None, revision: int, *, reverse: bool
 ) -> Iterator[tuple[bytes, Record | None]]:
-    """Yield the same, and also the keys that exist only at other revisions, with ``None``. Each one costs a lookup."""
+    """Yield the keys and records of a range in order; keys that exist only at other revisions have ``None``.
+
+    Except at revision 0, nothing may change until all are read. Values of the history may be on disk.
+
+    :param revision: one that was not compacted; 0 for the current state, with the changes of the current transaction.
+    """
     keys = records.keys(start, end, reverse=reverse)
     if not revision:
         for key in keys:
@@ -240,37 +233,34 @@ def _folder_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
     return None if at < 0 else key[: at + len(delimiter)]
 
 
-def count(records: Records, start: bytes, end: bytes | None, revision: int = 0) -> int:
-    """Return the number of keys in a range at a revision that was not compacted; 0 for the current one.
+def count(records: Records, start: bytes, end: bytes | None, revision: int, budget: WorkBudget) -> Steps[int]:
+    """Return the number of keys in a range at a revision; 0 for the current one.
 
-    The time depends on the number of changes since the revision or on the size of the range, whichever is smaller.
+    It examines the changes since the revision or the keys of the range, whichever is less work. Entries may be applied
+    between two steps, but the caller has to stop if they compact the revision.
     """
-    found = quick_count(records, start, end, revision, max_looks=None)
-    assert found is not None  # for mypy: there is no limit
-    return found
-
-
-def quick_count(
-    records: Records, start: bytes, end: bytes | None, revision: int, *, max_looks: int | None
-) -> int | None:
-    """Return the same, or ``None`` if more than about ``max_looks`` keys must be checked."""
-    present = records.count(start, end)
+    found = records.count(start, end)
     if not revision or revision >= records.revision + records.is_open:
-        return present
-    looks = present + records.tombstones.count(start, end)
-    # Checking a current key reads its value, and the changes are in memory.
-    if looks < records.revision - revision and (present <= _FEW_KEYS or not records.reads_much):
-        if max_looks is not None and looks > max_looks:
-            return None
-        return sum(1 for _ in items(records, start, end, revision, reverse=False))
-    later = records.slots_after(revision)
-    changed = list(later if max_looks is None else islice(later, max_looks + 1))
-    if max_looks is not None and len(changed) > max_looks:
-        return None
-    return present - added_keys(changed, start, end)
-
-
-def added_keys(slots: list[Slot], start: bytes, end: bytes | None) -> int:
-    """Return how many keys some changes have created in a range, minus those that they have deleted."""
-    inside = [slot for slot in slots if start <= slot[0] and (end is None or slot[0] < end)]
-    return sum([(new is not None) - (type(old) is tuple) for _, new, old in inside])
+        return found
+    keys = found + records.tombstones.count(start, end)
+    changes_left = keys * (_CHANGES_AS_LARGE_KEY if records.reads_much else _CHANGES_AS_KEY)
+    if records.revision - revision <= changes_left:
+        for block in records.blocks_after(revision):
+            changes_left -= (changes := len(block) // 3)
+            if changes_left < 0:
+                break
+            for key, new, old in slots_in(block):
+                if (new is None or type(old) is not tuple) and start <= key and (end is None or key < end):
+                    found += 1 if new is None else -1
+            yield from budget.spend(1 + changes // _CHANGES_AS_KEY)
+        else:
+            return found
+    found, size = 0, budget.portion_keys
+    place: bytes | None = start
+    while place is not None:
+        budget.note_reads(records.read_work)
+        portion, _, place = page(records, place, end, size, revision=revision, max_looks=size, with_values=False)
+        found += len(portion)
+        budget.left -= min(size, keys)
+        yield from budget.spend_reads(records.read_work)
+    return found

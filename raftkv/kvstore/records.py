@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, repeat
 from operator import itemgetter
-from typing import cast
+from typing import Any, cast
 
 from raftkv.checksums import value as crc32c
 from raftkv.kvstore import digest
@@ -47,6 +47,7 @@ from raftkv.kvstore.revision_slots import (
     sorted_blocks,
     stored_revision,
 )
+from raftkv.kvstore.version_index import INDEXED_VERSIONS
 from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget
 
 _TOKEN_OFFSET = digest.TOKEN_OFFSET
@@ -131,6 +132,7 @@ class Records:
     def find_at(self, key: bytes, revision: int) -> Record | None:
         """Return the same as :meth:`get_at`, except that the value may be on disk."""
         found: Previous = self._by_key.get(key) or self.tombstones.revisions.get(key)
+        steps = 0
         while found is not None:
             if isinstance(found, int):
                 record, changed = None, found
@@ -138,7 +140,13 @@ class Records:
                 record, changed = found, found[2]
             if changed <= revision:
                 return record
-            found = self._open_slot(key)[2] if changed > self.revision else self.history.previous(changed, key)
+            if changed > self.revision:
+                found = self._open_slot(key)[2]
+            else:
+                steps += 1
+                if steps % INDEXED_VERSIONS == 2:  # most keys need only one step, and then no index
+                    changed = self.history.nearer_change(key, revision, changed)
+                found = self.history.previous(changed, key)
         return None
 
     def keys(self, start: bytes, end: bytes | None, *, reverse: bool) -> Iterator[bytes]:
@@ -351,10 +359,10 @@ class Records:
         """Whether there are changes after :attr:`revision`."""
         return bool(self.open_slots or self._open_blocks.blocks)
 
-    def slots_after(self, revision: int) -> Iterator[Slot]:
-        """Yield the changes after a revision in order, including those of the open revision if there is one."""
-        complete = self.history.slots_after(revision)
-        return chain(complete, self._open_blocks.slots(), self.open_slots) if self.is_open else complete
+    def blocks_after(self, revision: int) -> Iterator[Sequence[Any]]:
+        """Yield the changes after a revision in flat blocks, including those that the open revision has now."""
+        latest = tuple(chain.from_iterable(self.open_slots))
+        return chain(self.history.blocks_after(revision), [*self._open_blocks.blocks, latest])
 
     def open_growth(self) -> tuple[int, int]:
         """Return how many keys the open revision adds, and how many bytes of stored keys and values."""

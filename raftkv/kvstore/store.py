@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 from heapq import nsmallest
 from itertools import chain, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeader
 from raftkv.kvstore import ranges
@@ -35,6 +35,8 @@ from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget, complete
 if TYPE_CHECKING:
     from raftkv.config import Limits
     from raftkv.kvstore.command_checks import CommandLimits
+
+_T = TypeVar("_T")
 
 
 def _read_only(path: str) -> Any:
@@ -182,7 +184,7 @@ class Store:
         keys, size_bytes = records.count_usage().of(namespace)
         start, end = namespace.range(b"", b"")
         # A revision changes only one namespace, so its first key decides.
-        if records.is_open and start <= next(records.slots_after(records.revision))[0] < end:
+        if records.is_open and start <= next(records.blocks_after(records.revision))[0] < end:
             open_keys, open_bytes = records.open_growth()
             return keys - open_keys, size_bytes - open_bytes + open_keys * len(namespace.prefix)
         return keys, size_bytes
@@ -258,7 +260,6 @@ class Store:
         delimiter: bytes = b"",
         max_bytes: int | None = None,
         max_looks: int | None = None,
-        with_values: bool = True,
     ) -> RangePage:
         """Return the first records of a range, in about a microsecond for each.
 
@@ -270,7 +271,6 @@ class Store:
         :param delimiter: return keys with this delimiter after ``prefix`` as one folder; ``b""`` for no folders.
         :param max_bytes: end the page when keys, values and folders have this size.
         :param max_looks: end the page, even if it is empty, after checking so many keys.
-        :param with_values: false to count the keys of an earlier revision without folders; values may then be missing.
         :raises Compacted: the revision was compacted; likewise :exc:`FutureRevision`.
         """
         revision = self._revision_to_read(revision)
@@ -296,7 +296,6 @@ class Store:
             reverse=reverse,
             max_bytes=max_bytes,
             max_looks=max_looks,
-            with_values=with_values,
         )
 
     def encoded_page(
@@ -322,13 +321,29 @@ class Store:
 
         :raises Compacted: the revision was compacted; likewise :exc:`FutureRevision`.
         """
-        revision = self._revision_to_read(revision)
-        return ranges.count(self._records, start, end or None, revision)
+        return complete(self.count_in_steps(start, end, revision))
 
-    def quick_count(self, start: bytes, end: bytes | None, revision: int, *, max_looks: int) -> int | None:
-        """Return the same as :meth:`count`, or ``None`` if about ``max_looks`` keys must be checked, or more."""
-        revision = self._revision_to_read(revision)
-        return ranges.quick_count(self._records, start, end or None, revision, max_looks=max_looks)
+    def count_in_steps(self, start: bytes, end: bytes | None, revision: int) -> Steps[int]:
+        """Do the same as :meth:`count`. Entries may be applied between two steps.
+
+        :raises NoLeader: a snapshot has replaced this store meanwhile.
+        """
+        revision, budget = self._revision_to_read(revision), WorkBudget(self._leases_and_locks.budget.step_keys)
+        steps = ranges.count(self._records, start, end or None, revision, budget)
+        return self._checked(steps, lambda: self._revision_to_read(revision))
+
+    def _checked(self, steps: Steps[_T], check: Callable[[], object]) -> Steps[_T]:
+        """Run the steps of a read, and check after each pause that it can continue."""
+        while True:
+            try:
+                next(steps)
+            except StopIteration as finished:
+                result: _T = finished.value
+                return result
+            yield
+            if self._is_discarded:
+                raise NoLeader()
+            check()
 
     def _revision_to_read(self, revision: int) -> int:
         """Check the revision of a read; return 0 if the records are in that state, and otherwise its number."""
@@ -365,17 +380,9 @@ class Store:
             read_revision=revision,
         )
         steps = execution.carry_out(command)
-        while True:
-            try:
-                next(steps)
-            except StopIteration as finished:
-                result: Result = finished.value
-                return result
-            if revision:  # the empty state cannot be read later
-                yield
-                if self._is_discarded:
-                    raise NoLeader()
-                execution.note_compaction(state.compact_revision)
+        if not revision:  # the empty state cannot be read later
+            return complete(steps)
+        return (yield from self._checked(steps, lambda: execution.note_compaction(state.compact_revision)))
 
     # -- ranges that are read page by page -----------------------------------------------------------------------
 

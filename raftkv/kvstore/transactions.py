@@ -13,7 +13,6 @@ Operations and conditions on ranges run in steps, see :mod:`raftkv.kvstore.work_
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.errors import BadRequest, Compacted
@@ -363,33 +362,9 @@ class TransactionExecution:
         return (RANGE, tuple(items), count, place)
 
     def _count(self, start: bytes, end: bytes, revision: int) -> Steps[int]:
-        records, budget = self._records, self._budget
-        looks = budget.portion_keys if 0 < revision < records.revision + records.is_open else 0
-        count = ranges.quick_count(records, start, end or None, revision, max_looks=looks)
-        budget.note_reads(records.read_work)
-        yield from budget.spend(_COUNT_KEYS + looks + (count or 0) // _COUNTED_AS_KEY)
-        if count is None and (self._is_logged or not records.is_open):  # another command's open revision may change
-            count = yield from self._count_by_changes(start, end or None, revision)
-        if count is None:
-            count = 0
-            for portion in self._portions(start, end, revision):
-                count += len(portion)
-                yield from budget.spend(1)
-        return count
-
-    def _count_by_changes(self, start: bytes, end: bytes | None, revision: int) -> Steps[int | None]:
-        """Count a range from the changes since a revision; return ``None`` if reading its keys is less work."""
-        records = self._records
-        count, slots = records.count(start, end), records.slots_after(revision)
-        keys_left = count + records.tombstones.count(start, end)
-        if records.revision - revision > keys_left:
-            return None
-        while portion := list(islice(slots, self._budget.portion_keys)):
-            count -= ranges.added_keys(portion, start, end)
-            keys_left -= len(portion)
-            if keys_left < 0:
-                return None
-            yield from self._budget.spend(len(portion))
+        count = yield from ranges.count(self._records, start, end or None, revision, self._budget)
+        self._budget.note_reads(self._records.read_work)
+        yield from self._budget.spend(_COUNT_KEYS + count // _COUNTED_AS_KEY)
         return count
 
     def _page(

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 STEP_RECORDS: Final = 400  #: in a step, which takes one or two milliseconds
 STEP_BYTES: Final = 64 * 1024  #: size of keys and values in a step; a single value can be larger
 STEP_LOOKS: Final = PAGE_LOOKS  #: keys to examine in a step
-_COUNTED_BYTES: Final = 4 * 1024 * 1024  # of the records that are only counted in a step
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,25 +100,13 @@ class RangeSteps:
         """
         if self._position is not None:
             return self._position.keys
-        request, revision = self.request, self.revision
-        quick = self._state().quick_count(request.start, request.end, revision, max_looks=STEP_LOOKS)
-        if quick is not None:
-            return quick
-        count, start = 0, request.start
+        steps = self._state().count_in_steps(self.request.start, self.request.end, self.revision)
         while True:
-            page = self._state().page(
-                start,
-                request.end,
-                STEP_LOOKS,
-                revision=revision,
-                max_bytes=_COUNTED_BYTES,
-                max_looks=STEP_LOOKS,
-                with_values=False,
-            )
-            count += len(page.items)
-            if page.next is None:
+            try:
+                next(steps)
+            except StopIteration as finished:
+                count: int = finished.value
                 return count
-            start = page.next
             yield b""
 
     def page(self, place: bytes | None, left: int, max_bytes: int = STEP_BYTES) -> RangePage:

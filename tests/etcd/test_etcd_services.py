@@ -39,8 +39,8 @@ class KeyTests(EtcdTestCase):
         self.fill(1000)
         revision = self.call("Range", key=b"k").header.revision
         self.native(commands.delete_range(b"", b""))
-        counts, quick_count = [], Store.quick_count
-        self.patch(Store, "quick_count", lambda *given, **more: counts.append(1) or quick_count(*given, **more))
+        counts, count = [], Store.count_in_steps
+        self.patch(Store, "count_in_steps", lambda *given: counts.append(1) or count(*given))
         request, found = {**ALL_KEYS, "revision": revision, "limit": 300}, []
         for _ in range(4):
             page = self.call("Range", **request)

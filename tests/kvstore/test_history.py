@@ -286,14 +286,10 @@ class BoundedTests(SynchronousTestCase):
                 found = [key for _, keys in pages for key in keys]
                 self.assertEqual(found, [b"z", b"m", b"a"] if reverse else [b"a", b"m", b"z"])
 
-    def test_quick_count(self) -> None:
-        """The quick count is correct, or missing if too many keys must be checked."""
-        self.assertEqual(self.store.quick_count(b"", b"", 0, max_looks=1), 102)
-        self.assertEqual(self.store.quick_count(b"", b"", self.store.revision, max_looks=1), 102)
-        self.assertEqual(self.store.quick_count(b"", b"", 103, max_looks=1), 103)
-        self.assertIsNone(self.store.quick_count(b"", b"", 3, max_looks=20))
-        self.assertEqual(self.store.quick_count(b"", b"", 3, max_looks=200), 3)
-        self.assertEqual(self.store.quick_count(b"g", b"", 3, max_looks=20), 2)
+    def test_count(self) -> None:
+        """A count is correct whether it examines the changes or the keys."""
+        asked = [(b"", 0), (b"", 103), (b"", 3), (b"g", 3)]
+        self.assertEqual([self.store.count(start, b"", revision) for start, revision in asked], [102, 103, 3, 2])
 
     def test_size_of_folders(self) -> None:
         """Folders count towards the size of a page."""

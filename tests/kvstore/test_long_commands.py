@@ -110,7 +110,7 @@ class StepTests(SynchronousTestCase):
             c.delete_range(b"", b"", c.PREVIOUS),
             c.sorted_range(b"", b"", 1, sort_by=c.TARGET_VERSION),
             c.sorted_range(b"", b"", 1, min_mod_revision=5000),
-            c.range_of(b"", b"", 1, c.COUNT_ONLY, 1),
+            c.range_of(b"", b"", 2, 0, 1),
         )
         for at_ms, batch in (
             *[(0, [c.transaction([], [each])]) for each in operations],
@@ -136,6 +136,19 @@ class StepTests(SynchronousTestCase):
             results, steps = self.store.resume(), steps + 1
         self.assertEqual(results[0][3][1], (c.RANGE, (), 990, None))
         self.assertLess(steps, 10)
+
+    def test_count_beside_writes(self) -> None:
+        """A count that begins during a failing delete ignores it and later writes; a compaction ends the count."""
+        failing = c.transaction([], [c.delete_range(b"k", b"l"), c.put(b"b", b"", lease=9)])
+        self.assertIsNone(self.store.begin(2, c.pack_batch(0, 0, [failing]), 10))
+        steps, late = (self.store.count_in_steps(b"k", b"l", 100) for _ in range(2))
+        next(steps), next(late)
+        while self.store.resume() is None:
+            pass
+        apply(self.store, c.delete_range(b"", key_of(50)), c.compact(100))
+        self.assertEqual(complete(steps), 100)
+        apply(self.store, c.compact(101))
+        self.assertRaises(Compacted, next, late)
 
     def test_scan_limit_at_a_revision(self) -> None:
         """A page of a range above the limit is refused only at an old revision, or if it is sorted."""

@@ -74,8 +74,8 @@ MUTANTS = (
         edits=(
             Edit(
                 RANGES,
-                "(new is not None) - (type(old) is tuple)",
-                "(new is not None)",
+                "found += 1 if new is None else -1",
+                "found += 0 if new is None else -1",
             ),
         ),
         hints=HISTORY_TESTS,
