@@ -23,7 +23,8 @@ from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
-from raftkv.kvstore.feature_levels import TENANCY_LEVEL
+from raftkv.kvstore.feature_levels import ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 
@@ -31,10 +32,6 @@ AccountKind = Literal["user", "role", "namespace"]
 Document = dict[str, Any]
 
 _REVOKED_AT_ONCE: Final = 100
-_SETTERS: Final = {
-    "user": account_documents.user_command,
-    "role": account_documents.role_command,
-}
 
 
 class AccountManagement:
@@ -68,11 +65,15 @@ class AccountManagement:
             if type(password) is not str or "password_hash" in fields:
                 raise BadRequest("password: expected a string, and no password_hash beside it")
             fields["password_hash"] = await self._passwords.hash(password, self._local.config.min_password_characters)
+        level = self._local.key_value.state().feature_level
         if kind == "namespace":
-            may_have_shares = self._local.key_value.state().feature_level >= TENANCY_LEVEL
-            command = account_documents.namespace_command(name, fields, may_have_shares=may_have_shares)
+            command = account_documents.namespace_command(name, fields, may_have_shares=level >= TENANCY_LEVEL)
+        elif kind == "role":
+            command = account_documents.role_command(name, fields)
         else:
-            command = _SETTERS[kind](name, fields)
+            command = account_documents.user_command(name, fields, may_be_tenant=level >= ETCD_NAMESPACE_LEVEL)
+            if conflict := self._local.accounts.tenant_conflict(name, fields.get(ETCD_NAMESPACE) or DEFAULT_NAMESPACE):
+                raise Conflict(conflict)  # the command would raise the feature level before it fails
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
@@ -112,7 +113,8 @@ class AccountManagement:
     def _document(self, kind: AccountKind, name: str) -> Document:
         store = self._local.key_value.state()
         if kind == "user":
-            return account_documents.user_document(self._user(name))
+            user = self._user(name)
+            return account_documents.user_document(user, store.accounts.etcd_namespace(user.number))
         if kind == "role" and (role := store.accounts.role(name)) is not None:
             return account_documents.role_document(role)
         if kind == "namespace" and (found := self._local.node.namespace_documents(name)):
@@ -293,15 +295,12 @@ class AccountManagement:
         return {"allowed": is_allowed, "because": because}
 
     def stored_bytes(self, access: Access) -> int:
-        """Return the size of the keys and values of all namespaces; without the right ``monitor``, of the client's."""
-        store = self._local.key_value.state()
-        namespaces = store.accounts.namespaces() if access.may_monitor else [access.rights.existing_namespace()]
+        """Return the size of the keys and values of the client's namespace; with ``monitor`` in ``default``, of all."""
+        store, own = self._local.key_value.state(), access.rights.existing_namespace()
+        if own.number and not access.may_monitor and not access.rights.has_any_key:
+            return 0
+        namespaces = store.accounts.namespaces() if access.may_monitor and not own.number else [own]
         return sum(store.usage(namespace)[1] for namespace in namespaces)
-
-    def quota_bytes(self) -> int:
-        """Return the limit on the size of the namespace ``default``; 0 if it has none."""
-        namespace = self._local.accounts.namespace(DEFAULT_NAMESPACE)
-        return namespace.max_bytes if namespace else 0
 
     def callers(self, access: Access, user: str) -> Document:
         """List the recent callers of this node."""

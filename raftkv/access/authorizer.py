@@ -27,7 +27,7 @@ from raftkv.config import NodeConfig
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
 from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, IKeyValue, INode, Result
-from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, SETUP_FIRST_ADMINISTRATOR, SETUP_WHILE_OPEN
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, SETUP_FIRST_ADMINISTRATOR, SETUP_WHILE_OPEN
 from raftkv.transport.connection_facts import ConnectionFacts
 
 #: What a route or call requires. ``public``: nothing. ``login``: any user, or ``anonymous`` if it has a role.
@@ -61,7 +61,7 @@ class _Admission:
     credentials: Credentials
     right: RouteRight
     done: Admitted
-    namespace: str
+    namespace: str | None
     action: str
     is_local: bool
     has_waited: bool
@@ -157,7 +157,10 @@ class Authorizer(Service):
     # -- clients -----------------------------------------------------------------------------------------------------
 
     def access_of(
-        self, peer: ConnectionFacts, credentials: Credentials = NO_CREDENTIALS, namespace: str = DEFAULT_NAMESPACE
+        self,
+        peer: ConnectionFacts,
+        credentials: Credentials = NO_CREDENTIALS,
+        namespace: str | None = DEFAULT_NAMESPACE,
     ) -> Access:
         """Return the store for a client without admitting it. Each use is checked, and a password counts as wrong."""
         return Access(self._local, CallerRights(self._local, peer, proof_of(peer, credentials), namespace))
@@ -176,7 +179,7 @@ class Authorizer(Service):
             return Access(self._local, access.rights.for_setup(SETUP_WHILE_OPEN))
         return Access(self._local, access.rights.for_setup(SETUP_FIRST_ADMINISTRATOR)) if has_certificate else access
 
-    def readmit(self, peer: ConnectionFacts, credentials: Credentials, namespace: str) -> Access | None:
+    def readmit(self, peer: ConnectionFacts, credentials: Credentials, namespace: str | None) -> Access | None:
         """Return the result of :meth:`admit` for the right ``keys`` if it is cached, which is much faster."""
         access = self._known.get((peer.host, peer.is_tls, peer.is_control, peer.user_names, credentials, namespace))
         if access is not None:
@@ -190,7 +193,7 @@ class Authorizer(Service):
         right: RouteRight,
         done: Admitted,
         *,
-        namespace: str = DEFAULT_NAMESPACE,
+        namespace: str | None = DEFAULT_NAMESPACE,
         action: str = "",
         is_stale: bool = False,
         is_local: bool = False,
@@ -198,6 +201,7 @@ class Authorizer(Service):
         """Identify a client and check a right. A refusal follows a barrier, so that new rights work on all nodes.
 
         :param done: called once, possibly before this method returns.
+        :param namespace: ``None`` for the ``etcd_namespace`` of the user.
         :param action: the route or call, for the audit file.
         :param is_stale: whether the client has asked for a stale read, which needs no barrier.
         :param is_local: whether a request for ``operate`` or ``admin`` only concerns this node, and so works without
@@ -248,8 +252,8 @@ class Authorizer(Service):
     def _needs_barrier(self, request: _Admission) -> bool:
         """Return whether a request that this node's accounts allow has to wait for those of the leader."""
         if request.right == "keys":  # has its own barrier, but its credentials must not be ignored by mistake
-            if not self._ignores_credentials(request):
-                return False
+            if not self._ignores_credentials(request):  # after a restart, the log may hold another etcd_namespace
+                return request.namespace is None and self.has_users and self._local.are_loading
             age_seconds = self._local.key_value.staleness()
             return age_seconds is None or age_seconds > _NO_USERS_SECONDS
         if request.right == "login" and not request.is_local:  # an empty node would return a token that no member knows
@@ -388,7 +392,12 @@ class Authorizer(Service):
         return local.key_value
 
     def write_as_node(
-        self, commands: Sequence[Command], done: Callable[[Sequence[Result] | RaftKVError], None]
+        self,
+        commands: Sequence[Command],
+        done: Callable[[Sequence[Result] | RaftKVError], None],
+        *,
+        namespace: str = DEFAULT_NAMESPACE,
     ) -> None:
         """Write commands without authorization. A key may come from a client only if the client has written it."""
-        self._local.key_value.write(commands, done)
+        caller = NODE if namespace == DEFAULT_NAMESPACE else NODE._replace(namespace=namespace)
+        self._local.key_value.write(commands, done, caller=caller)

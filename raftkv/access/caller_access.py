@@ -106,13 +106,17 @@ class Access:
         tally.last = self._local.wall_seconds()
 
     @contextmanager
-    def keeping_login(self) -> Iterator[None]:
-        """Count the token of an etcd login as used for as long as a stream is open, even if the stream is idle."""
+    def guarding_stream(self, end: Callable[[RaftKVError], None]) -> Iterator[None]:
+        """End a stream of etcd's API when its user gets another namespace, even if the stream is idle.
+
+        The checks also count as uses of the token, so a login lasts for as long as its stream.
+        """
 
         def use() -> None:
-            self.rights.permissions()
+            if refusal := self.rights.move_refusal():
+                end(refusal)
 
-        if self.rights.has_etcd_login:
+        if self.rights.has_credentials:
             self._local.guards[use] = None
         try:
             yield

@@ -19,7 +19,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.accounts import Accounts
-from raftkv.kvstore.authorization import refusal_of, required_rights
+from raftkv.kvstore.authorization import MOVED, refusal_of, required_rights
 from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
 from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import error_of_result, missing_right, range_fields
@@ -57,15 +57,20 @@ class CallerRights:
 
     The attributes are those of the last call of :meth:`permissions`.
 
+    :param namespace_name: ``None`` for a call of etcd's API, which gets the present namespace of its user. It keeps
+        that one, and has no rights while the user has another.
     :ivar caller: for the leader, which authorizes writes.
-    :ivar has_etcd_login: whether its token lasts while it is used. Each check of its rights is a use.
     :ivar namespace: ``None`` if it does not exist.
     :ivar user: ``None`` for the control socket, and for wrong credentials.
     :ivar has_rate: whether its reads count against a ``requests_per_second``.
     :ivar tally: counts the requests.
     """
 
-    def __init__(self, local: LocalAccounts, peer: ConnectionFacts, proof: Proof, namespace_name: str) -> None:
+    def __init__(self, local: LocalAccounts, peer: ConnectionFacts, proof: Proof, namespace_name: str | None) -> None:
+        self._is_etcd = namespace_name is None
+        if namespace_name is None:
+            found = principal_of(local.accounts, peer, proof) if local.accounts.tenant_table.rows else None
+            namespace_name = local.accounts.etcd_namespace(found.user if found else ANONYMOUS_USER)
         self.namespace_name = namespace_name
         self.has_credentials = proof.how != "anonymous"
         self._local = local
@@ -80,25 +85,31 @@ class CallerRights:
         self._lacks_tls = how in _SECRET_PROOFS and tls_refusal(self._local, self._peer) is not None
         found = None if self._lacks_tls else principal_of(accounts, self._peer, self._proof)
         user, token, password_version = found or Principal(ANONYMOUS_USER)
-        self.caller = Caller(user, token, self._peer.host, self.namespace_name, self._proof.setup or password_version)
+        version = self._proof.setup or password_version
+        self.caller = Caller(user, token, self._peer.host, self.namespace_name, version, self._is_etcd)
+        self._has_moved = found is not None and accounts.has_moved(self.caller)
         self._permissions = found and accounts.permissions_of(self.caller)
-        self.has_etcd_login = bool((stored := accounts.token(token)) and stored.etcd_login_ms)
         self.namespace = accounts.namespace(self.namespace_name)
         self.user = found and accounts.user_by_number(user)
         # A stranger, whose reads are refused anyway, must not use up the rate of a namespace.
-        self.has_rate = any(each and each.requests_per_second for each in (self.user, self.namespace)) and any(
-            self._permissions and self._permissions.has_any(right, self.namespace_name) for right in RANGE_RIGHTS
+        self.has_rate = (
+            any(each and each.requests_per_second for each in (self.user, self.namespace)) and self.has_any_key
         )
         named = accounts.user(self._proof.user)
         name = accounts.name_of(user) if found else named and named.name
         self.tally = self._local.journal.tally(name, how, self._peer.host)
+
+    @property
+    def has_any_key(self) -> bool:
+        """Whether the client has any right in the namespace."""
+        return any(self._permissions and self._permissions.has_any(each, self.namespace_name) for each in RANGE_RIGHTS)
 
     def for_setup(self, setup: int) -> CallerRights:
         """Return the rights of the same client with a ``SETUP_`` value of :mod:`raftkv.kvstore.callers`."""
         return CallerRights(self._local, self._peer, self._proof._replace(setup=setup), self.namespace_name)
 
     def permissions(self) -> Permissions | None:
-        """Return the present rights; ``None`` if the credentials are wrong."""
+        """Return the present rights; ``None`` if the credentials are wrong. This counts as a use of a token."""
         accounts = self._state().accounts
         if accounts.version is not self._version or self._permissions is None:  # a new token keeps the version
             self._identify(accounts)
@@ -116,6 +127,8 @@ class CallerRights:
         """Return why the client lacks a :data:`~raftkv.access.authorizer.RouteRight`; ``None`` if it has it."""
         permissions = self.permissions()
         if permissions is None:
+            if self._has_moved:
+                return error_of_refusal(MOVED)
             if self._proof.how == "certificate" and self.user is None:
                 return self._unidentified()
             return (tls_refusal(self._local, self._peer) if self._lacks_tls else None) or Unauthenticated()
@@ -127,6 +140,10 @@ class CallerRights:
             advice = "create the first administrator through the control socket of a node"
             return MissingRight(f"{missing_right(right)}; {advice}", {"right": right})
         return self.for_client(missing_right(right))
+
+    def move_refusal(self) -> RaftKVError | None:
+        """Return an error if the ``etcd_namespace`` of the user has changed since the admission."""
+        return error_of_refusal(MOVED) if self.permissions() is None and self._has_moved else None
 
     def _unidentified(self) -> Unauthenticated:
         if self._proof.how != "certificate":

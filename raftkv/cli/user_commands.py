@@ -83,6 +83,8 @@ def _show(calls: ClusterCalls, kind: str, documents: Sequence[Mapping[str, Any]]
         further = [name for name in _QUOTAS if name not in _COLUMNS[kind]]
         shown = [{**each, **{name: _usage(each, name) for name in further}} for each in documents]
         calls.show_rows(shown, (*_COLUMNS[kind], *further))
+    elif any(each.get("etcd_namespace") for each in documents):
+        calls.show_rows(documents, (*_COLUMNS[kind], "etcd_namespace"))
     else:
         calls.show_rows(documents, _COLUMNS.get(kind, ()))
 
@@ -146,6 +148,12 @@ _certificates = _list_option(
     "NAME",
     "Names in certificates that identify the user, such as dns:ci.example or cn:ci.",
 )
+_etcd_namespace = click.option(
+    "--etcd-namespace",
+    callback=check_text,
+    metavar="NAME",
+    help="The namespace of the user's calls of etcd's API; at first 'default'. It grants no right.",
+)
 
 
 @user.command("add")
@@ -153,6 +161,7 @@ _certificates = _list_option(
 @_roles
 @click.option("--no-password", is_flag=True, help="For a program, which uses a token or a certificate.")
 @_certificates
+@_etcd_namespace
 @_rate
 @cluster_command
 def add_user(calls: ClusterCalls, /, name: str, no_password: bool, **fields: Any) -> None:
@@ -169,6 +178,7 @@ def add_user(calls: ClusterCalls, /, name: str, no_password: bool, **fields: Any
 @click.option("--password/--no-password", default=None, help="Ask for a new password, or remove it.")
 @click.option("--disable/--enable", "disabled", default=None, help="Refuse all requests of the user, or stop that.")
 @_certificates
+@_etcd_namespace
 @_rate
 @cluster_command
 def set_user(

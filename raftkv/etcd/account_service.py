@@ -22,7 +22,6 @@ from raftkv.interfaces import Command
 from raftkv.kvstore.account_changes import CHANGED_MEANWHILE
 from raftkv.kvstore.account_commands import if_unchanged, remove_role, remove_user, set_role, set_user
 from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Accounts, User
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.rights import ADMIN_ROLE, BUILT_IN_ROLES, READ, WRITE, AccessRole, Grant
 
 _ATTEMPTS: Final = 100  # in each, one of the simultaneous calls succeeds
@@ -137,17 +136,17 @@ async def delete_role(call: EtcdCall, request: Request) -> Response:
 
 
 async def grant_permission(call: EtcdCall, request: Request) -> Response:
-    """Add a permission, in place of one for the same range."""
+    """Add a permission in the caller's namespace, in place of one for the same range."""
 
     def plan(accounts: Accounts) -> Command | None:
-        role, grant = _changeable_role(accounts, request.name), grant_of(request.perm)
+        role, grant = _changeable_role(accounts, request.name), grant_of(request.perm, call.store.rights.namespace_name)
         if not request.HasField("perm"):
             raise BadRequest("permission not given")
         if grant is None:
             raise BadRequest("perm: expected a known permType, and a range_end after the key")
         if role is ADMIN_ROLE:  # as in etcd, root has all rights whatever its permissions are
             return None
-        return _with_grants(role, [*_other_grants(role, grant.start, grant.end), grant])
+        return _with_grants(role, [*_other_grants(role, grant.namespace, grant.start, grant.end), grant])
 
     return await _change(call, plan, f"added a permission to the role {request.name}")
 
@@ -155,7 +154,7 @@ async def grant_permission(call: EtcdCall, request: Request) -> Response:
 async def revoke_permission(call: EtcdCall, request: Request) -> Response:
     def plan(accounts: Accounts) -> Command:
         role = _changeable_role(accounts, request.role)
-        grants = _other_grants(role, *grant_range(request.key, request.range_end))
+        grants = _other_grants(role, call.store.rights.namespace_name, *grant_range(request.key, request.range_end))
         if tuple(grants) == role.grants:
             raise Conflict("permission is not granted to the role")
         return _with_grants(role, grants)
@@ -169,11 +168,11 @@ def _changeable_role(accounts: Accounts, name: str) -> AccessRole:
     return find_role(accounts, name)
 
 
-def _other_grants(role: AccessRole, start: bytes, end: bytes) -> list[Grant]:
+def _other_grants(role: AccessRole, namespace: str, start: bytes, end: bytes) -> list[Grant]:
     """Return the grants of a role without etcd's permission for a range. Rights that etcd does not know are kept."""
     grants = (
         grant._replace(rights=tuple(right for right in grant.rights if right not in (READ, WRITE)))
-        if (grant.namespace, grant.start or b"\0", grant.end) == (DEFAULT_NAMESPACE, start or b"\0", end)
+        if (grant.namespace, grant.start or b"\0", grant.end) == (namespace, start or b"\0", end)
         else grant
         for grant in role.grants
     )

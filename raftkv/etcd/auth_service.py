@@ -71,14 +71,15 @@ def _etcd_name(accounts: Accounts, role: str) -> str:
 
 
 async def get_role(call: EtcdCall, request: Request) -> Response:
-    """Return the permissions of a role. Each user may ask for the roles that it has."""
+    """Return the permissions of a role in the caller's namespace. Each user may ask for the roles that it has."""
     await call.read()
     own = call.store.rights.permissions()
     role = next((each for each in (own.roles if own else ()) if each.name == request.role), None)
     if role is None:
         accounts, _ = await administer(call)
         role = find_role(accounts, request.role)
-    return {"header": call.header(), "perm": [*filter(None, map(permission_of, sorted(role.grants)))]}
+    permissions = (permission_of(grant, call.store.rights.namespace_name) for grant in sorted(role.grants))
+    return {"header": call.header(), "perm": [*filter(None, permissions)]}
 
 
 async def administer(call: EtcdCall, *, is_closing: bool = False) -> tuple[Accounts, Access]:

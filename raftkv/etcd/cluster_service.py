@@ -103,7 +103,7 @@ async def status(call: EtcdCall, request: Request) -> Response:
         "dbSizeInUse": size_bytes,
         "isLearner": found["role"] == "learner",
         "storageVersion": minor_version(call.member.version),
-        "dbSizeQuota": call.member.authorizer.management.quota_bytes(),
+        "dbSizeQuota": call.store.rights.existing_namespace().max_bytes,
         "downgradeInfo": {},
     }
 

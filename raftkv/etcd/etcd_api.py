@@ -40,7 +40,6 @@ from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.snapshot_service import send_snapshot
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore import commands
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.transport.reactor_calls import reactor_calls
 
 #: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
@@ -200,7 +199,7 @@ class EtcdApi:
         call.store.count_requests(-1)  # the call itself is counted
 
     def _start_batch(self, batch: CallBatch) -> None:
-        access = self._authorizer.readmit(batch.context.peer, _credentials(batch.context), DEFAULT_NAMESPACE)
+        access = self._authorizer.readmit(batch.context.peer, _credentials(batch.context), namespace=None)
         if access is not None and access.revision():
             access.count_requests(len(batch.calls) - 1)
             self._batches.serve(batch, access)
@@ -236,7 +235,7 @@ class EtcdApi:
         await (stream.call.patiently(admit) if handler is watch_service.watch else admit())
         if stream.call.context.requires_leader:
             stream.require_leader()
-        with stream.call.store.keeping_login():
+        with stream.call.store.guarding_stream(stream.fail):
             await handler(stream)
 
     async def _refusal(self, call: EtcdCall, method: str) -> EtcdError:
@@ -248,8 +247,14 @@ class EtcdApi:
         if call.context.requires_leader:
             await call.require_leader()
         authorizer, peer, credentials = self._authorizer, call.context.peer, _credentials(call.context)
-        known = authorizer.readmit(peer, credentials, DEFAULT_NAMESPACE) if right == "keys" else None
-        call.store = known or await callback(partial(authorizer.admit, peer, credentials, right, action=method))
+        known = authorizer.readmit(peer, credentials, namespace=None) if right == "keys" else None
+        call.store = known or await callback(
+            partial(authorizer.admit, peer, credentials, right, namespace=None, action=method)
+        )
+        if right == "keys" and call.store.rights.namespace is None:
+            await call.barrier()  # it may just have been created again
+            call.store.require("login")
+            call.store.rights.existing_namespace()
         if not call.store.revision() and right != "public":
             await self._take_first_revision(call)
         elif right not in ("public", "keys") and call.store.staleness() is None:

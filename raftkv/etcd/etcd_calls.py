@@ -106,7 +106,7 @@ class EtcdMember:
     :ivar random: draws lease ids.
     :ivar queued_bytes: size of the requests that wait in all streams.
     :ivar version: the version of etcd that the node reports.
-    :ivar remaining_counts: the number of keys after each recent page, by revision, start and end.
+    :ivar remaining_counts: the number of keys after each recent page, by namespace, revision, start and end.
     :ivar encoded_event_bytes: size of the incomplete revisions that watches hold.
     :ivar turns: limits the work of long reads in one turn of the reactor.
     """
@@ -134,7 +134,7 @@ class EtcdMember:
         self.version = version
         self.guessed_http_addr = guessed_http_addr
         self.memory = ResponseMemory(limits, clock)
-        self.remaining_counts: dict[tuple[int, bytes, bytes], int] = {}
+        self.remaining_counts: dict[tuple[int | None, int, bytes, bytes], int] = {}
         self.encoded_event_bytes = 0
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)

@@ -23,16 +23,16 @@ def grant_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     return key, range_end or key + b"\0"
 
 
-def grant_of(permission: Any) -> Grant | None:
+def grant_of(permission: Any, namespace: str = DEFAULT_NAMESPACE) -> Grant | None:
     """Return the grant for a ``Permission`` message; ``None`` if that allows nothing."""
     (start, end), rights = grant_range(permission.key, permission.range_end), _RIGHTS.get(permission.permType)
-    return Grant(DEFAULT_NAMESPACE, start, end, rights) if rights and not b"" < end <= start else None
+    return Grant(namespace, start, end, rights) if rights and not b"" < end <= start else None
 
 
-def permission_of(grant: Grant) -> dict[str, Any] | None:
-    """Return the fields of a ``Permission``; ``None`` unless the grant reads or writes in the default namespace."""
-    namespace, start, end, rights = grant
+def permission_of(grant: Grant, namespace: str = DEFAULT_NAMESPACE) -> dict[str, Any] | None:
+    """Return the fields of a ``Permission``; ``None`` unless the grant reads or writes in the namespace."""
+    _, start, end, rights = grant
     kind = _PERMISSION_TYPES.get(tuple(right for right in (READ, WRITE) if right in rights))
-    if kind is None or namespace not in (DEFAULT_NAMESPACE, EVERY_NAMESPACE):
+    if kind is None or grant.namespace not in (namespace, EVERY_NAMESPACE):
         return None
     return {"permType": kind, "key": start or b"\0", "range_end": b"" if end == start + b"\0" else end or b"\0"}

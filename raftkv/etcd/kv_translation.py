@@ -44,7 +44,7 @@ _OPERATORS: Final = (commands.EQUAL, commands.GREATER, commands.LESS, commands.N
 
 
 def key_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return start and end of a range in the default namespace; they are equal if it is empty."""
+    """Return start and end of a range in the caller's namespace; they are equal if it is empty."""
     start = min(key, END_OF_KEYS)
     end = END_OF_KEYS if range_end == b"\0" else min(range_end or key + b"\0", END_OF_KEYS)
     return start, max(start, end)

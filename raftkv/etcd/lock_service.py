@@ -128,8 +128,9 @@ async def _withdraw(call: EtcdCall, name: bytes, key: bytes, created: int) -> No
     has_won = commands.compare(TARGET_CREATE_REVISION, commands.GREATER, start, created - 1, end=end)
     is_same = commands.compare(TARGET_CREATE_REVISION, commands.EQUAL, key, created)
     withdrawal = commands.transaction([has_won], [], [commands.transaction([is_same], [commands.delete(key)])])
+    namespace = call.store.rights.namespace_name
     try:
-        await callback(partial(call.member.authorizer.write_as_node, (withdrawal,)))
+        await callback(partial(call.member.authorizer.write_as_node, (withdrawal,), namespace=namespace))
     except RaftKVError as error:
         _log.debug("the key of a cancelled lock request remains until its lease ends: {reason}", reason=error)
 

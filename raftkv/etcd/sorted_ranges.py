@@ -162,6 +162,7 @@ class RevisionReader:
         self._max_bytes = call.member.limits.max_unread_bytes
         self._size_bytes = 0  # of the completed part of the response
         self._records_in_turn = 0
+        self._namespace: int | None = None  # its number, when the current range began
         self.revision = call.store.revision()
 
     async def range(self, operation: Operation, *, may_be_short: bool = False) -> Result:
@@ -245,17 +246,18 @@ class RevisionReader:
 
     def _steps(self, found: SortedRange) -> RangeSteps:
         request, revision = found.request, found.revision or self.revision
+        rights = self._call.store.rights
+        self._namespace = rights.namespace.number if rights.permissions() and rights.namespace else None
+        rest = (self._namespace, revision, request.start, request.end)
         # Only the read of a page checks the caller's rights and that the revision still exists.
-        count = (
-            0 if found.is_count_only else self._call.member.remaining_counts.get((revision, request.start, request.end))
-        )
+        count = 0 if found.is_count_only else self._call.member.remaining_counts.get(rest)
         position = RangePosition(revision, count, request.start) if count else None
         return RangeSteps(request, self._call.store.state, revision=revision, position=position)
 
     def _remember_count(self, rest: tuple[int, bytes, bytes], count: int) -> None:
         """Spare the next page from counting: at an old revision, that reads the whole rest of the range."""
         counts = self._call.member.remaining_counts
-        counts[rest] = count
+        counts[self._namespace, *rest] = count
         if len(counts) > _REMEMBERED_COUNTS:
             del counts[next(iter(counts))]
 

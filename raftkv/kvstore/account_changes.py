@@ -1,7 +1,7 @@
 """Executes the commands that change accounts and namespaces, and adds them to the audit trail.
 
 The leader has checked the rights of the caller. This module checks only what keeps the accounts consistent: roles
-exist, ``anonymous`` is no administrator, and a closed cluster has one.
+exist, ``anonymous`` is no administrator, a closed cluster has one, and an open one has no user with ``etcd_namespace``.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import Any, Final
 from raftkv.kvstore import commands
 from raftkv.kvstore.account_commands import condition_of
 from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
-from raftkv.kvstore.callers import ANONYMOUS_USER, Signature
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.lease_commands import LeasesAndLocks
-from raftkv.kvstore.namespaces import DEFAULT, SHARE_FIELDS, Namespace
+from raftkv.kvstore.namespaces import DEFAULT, ETCD_NAMESPACE, SHARE_FIELDS, Namespace
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.rights import ALL_ROLE, AccessRole
 from raftkv.kvstore.work_steps import Steps
@@ -104,18 +104,25 @@ class AccountExecution:
         accounts = self._accounts
         old = accounts.user(name)
         _check_unchanged(old, expected)
-        new = None if fields is None else self._updated(name, old, fields)
+        changed = dict(fields or ())
+        old_namespace = DEFAULT_NAMESPACE if old is None else accounts.etcd_namespace(old.number)
+        namespace = DEFAULT_NAMESPACE if fields is None else changed.pop(ETCD_NAMESPACE, old_namespace)
+        if conflict := accounts.tenant_conflict(name, namespace):
+            raise _Conflict(conflict)
+        new = None if fields is None else self._updated(name, old, changed)
         self._set_checked(accounts.user_table, name, None if new == OPEN_ANONYMOUS else new)
+        if user := new or old:
+            accounts.tenant_table.set(user.number, None if namespace == DEFAULT_NAMESPACE else (user.number, namespace))
         if old is None and new is not None:
             self._leases_and_locks.last_number = new.number
         elif old is not None and (new is None or new.password_version != old.password_version):
             self._drop_tokens(token for token in accounts.tokens(old.number) if new is None or token.is_login)
-        return self._changed("user", name, old, new)
+        return self._changed("user", name, old and (old, old_namespace), new and (new, namespace))
 
-    def _updated(self, name: str, old: User | None, fields: _Fields) -> User:
+    def _updated(self, name: str, old: User | None, fields: dict[str, Any]) -> User:
         # Users are numbered with the leases, since that counter survives a lower level and a restored backup.
         old = old or User(name, self._leases_and_locks.last_number + 1)
-        new = old._replace(**dict(fields))
+        new = old._replace(**fields)
         for role in new.roles:
             if self._accounts.role(role) is None:
                 raise _Conflict(f"roles: there is no role {role}")
@@ -137,9 +144,15 @@ class AccountExecution:
         return (OK, True)
 
     def _set_checked(self, table: DigestedTable[str, Any], name: str, row: AccessRole | User | None) -> None:
-        """Change a user or role, unless that leaves the cluster with the wrong administrators."""
+        """Change a user or role, unless that leaves the cluster with the wrong administrators, or open to tenants."""
         old = table.rows.get(name)
         table.set(name, row)
+        if self._accounts.is_open and (tenants := self._accounts.tenants()):
+            table.set(name, old)
+            raise _Conflict(
+                "in an open cluster, all clients of etcd's API would share the namespace default; "
+                f"first remove the etcd_namespace of {', '.join(tenants[:10])}"
+            )
         numbers = [user.number for user in self._accounts.administrators()]
         if ANONYMOUS_USER in numbers or not (numbers or self._accounts.is_open):
             table.set(name, old)

@@ -18,7 +18,7 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
 from raftkv.kvstore.feature_levels import PLAIN_NAME
-from raftkv.kvstore.namespaces import SHARE_FIELDS
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS
 from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole, Grant
 
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
@@ -235,6 +235,7 @@ USER_FIELDS: Final[_FieldChecks] = {
     "certificates": _check_certificates,
     "requests_per_second": _check_rate,
     "disabled": _check_flag,
+    ETCD_NAMESPACE: check_name,
 }
 NAMESPACE_FIELDS: Final[_FieldChecks] = {
     "max_keys": partial(check_number, lowest=0),
@@ -276,9 +277,8 @@ def _check_user(name: Any, fields: Any) -> None:
     _check_account_name(name)
     if fields is not None:
         _check_fields(fields, USER_FIELDS)
-    if name == OPEN_ANONYMOUS.name and (
-        fields is None or any(value for field, value in fields if field not in ("roles", "requests_per_second"))
-    ):
+    given = {field for field, value in fields or () if value and (field, value) != (ETCD_NAMESPACE, DEFAULT_NAMESPACE)}
+    if name == OPEN_ANONYMOUS.name and (fields is None or given - {"roles", "requests_per_second"}):
         raise BadRequest(f"name: the user {name} is built in; only its roles and requests_per_second can be changed")
 
 

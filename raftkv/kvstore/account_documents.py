@@ -17,11 +17,12 @@ from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import named_range
 from raftkv.kvstore.commands import Command, range_fields
-from raftkv.kvstore.namespaces import SHARE_FIELDS, USAGE_FIELDS, Namespace
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, USAGE_FIELDS, Namespace
 from raftkv.kvstore.rights import AccessRole, Grant
 from raftkv.kvstore.store import Store
 
 _BOUNDS = ("key", "prefix", "start", "end")
+_USER_DEFAULTS = {**User._field_defaults, ETCD_NAMESPACE: DEFAULT_NAMESPACE}
 
 
 def role_document(role: AccessRole) -> dict[str, Any]:
@@ -33,7 +34,7 @@ def role_document(role: AccessRole) -> dict[str, Any]:
     return {"name": role.name, "grants": grants, "cluster": list(role.cluster)}
 
 
-def user_document(user: User) -> dict[str, Any]:
+def user_document(user: User, etcd_namespace: str = DEFAULT_NAMESPACE) -> dict[str, Any]:
     """Return the document of a user, without the hash of its password."""
     return {
         "name": user.name,
@@ -41,6 +42,7 @@ def user_document(user: User) -> dict[str, Any]:
         "certificates": list(user.certificates),
         "requests_per_second": user.requests_per_second or None,
         "disabled": user.disabled,
+        ETCD_NAMESPACE: None if etcd_namespace == DEFAULT_NAMESPACE else etcd_namespace,
         "has_password": bool(user.password_hash),
     }
 
@@ -60,10 +62,16 @@ def role_command(name: str, document: Any) -> Command:
     return set_role(name, grants, _list(fields.get("cluster"), "cluster"))
 
 
-def user_command(name: str, document: Any) -> Command:
-    """Return the command that creates or changes a user. A field that is ``None`` gets its default."""
+def user_command(name: str, document: Any, *, may_be_tenant: bool = False) -> Command:
+    """Return the command that creates or changes a user. A field that is ``None`` gets its default.
+
+    :param may_be_tenant: whether the cluster has feature level 6. If not, the command does not remove an
+        ``etcd_namespace``, since writing back a document must not raise the level.
+    """
     fields = _named_fields(name, document, USER_FIELDS, "has_password")
-    return set_user(name, **{key: User._field_defaults[key] if each is None else each for key, each in fields.items()})
+    if not may_be_tenant and fields.get(ETCD_NAMESPACE) in (None, DEFAULT_NAMESPACE):
+        fields.pop(ETCD_NAMESPACE, None)
+    return set_user(name, **{key: _USER_DEFAULTS[key] if each is None else each for key, each in fields.items()})
 
 
 def namespace_command(name: str, document: Any, *, may_have_shares: bool = False) -> Command:

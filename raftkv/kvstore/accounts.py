@@ -109,6 +109,8 @@ class Accounts:
     :ivar is_open: whether ``anonymous`` has the role ``all``.
     :ivar has_users: whether there is a user besides ``anonymous``.
     :ivar share_table: by the number of a namespace, if it has any of these quotas.
+    :ivar tenant_table: by the number of a user, its ``etcd_namespace`` unless that is ``default``. The row of a
+        :class:`User` cannot hold it, since it is part of the format of level 2.
     :ivar removed_namespaces: by number, while their data is being freed.
     :ivar counters: numbers by name.
     :ivar displaced: the audit trail before :attr:`changes`.
@@ -123,6 +125,7 @@ class Accounts:
         self.token_table: DigestedTable[str, Token] = DigestedTable(self._index_token)
         self.namespace_table: DigestedTable[str, Namespace] = DigestedTable(self._index_namespace)
         self.share_table: DigestedTable[int, Shares] = DigestedTable()
+        self.tenant_table: DigestedTable[int, tuple[int, str]] = DigestedTable()
         self.removed_namespaces: DigestedTable[int, tuple[int, str]] = DigestedTable()
         self.changes: DigestedTable[int, AccountChange] = DigestedTable()
         self.counters: DigestedTable[str, tuple[str, int]] = DigestedTable()
@@ -145,6 +148,7 @@ class Accounts:
             (self.changes, AccountChange),
             (self.counters, lambda name, number: (name, number)),
             (self.share_table, Shares),
+            (self.tenant_table, lambda user, namespace: (user, namespace)),
         ]
 
     def counter(self, name: str) -> int:
@@ -222,7 +226,9 @@ class Accounts:
         return found
 
     def permissions_of(self, caller: Caller) -> Permissions | None:
-        """Return the same, and ``None`` also if the caller's password was replaced since it was verified."""
+        """Return the same, and ``None`` also if the caller's password or ``etcd_namespace`` has been replaced."""
+        if self.has_moved(caller):
+            return None
         if caller.password_version in _SETUPS:
             return self._setup_permissions(caller)
         user = self._users_by_number.get(caller.user)
@@ -315,6 +321,29 @@ class Accounts:
     def namespaces(self) -> list[Namespace]:
         """Return all namespaces by name, ``default`` included."""
         return sorted(self._namespaces_by_number.values())
+
+    def etcd_namespace(self, user: int) -> str:
+        """Return the name of the namespace of a user's calls of etcd's API. It may have been removed."""
+        row = self.tenant_table.rows.get(user)
+        return DEFAULT_NAMESPACE if row is None else row[1]
+
+    def has_moved(self, caller: Caller) -> bool:
+        """Return whether a call of etcd's API was admitted to another namespace than its user has."""
+        is_known = caller.is_etcd and caller.user in self._users_by_number
+        return is_known and caller.namespace != self.etcd_namespace(caller.user)
+
+    def tenants(self) -> list[str]:
+        """Return the names of the users with an ``etcd_namespace``, in order."""
+        return sorted(map(self.name_of, self.tenant_table.rows))
+
+    def tenant_conflict(self, name: str, namespace: str) -> str:
+        """Return why a user cannot get an ``etcd_namespace``; empty if it can. Part of the format."""
+        user = self.user(name)
+        if namespace in (DEFAULT_NAMESPACE, user and self.etcd_namespace(user.number)):
+            return ""
+        if self.is_open:
+            return "etcd_namespace: first close the cluster; etcd's clients do not log in to an open one"
+        return "" if self.namespace(namespace) else f"etcd_namespace: there is no namespace {namespace}"
 
     def _index_namespace(self, old: Namespace | None, new: Namespace | None) -> None:
         if old is not None:

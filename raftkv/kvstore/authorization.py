@@ -6,6 +6,8 @@ an entry is applied, since a later version with a corrected rule would then reac
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.kvstore import commands
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import Caller
@@ -16,6 +18,9 @@ from raftkv.kvstore.rights import CLUSTER_RIGHTS, LOCK, RANGE_RIGHTS, READ, WRIT
 from raftkv.kvstore.store import Store
 
 RequiredRight = tuple[str, bytes, bytes]  #: a right, and the start and end of its range; both empty for the cluster
+
+#: Refuses a call of etcd's API that was admitted before the change. Clients must not continue it among other keys.
+MOVED: Final[Result] = (commands.ACCOUNT_CONFLICT, "the etcd_namespace of the user has changed")
 
 
 def required_rights(command: Command) -> list[RequiredRight]:
@@ -58,7 +63,7 @@ def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
     accounts = store.accounts
     permissions = accounts.permissions_of(caller)
     if permissions is None:
-        return (UNAUTHENTICATED, caller.user)
+        return MOVED if accounts.has_moved(caller) else (UNAUTHENTICATED, caller.user)
     refusal = None if _is_for_own_token(accounts, caller, command) else _missing(permissions, caller.namespace, command)
     if refusal is not None:
         return refusal

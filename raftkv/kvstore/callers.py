@@ -28,6 +28,7 @@ class Caller(NamedTuple):
     :ivar namespace: the name of the request's namespace.
     :ivar password_version: of the password that the receiving node has verified; -1 for other credentials.
         Or a ``SETUP_`` value.
+    :ivar is_etcd: whether the request came through etcd's API, so that ``namespace`` must be the one of its user.
     """
 
     user: int
@@ -35,6 +36,7 @@ class Caller(NamedTuple):
     address: str = ""
     namespace: str = DEFAULT_NAMESPACE
     password_version: int = -1
+    is_etcd: bool = False
 
 
 ANONYMOUS: Final = Caller(ANONYMOUS_USER)

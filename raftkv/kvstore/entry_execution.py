@@ -56,6 +56,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import (
     ACCOUNTS_LEVEL,
+    ETCD_NAMESPACE_LEVEL,
     HIGHEST_LEVEL,
     NAMES_LEVEL,
     PLAIN_NAME,
@@ -528,6 +529,8 @@ class EntryExecution:
         accounts = (*self.accounts.user_table.rows, *self.accounts.role_table.rows)
         if level < NAMES_LEVEL and (newer := sorted(name for name in accounts if not PLAIN_NAME.fullmatch(name))):
             return (FEATURES_IN_USE, (f"names of users or roles such as {newer[0]!r}",))
+        if level < ETCD_NAMESPACE_LEVEL and (tenants := self.accounts.tenants()):
+            return (FEATURES_IN_USE, (f"users with an etcd_namespace, such as {tenants[0]!r}",))
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
         if level < TENANCY_LEVEL <= self.feature_level and (

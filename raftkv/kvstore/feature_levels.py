@@ -30,14 +30,15 @@ from raftkv.kvstore.commands import (
     Command,
     Operation,
 )
-from raftkv.kvstore.namespaces import SHARE_FIELDS, is_binary_key
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, is_binary_key
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
 TENANCY_LEVEL: Final = 4  #: the commands and fields that revision ad3ab6f lacks, most of them for shared clusters
 NAMES_LEVEL: Final = 5  #: names of users and roles that are not a :data:`PLAIN_NAME`
-HIGHEST_LEVEL: Final = 5  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 5  #: the highest level that nodes announce: one that is complete
+ETCD_NAMESPACE_LEVEL: Final = 6  #: the field ``etcd_namespace`` of a user
+HIGHEST_LEVEL: Final = 6  #: the highest level that this program implements
+ANNOUNCED_LEVEL: Final = 6  #: the highest level that nodes announce: one that is complete
 
 PLAIN_NAME: Final = re.compile(r"[a-z0-9._-]{1,64}")  #: of a namespace; below level 5, also of a user or role
 
@@ -66,6 +67,8 @@ def level_of(command: Command) -> int:
         return max(level, 1)
     if code == SET_NAMESPACE and any(field in SHARE_FIELDS for field, _ in command[2] or ()):
         return TENANCY_LEVEL
+    if code == SET_USER and ETCD_NAMESPACE in dict(command[2] or ()):
+        return ETCD_NAMESPACE_LEVEL
     if code in (SET_USER, SET_ROLE, ADD_TOKEN) and not all(map(PLAIN_NAME.fullmatch, _account_names(command))):
         return NAMES_LEVEL  # an older leader would refuse the command, and so could not even remove the account
     if code == SET_USER and has_common_name(dict(command[2] or ()).get("certificates", ())):

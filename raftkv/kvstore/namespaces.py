@@ -21,6 +21,7 @@ from raftkv.kvstore.commands import DELETE_RANGE, FENCED, OK, RANGE, SESSION, TX
 PREFIX_BYTES: Final = 5
 #: Begins the stored id of a session with an owner. It is long, since client ids may be random bytes.
 OWNED_SESSION: Final = b"\xffowner\xff"
+ETCD_NAMESPACE: Final = "etcd_namespace"  #: the field of a user that names the namespace of its calls of etcd's API
 
 _WITHOUT_ACCOUNT: Final = (ANONYMOUS_USER, NODE_USER)
 

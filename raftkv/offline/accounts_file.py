@@ -16,6 +16,7 @@ from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
 from raftkv.kvstore.commands import OK, Command, pack_batch, set_feature_level
 from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 
 _SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
 _TYPED_FIELDS: Final = (*NAMESPACE_FIELDS, "disabled")  # all other scalars are texts, also 2024 and no
@@ -56,9 +57,11 @@ def initial_commands(path: str | Path) -> list[Command]:
 
     :raises ConfigurationError: as :func:`read_accounts_file`, or one of the commands would fail.
     """
+    sections = read_accounts_file(path)
+    tenants = {name: each for name, user in sections["users"].items() if (each := user.pop(ETCD_NAMESPACE, None))}
     named = [
         (f"{section}.{name}", _SECTIONS[section](name, document))
-        for section, documents in read_accounts_file(path).items()
+        for section, documents in sections.items()
         for name, document in documents.items()
     ]
     if len(named) > MAX_INITIAL_ACCOUNTS:
@@ -67,6 +70,8 @@ def initial_commands(path: str | Path) -> list[Command]:
             "add the others with 'raftkv auth apply'"
         )
     named.append(("users", set_open(False)))
+    # Only a closed cluster accepts this field.
+    named += [(f"users.{name}", user_command(name, {ETCD_NAMESPACE: each})) for name, each in tenants.items()]
     commands = [command for _, command in named]
     results = Store().apply(1, pack_batch(0, 0, [set_feature_level(max(map(level_of, commands))), *commands]))
     for (where, _), result in zip(named, results[1:], strict=True):

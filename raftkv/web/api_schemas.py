@@ -303,7 +303,7 @@ def _account_fields() -> dict[str, Schema]:
     name = {"name": {**ACCOUNT_NAME, "readOnly": True}}
     flags = {"disabled": _FLAG, "has_password": {**_FLAG, "readOnly": True}}
     return {
-        "User": {**name, **lists, "requests_per_second": rate, **flags},
+        "User": {**name, **lists, "requests_per_second": rate, "etcd_namespace": _either(NAMESPACE_NAME), **flags},
         "Role": {**name, "grants": _list(grant), "cluster": _list({"enum": list(CLUSTER_RIGHTS)})},
         "Namespace": {"name": {**NAMESPACE_NAME, "readOnly": True}, **quotas, "requests_per_second": rate, **usage},
     }

@@ -15,13 +15,13 @@ from raftkv.protocols.rpc_port.rpc_messages import POSITION_LEVEL
 from tests.protocols.rpc_test_case import RpcTestCase
 from tests.protocols.support import identity
 
-APP = Caller(7, "0123", "192.0.2.1", "team")
+APP = Caller(7, "0123", "192.0.2.1", "team", is_etcd=True)
 
 
 class CallerTestCase(RpcTestCase):
     """A server that announces a feature level, and records the callers of each write."""
 
-    level = 2
+    level = 6
 
     def identity(self, name: str) -> Any:
         return replace(identity(name), feature_level=self.level)
@@ -65,6 +65,15 @@ class CallerTests(CallerTestCase):
             )
         self.assertIsInstance(self.answer(Purpose.NODE, (SET_USER, "a", (("number", 1),)), forwarded=True), BadRequest)
         self.assertEqual(self.arrived, [])
+
+
+class LeaderWithoutTenantsTests(CallerTestCase):
+    level = 5
+
+    def test_five_fields(self) -> None:
+        """Release 0.3.0 would refuse a caller that says which API it has used."""
+        self.answer(Purpose.NODE, put(b"k", b""), forwarded=True, callers=[(APP, 1)])
+        self.assertEqual(self.arrived, [[APP._replace(is_etcd=False)]])
 
 
 class OldLeaderTests(CallerTestCase):

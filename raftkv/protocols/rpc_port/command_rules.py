@@ -143,11 +143,11 @@ def checked_callers(runs: tuple[Any, ...], commands: int) -> CallerRuns:
     for run in runs:
         if type(run) is not tuple or tuple(map(type, run)) != (tuple, int) or run[1] < 1:
             raise BadRequest("callers: expected pairs of a caller and its number of commands")
-        if tuple(map(type, run[0])) != (int, str, str, str, int):
+        if tuple(map(type, run[0])) not in ((int, str, str, str, int, bool), (int, str, str, str, int)):
             raise BadRequest("callers: expected a user, a token, an address, a namespace and a password version")
     if sum([count for _, count in runs]) != commands:
         raise BadRequest(f"callers: expected those of {commands} commands")
-    return [(Caller._make(caller), count) for caller, count in runs]
+    return [(Caller(*caller), count) for caller, count in runs]
 
 
 def _check_nodes_command(command: tuple[Any, ...]) -> None:

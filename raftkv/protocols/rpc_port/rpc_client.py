@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from raftkv.errors import LevelNotSupported, OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
 from raftkv.interfaces import Command, Consistency, Identity, Position
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE, CallerRuns
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, ETCD_NAMESPACE_LEVEL
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import TERMINATOR, FrameLimits, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose
@@ -127,7 +127,10 @@ class RpcClientProtocol(HandshakeProtocol):
                 return
             callers = ()
         rest = (commands, FORWARDED if forwarded else 0)
-        self._ask(WRITE, (*rest, callers) if callers else rest, done, changes=True, items=len(commands))
+        runs: Sequence[object] = callers
+        if callers and self.peer_hello is not None and self.peer_hello.identity.feature_level < ETCD_NAMESPACE_LEVEL:
+            runs = [(caller[:5], count) for caller, count in callers]  # without is_etcd: its cluster has no tenants
+        self._ask(WRITE, (*rest, runs) if runs else rest, done, changes=True, items=len(commands))
 
     def get(
         self, keys: Sequence[bytes], consistency: Consistency, done: Done, *, max_stale_seconds: float | None = None

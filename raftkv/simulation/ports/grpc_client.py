@@ -116,7 +116,12 @@ class ClientConnection(StringTransport):
         self.send(frames.WINDOW_UPDATE, 0, 0, (frames.MAX_31_BITS - frames.DEFAULT_WINDOW_BYTES).to_bytes(4))
 
     def open(
-        self, method: EtcdMethod, received: Callable[[Any], None], ended: Callable[[EtcdError | None], None]
+        self,
+        method: EtcdMethod,
+        received: Callable[[Any], None],
+        ended: Callable[[EtcdError | None], None],
+        *,
+        token: str = "",
     ) -> ClientCall:
         """Begin a call. As in Kubernetes, a stream asks to be ended if its node has no leader."""
         number, self._next_number = self._next_number, self._next_number + 2
@@ -124,6 +129,7 @@ class ClientConnection(StringTransport):
             *((b":method", b"POST"), (b":scheme", b"http"), (b":path", method.path.encode())),
             *((b":authority", b"localhost"), (b"content-type", b"application/grpc")),
             *([(b"hasleader", b"true")] if method.streams_requests else []),
+            *([(b"token", token.encode())] if token else []),
         )
         self.send(frames.HEADERS, frames.END_HEADERS, number, head)
         self.calls[number] = ClientCall(self, number, method, received, ended)

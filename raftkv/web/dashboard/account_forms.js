@@ -42,7 +42,7 @@ const fieldsOf = (document, set) => (name) => ({ value: document[name], set: (va
 
 export function UserFields({ field }) {
   const { data: roles = [], error } = useRepeated(() => readAccounts("role"), 0, []);
-  const [password, certificates] = [field("password"), field("certificates")];
+  const [password, certificates, namespace] = ["password", "certificates", "etcd_namespace"].map(field);
   const [typed, setTyped] = useState(certificates.value?.join(" "));
   return html`
     <${Failure} error=${error} />
@@ -64,6 +64,7 @@ export function UserFields({ field }) {
         value=${typed}
         set=${(text) => (setTyped(text), certificates.set(text.trim().split(/,?\s+(?=(?:dns|uri|cn):)/).filter(Boolean)))}
       />
+      <${Field} label="Namespace for etcd" placeholder=${DEFAULT_NAMESPACE} value=${namespace.value} set=${(name) => namespace.set(name || null)} />
       <${Check} label="Disabled" ...${field("disabled")} />
     `}
   `;

@@ -37,6 +37,7 @@ const KINDS = {
       ["User", ({ name, disabled }) => html`${name} ${disabled && html`<span class="badge delete">disabled</span>`}`],
       ["Roles", ({ roles }) => listed(roles)],
       ["Password", (user) => (user.has_password ? "set" : "none")],
+      ["Namespace for etcd", (user) => user.etcd_namespace ?? DEFAULT_NAMESPACE],
       RATE,
     ],
   },
