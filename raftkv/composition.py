@@ -113,6 +113,7 @@ def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None) -> IS
 
     def node_changed(node: INode) -> None:
         notifier.node = node
+        notifier.is_loading = lambda: isinstance(node, Replica) and node.state_machine.is_restoring
         collector.is_urgent = lambda: isinstance(node, Replica) and node.state().is_applying
         if not collector.running and isinstance(node, Replica):
             collector.is_loading = lambda: node.state_machine.is_restoring

@@ -25,6 +25,7 @@ with quick_imports():
     from raftkv.daemon.node_process import (
         exclude_unused_libraries,
         install_reactor,
+        trace_fatal_signals,
         tune_interpreter,
         use_monotonic_clock,
     )
@@ -134,6 +135,7 @@ def makeService(options: Options) -> IService:
     :raises SystemExit: the node cannot start; with one line that describes the reason.
     """
     tune_interpreter()
+    trace_fatal_signals()
     with quick_imports():
         from twisted.internet import reactor
 

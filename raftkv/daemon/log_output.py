@@ -1,4 +1,4 @@
-"""Writes log lines to a file, to standard output or to syslog.
+"""Writes log lines to a file, to standard output, to the journal or to syslog.
 
 twistd creates the log observer itself, from a name in ``--logger``. So :func:`choose` stores the settings, and
 :func:`observer` uses them.
@@ -13,6 +13,7 @@ import sys
 import threading
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from io import FileIO
 from itertools import pairwise
 from typing import IO, Any
@@ -35,6 +36,7 @@ from raftkv.daemon.service_user import ServiceUser, open_for_service
 
 _ROTATE_BYTES = 16 * 1024 * 1024
 _KEPT_FILES = 10
+_PRIORITIES = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}  # of syslog
 
 OBSERVER_NAME = f"{__name__}.observer"  #: the value for twistd's ``--logger``
 
@@ -81,6 +83,21 @@ def make_observer(destination: LogDestination) -> ILogObserver:
     set_level(destination.level)
     filtered: ILogObserver = FilteringLogObserver(_sink(destination), [_filter])
     return filtered
+
+
+def is_journal(stream: IO[Any]) -> bool:
+    """Return whether systemd has connected a stream to the journal. Its variable also survives a redirection."""
+    try:
+        status = os.fstat(stream.fileno())
+    except (OSError, ValueError, AttributeError):  # not an open file
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+
+
+def with_priority(level: str, text: str) -> str:
+    """Return a text with the prefix from which the journal takes the priority of each line."""
+    prefix = f"<{_PRIORITIES[level]}>"
+    return prefix + text.rstrip("\n").replace("\0", "\\0").replace("\n", f"\n{prefix}\t")  # NUL ends a line, too
 
 
 class LogFile:
@@ -151,6 +168,8 @@ def _sink(destination: LogDestination) -> ILogObserver:
         return LegacyLogObserverWrapper(syslog.SyslogObserver(destination.syslog_prefix).emit)  # type: ignore[arg-type] # a function will do
     format_line = _json_line if destination.as_json else formatEventAsClassicLogText
     if destination.path is None:
+        if is_journal(sys.stdout):
+            return FileLogObserver(sys.stdout, partial(_journal_lines, as_json=destination.as_json))
         return FileLogObserver(sys.stdout, format_line)
     try:
         with destination.user.effective():
@@ -160,6 +179,11 @@ def _sink(destination: LogDestination) -> ILogObserver:
         raise SystemExit(f"raftkv: log file {destination.path}: cannot be written: {error.strerror}") from None
     _renew_on_signal(file)
     return FileLogObserver(_as_text(file), format_line)
+
+
+def _journal_lines(event: LogEvent, *, as_json: bool) -> str:
+    text = _json_line(event) if as_json else eventAsText(event, includeTimestamp=False)
+    return text and with_priority(event["log_level"].name, text) + "\n"
 
 
 def _json_line(event: LogEvent) -> str:

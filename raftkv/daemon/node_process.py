@@ -6,6 +6,7 @@ signal instead of with status 0; and twistd exits with 0 after an error.
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import select
 import signal
@@ -74,6 +75,17 @@ def tune_interpreter() -> None:
     # With the default of 5 ms, a thread that returns from a sync could wait that long for the reactor thread.
     sys.setswitchinterval(_SWITCH_INTERVAL_SECONDS)
     tune_collector()
+
+
+def trace_fatal_signals() -> None:
+    """Write the stacks of all threads to standard error if the process crashes, or SIGQUIT ends it.
+
+    SIGQUIT is for watchdogs. LMDB's engine takes over the signals of a crash, and may take SIGABRT for a damaged page.
+    """
+    if sys.__stderr__ is not None:
+        if not faulthandler.is_enabled():
+            faulthandler.enable(sys.__stderr__)
+        faulthandler.register(signal.SIGQUIT, sys.__stderr__, chain=True)
 
 
 class Supervisor(Service):

@@ -42,6 +42,24 @@ class LogTests(SynchronousTestCase):
         Logger(observer=LogPublisher(make_observer(LogDestination()))).info("hello")
         self.assertIn("hello", output.getvalue())
 
+    def written_with_journal(self, text: str, *, inode_offset: int = 0, as_json: bool = False) -> str:
+        """Return the output for a warning, if systemd has connected standard output or another file to the journal."""
+        path = Path(self.mktemp())
+        with path.open("w") as output:
+            self.patch(sys, "stdout", output)
+            self.patch(os, "environ", {"JOURNAL_STREAM": f"{path.stat().st_dev}:{path.stat().st_ino + inode_offset}"})
+            Logger("part", observer=make_observer(LogDestination(as_json=as_json))).warn("{what}", what=text)
+        return path.read_text()
+
+    def test_journal(self) -> None:
+        """Each line for the journal has the priority instead of the time; a user's text cannot choose another one."""
+        self.assertEqual(self.written_with_journal("a\n<0>b\0<0>c"), "<4>[part#warn] a\n<4>\t<0>b\\0<0>c\n")
+        self.assertRegex(self.written_with_journal("a", as_json=True), r'\A<4>{"time":.*"message":"a"}\n\Z')
+
+    def test_redirected_from_journal(self) -> None:
+        """A process that has only inherited the variable writes the usual lines."""
+        self.assertRegex(self.written_with_journal("a", inode_offset=1), r"^\d{4}-\S+ \[part#warn\] a\n")
+
     def test_found_by_name(self) -> None:
         """twistd finds the observer by its name, and it is the one that was chosen."""
         output = io.StringIO()

@@ -20,6 +20,8 @@ class NotifierTests(SynchronousTestCase):
         self.reactor = MemoryReactorClock()
         notifier = SystemdNotifier(self.reactor, environment)
         self.node = FakeNode()
+        self.status = {**self.node.status(), "applied_index": 0, "commit_index": 0}
+        self.node.status = lambda: self.status
         self.node.ready = (False, "no leader is known")
         notifier.node = self.node  # type: ignore[assignment]
         notifier.startService()
@@ -44,6 +46,59 @@ class NotifierTests(SynchronousTestCase):
             self.reactor.pump([0.5] * 4)
         serving = "STATUS=follower in term 7, node2 leads"
         self.assertEqual(receiver.receive(), [waiting, "READY=1", serving, waiting, serving])
+
+    def start_unit(self, folder: str | None) -> SystemdNotifier:
+        """Start a node in a unit with this runtime directory."""
+        path = self.mktemp()
+        self.systemd = self.receiver(path)
+        return self.notifier(NOTIFY_SOCKET=path, **({"RUNTIME_DIRECTORY": folder} if folder else {}))
+
+    def is_started_after(self, seconds: int) -> bool:
+        self.reactor.pump([0.5] * 2 * seconds)
+        return "READY=1" in self.systemd.receive()
+
+    def boot(self) -> str:
+        """Return an empty runtime directory."""
+        os.mkdir(folder := self.mktemp())
+        return folder
+
+    def test_limited_wait(self) -> None:
+        """Until a node has served, each start ends within 30 seconds, and the status has the reason."""
+        folder = self.boot()
+        for _ in range(2):
+            self.start_unit(folder)
+            self.assertEqual([self.is_started_after(20), self.is_started_after(10)], [False, True])
+            self.assertIn("not ready: no leader is known", self.systemd.lines[0])
+
+    def test_restart(self) -> None:
+        """After a node has served, even late, no restart succeeds until it serves again."""
+        self.start_unit(folder := self.boot())
+        self.assertTrue(self.is_started_after(30))
+        self.node.ready = (True, "")
+        self.reactor.advance(1)
+        for _ in range(2):
+            self.start_unit(f"{folder}:/run/another")
+            self.assertFalse(self.is_started_after(600))
+        self.node.ready = (True, "")
+        self.assertTrue(self.is_started_after(1))
+
+    def test_unknown_past(self) -> None:
+        """Without a usable runtime directory, as in the unit of 0.3.0, each start may be a restart."""
+        for folder in (None, self.mktemp()):
+            self.start_unit(folder)
+            self.assertFalse(self.is_started_after(600))
+            self.node.ready = (True, "")
+            self.assertTrue(self.is_started_after(1))
+
+    def test_own_work(self) -> None:
+        """The start lasts while the node loads its state or applies its log, but not if it is stuck."""
+        notifier = self.start_unit(self.boot())
+        notifier.is_loading = lambda: not self.status["commit_index"]
+        self.assertFalse(self.is_started_after(60))
+        for index in range(1, 100):
+            self.status.update(applied_index=index, commit_index=1000)
+            self.reactor.advance(0.5)
+        self.assertEqual([self.is_started_after(0), self.is_started_after(1)], [False, True])
 
     def test_watchdog(self) -> None:
         """Watchdog messages are sent if the unit asks this process for them."""

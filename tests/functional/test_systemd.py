@@ -39,6 +39,20 @@ class SystemdTests(FunctionalTestCase):
             ["READY=1", "STATUS=leader in term 1", "STOPPING=1", "STATUS=stopping"],
         )
 
+    def test_watchdog_trace(self) -> None:
+        """The watchdog's signal ends a node with the stacks of its threads, although LMDB takes over faulthandler."""
+        name = (re.findall(r"(?m)^WatchdogSignal=(.*)", UNIT.read_text()) or ["SIGABRT"])[0]
+        node = self.make_node(engine="lmdb")
+        node.wrapper = ("prlimit", "--core=0", "env", "--default-signal")
+        node.start()
+        self.wait_ready(node)
+        node.set("a", "1")
+        self.assertEqual(node.request("POST", "/v1/snapshots", limit=60).status, 200)
+        node.signal(signal.Signals[name])
+        self.assertEqual(node.wait(), -signal.Signals[name])
+        self.assertIn(" in mainLoop\n", node.log())
+        self.assertEqual({path.read_bytes().strip(b"\0") for path in node.data_dir.glob("engine/*/fault")}, {b""})
+
     def run_lines(self, unit: str, key: str) -> int:
         """Run the commands of a unit in order, as systemd does; return the status of the first that fails, or 0."""
         text = UNIT.with_name(unit).read_text().replace("/var/lib/", "data/").replace("%%", "%").replace("$$", "$")
