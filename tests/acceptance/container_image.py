@@ -40,6 +40,18 @@ def _in_root(root: Path, mounts: dict[str, Path], mode: str) -> list[str]:
     return ["unshare", "--mount", "sh", "-ec", "; ".join([*steps, f'exec chroot {root} "$@"']), "sh"]
 
 
+def run_in_root(root: Path, script: str) -> None:
+    """Run a step of an installation with chroot; it must succeed."""
+    for path in _NETWORK_FILES:
+        (root / path[1:]).write_bytes(Path(path).read_bytes())
+    variables = {name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name)}
+    line = [*_in_root(root, {}, "rw"), "sh", "-c", script]
+    done = subprocess.run(
+        line, env={**variables, "PATH": SYSTEM_PATH}, input="", capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+
+
 def _copy(source: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     subprocess.run(["cp", "-aT", source, target], check=True)
@@ -58,7 +70,7 @@ class ImageTestCase(ContainerTestCase):
                 _copy(_BASE, stage)
                 self.assertIn(f"/python:{(stage / 'usr/bin/python3').readlink().name.removeprefix('python')}-", text)
             elif kind == "RUN":
-                self._run_step(stage, text)
+                run_in_root(stage, text)
             elif kind == "COPY":
                 *sources, target = text.split()
                 origin = self.root / sources.pop(0).removeprefix("--from=") if text.startswith("--from=") else ROOT
@@ -66,16 +78,6 @@ class ImageTestCase(ContainerTestCase):
                     _copy(origin / source.lstrip("/"), stage / (target[1:] + source * target.endswith("/")))
             else:
                 self.assertIn(kind, ("ENV", "HEALTHCHECK", "USER", "VOLUME", "EXPOSE", "ENTRYPOINT", "CMD"))
-
-    def _run_step(self, stage: Path, script: str) -> None:
-        for path in _NETWORK_FILES:
-            (stage / path[1:]).write_bytes(Path(path).read_bytes())
-        variables = {name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name)}
-        line = [*_in_root(stage, {}, "rw"), "sh", "-c", script]
-        done = subprocess.run(
-            line, env={**variables, "PATH": SYSTEM_PATH}, input="", capture_output=True, text=True, check=False
-        )
-        self.assertEqual(done.returncode, 0, f"{script}\n{done.stdout}{done.stderr}")
 
     def create_volume(self, name: str) -> None:
         """Give a new container the image's content of its folders, with owner and mode."""
