@@ -33,7 +33,7 @@ class ElectionState:
     """The election timer, votes and promises of one server.
 
     :ivar grace_ticks: remaining ticks after a restart in which this server neither votes nor campaigns.
-    :ivar turn: from the last heartbeat, like ``is_outranked``.
+    :ivar turn: from the last heartbeat.
     """
 
     def __init__(self, state: ServerState, *, random: random.Random, grace_ticks: int) -> None:
@@ -45,7 +45,6 @@ class ElectionState:
         self._may_be_first = False  # no candidate was heard since the leader has gone
         self.grace_ticks = grace_ticks
         self.turn: int | None = None
-        self.is_outranked = False
         self.reset_timer()
 
     # -- time ------------------------------------------------------------------------------------------------------
@@ -81,10 +80,10 @@ class ElectionState:
         """Additional ticks in which the other voters can campaign first.
 
         With little disk space, or while it replays its log after a restart, this server would be a worse leader. A
-        lower priority counts half as much.
+        low priority adds nothing, since the preferred voters may have failed together with the leader.
         """
         state = self._state
-        return state.settings.election_ticks * (2 * (state.room.level + state.is_replaying) + self.is_outranked)
+        return state.settings.election_ticks * 2 * (state.room.level + state.is_replaying)
 
     # -- after the leader's process has ended------------------------------------------------------------------------
 

@@ -48,6 +48,10 @@ class ProgressView:
     priority: int | None = None
     round_trip_seconds: float | None = None
 
+    def answers_within(self, ticks: int) -> bool:
+        """Return whether the peer has acknowledged entries in this term, and has been silent for fewer ticks."""
+        return self.match_index > 0 and self.ticks_since_contact < ticks
+
 
 class Window:
     """The unacknowledged messages to a peer, limited in number and size."""
@@ -98,7 +102,8 @@ class PeerProgress:
     :ivar departing: whether it was removed from the configuration, and only has to learn that.
     :ivar room: how much space its disk has, according to its last report in this term; ``None`` before the first one.
     :ivar priority: from its last response to a heartbeat, like ``is_fit``.
-    :ivar turn: for its next heartbeat, like ``is_outranked``.
+    :ivar turn: for its next heartbeat.
+    :ivar is_reachable: see :meth:`~raftkv.raft.node.RaftNode.note_successor`, like ``is_approved``.
     :ivar healthy_ticks: for how long it has been healthy without interruption.
     """
 
@@ -120,7 +125,7 @@ class PeerProgress:
         self.priority: int | None = None
         self.is_fit = True
         self.turn: int | None = None
-        self.is_outranked = False
+        self.is_reachable = self.is_approved = True
         self.healthy_ticks = 0
         self._due_index = 0
         self._round_trip_seconds: float | None = None

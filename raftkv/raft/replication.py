@@ -260,7 +260,6 @@ class Replication:
                 lease=lease,
                 sent_at=state.now or 0.0,
                 turn=progress.turn,
-                is_outranked=progress.is_outranked,
             )
         )
 

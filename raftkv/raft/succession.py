@@ -1,6 +1,6 @@
 """Which server should lead: one rank for disk space, health and ``raft.leaderPriority``.
 
-The rank only chooses successors and delays campaigns. It never decides a vote, so any voter leads when it must.
+The rank only chooses successors and orders campaigns. It never decides a vote, so any voter leads when it must.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ class Rank(NamedTuple):
     """
 
     is_silent: bool
+    is_unreachable: bool
     room: Room
     reluctance: int
 
@@ -35,6 +36,7 @@ def rank(progress: PeerProgress, election_ticks: int) -> Rank:
     priority = DEFAULT_PRIORITY if progress.priority is None else progress.priority
     return Rank(
         is_silent=progress.ticks_since_contact >= election_ticks,
+        is_unreachable=not progress.is_reachable,
         room=progress.room or Room.AMPLE,
         reluctance=-priority if progress.is_healthy(election_ticks) else 1,
     )
@@ -50,22 +52,18 @@ def best_successor(
 
     def order(peer: str) -> tuple[Any, ...]:
         progress = peers[peer]
-        is_silent, room, reluctance = rank(progress, election_ticks)
+        *condition, reluctance = rank(progress, election_ticks)
         merits = (-progress.match_index, reluctance) if at_once else (reluctance, -progress.match_index)
-        return (is_silent, room, merits, progress.ticks_since_contact, peer)
+        return (condition, merits, progress.ticks_since_contact, peer)
 
     return min(peers.keys() & voters, key=order, default=None)
 
 
 def assign_turns(peers: Mapping[str, PeerProgress], voters: AbstractSet[str], *, election_ticks: int) -> None:
-    """Set the order in which the voters campaign if their leader fails. Heartbeats carry it."""
+    """Set the order in which the voters campaign if their leader's process ends. Heartbeats carry it."""
     ranked = sorted((rank(peers[peer], election_ticks), peer) for peer in peers.keys() & voters)
-    for turn, (theirs, peer) in enumerate(ranked):
-        progress, best = peers[peer], ranked[0][0]
-        progress.turn = turn
-        progress.is_outranked = (
-            progress.priority is not None and best.room <= theirs.room and progress.priority < -best.reluctance
-        )
+    for turn, (_, peer) in enumerate(ranked):
+        peers[peer].turn = turn
 
 
 class _Attempts(NamedTuple):
@@ -99,7 +97,7 @@ class Preference:
         if progress.priority is None or progress.priority <= self.priority or (progress.room or Room.AMPLE) > room:
             return False
         timeouts = _PROBATION_TIMEOUTS[min(self._earlier_attempts(peer, progress), len(_PROBATION_TIMEOUTS) - 1)]
-        return progress.healthy_ticks >= timeouts * self._election_ticks
+        return progress.is_approved and progress.healthy_ticks >= timeouts * self._election_ticks
 
     def attempted(self, peer: str, progress: PeerProgress) -> None:
         """Note that leadership is being transferred to a peer because of its priority."""

@@ -44,6 +44,7 @@ from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.history_identity import HistoryIdentity
+from raftkv.membership.successor_check import SuccessorCheck
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.key_file import needs_keys
 from raftkv.persistence.node_keyring import NodeKeyring
@@ -115,6 +116,7 @@ class NodeParts:
     directory: MemberDirectory
     membership: Membership
     removal: RemovalWatch
+    successors: SuccessorCheck
     quarantine: Quarantine
     resync: Resync
     tokens: TokenCleanup
@@ -168,7 +170,8 @@ class Replica(Service):
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
         parts.driver.on_failure(self._give_up)
-        parts.driver.judge_fitness_by(lambda: self.is_ready()[0])
+        # A leader that cannot be reached would otherwise make all its possible successors unfit.
+        parts.driver.judge_fitness_by(lambda: self._readiness(needs_leader=False)[0])
 
     # -- life ----------------------------------------------------------------------------------------------------
 
@@ -425,7 +428,7 @@ class Replica(Service):
             "encryption": self._parts.keyring.status(),
             **tls,
             "alarms": [*alarms, *tls.get("alarms", ())],
-            "unreachable": self._parts.reachability.problems(),
+            "unreachable": [*self._parts.reachability.problems(), *self._parts.successors.problems().values()],
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             **self.snapshotter.status(),
             "machine": self._parts.machine(),
@@ -583,7 +586,7 @@ class Replica(Service):
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make: about members, states and the log."""
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
-        calls |= self._parts.tokens.calls()
+        calls |= self._parts.tokens.calls() | self._parts.successors.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries
         # are valid.
@@ -597,6 +600,9 @@ class Replica(Service):
         return answer
 
     def is_ready(self) -> tuple[bool, str]:
+        return self._readiness(needs_leader=True)
+
+    def _readiness(self, *, needs_leader: bool) -> tuple[bool, str]:
         if self._parts.removal.is_removed:
             return False, "the node was removed from the cluster"
         if not self.running or self.driver.failure is not None:
@@ -605,7 +611,7 @@ class Replica(Service):
             return False, "the storage engine is damaged, and the state is being replaced"
         if reason_not_ready := self.quarantine.reason_not_ready():
             return False, reason_not_ready
-        if problem := self._parts.reachability.problem():
+        if needs_leader and (problem := self._parts.reachability.problem()):
             return False, problem
         if self.state_machine.is_restoring:
             return False, "a snapshot is being restored"

@@ -13,6 +13,7 @@ from raftkv.errors import NoLeader, RaftKVError
 from raftkv.interfaces import Command, Consistency, Identity, IKeyValue, INode, Leadership, Position, Record, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
+from raftkv.membership.successor_check import UNREACHED
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.resync import SEND_STATE
@@ -29,6 +30,7 @@ _CALLS: Final = (
     "compare_state",
     SEND_STATE,
     TOKEN_USES,
+    UNREACHED,
     LOG_ENTRIES,
 )
 

@@ -32,6 +32,15 @@ class SuccessionTests(SynchronousTestCase):
         self.cluster["c"].note_room(Room.AMPLE)
         self.assertEqual(self.run_ticks(10), {"c"})
 
+    def test_unreachable_with_more_space(self) -> None:
+        """Nodes to which no write can be forwarded get leadership only when the leader accepts none itself."""
+        for peer in "bc":
+            self.cluster["a"].note_successor(peer, is_reachable=False, is_approved=False)
+        self.cluster["a"].note_room(Room.SCARCE)
+        self.assertEqual(self.run_ticks(100), set())
+        self.cluster["a"].note_room(Room.NONE)
+        self.assertEqual(self.run_ticks(2), {"c"})
+
     def test_lagging(self) -> None:
         """A node that answers heartbeats but lacks entries is not chosen, also not when the leader stops."""
         self.cluster.propose("a", b"x")

@@ -79,22 +79,30 @@ class PriorityTests(ClusterTestCase):
     def test_not_ready(self) -> None:
         """The priority of a node that is not ready does not count."""
         self.begin(50, 0, 100)
-        self.patch(self.replica("n3"), "is_ready", lambda: (False, "a snapshot is being restored"))
+        self.patch(self.replica("n3").quarantine, "reason_not_ready", lambda: "the state is being replaced")
         self.cluster.clock.advance(10)
         self.assertEqual(self.leaders(), [])
 
     def test_successor(self) -> None:
-        """However the leader ends, the follower with the higher priority is next."""
-        for end in (
-            lambda: self.cluster.stop("n1"),
-            lambda: self.cluster.crash("n1", power_loss=False),
-            lambda: self.cluster.pause("n1"),
-        ):
+        """If the leader's process ends, the follower with the higher priority is next."""
+        for end in (lambda: self.cluster.stop("n1"), lambda: self.cluster.crash("n1", power_loss=False)):
             for priorities, successor in (((50, 0, 50), "n3"), ((50, 50, 0), "n2")):
                 self.begin(*priorities)
                 end()
                 self.cluster.clock.advance(2.2)
                 self.assertEqual(self.leaders(), [successor])
+
+    def test_silent_site(self) -> None:
+        """Priorities do not delay the election after the two preferred nodes go silent; a transfer corrects it."""
+        elected_at = []
+        for priorities in ((50,) * 5, (100, 100, 0, 80, 0)):
+            self.begin(*priorities)
+            self.cluster.pause("n1")
+            self.cluster.pause("n2")
+            self.wait(self.leaders)
+            elected_at.append(self.cluster.clock.seconds())
+        self.assertApproximates(*elected_at, 0.1)
+        self.wait(lambda: self.cluster.leader() == "n4")
 
     def test_leads_when_it_must(self) -> None:
         """The lowest priority leads at once if only it has all entries, and passes leadership on later."""

@@ -147,7 +147,7 @@ class Process:
             calls={**node_calls(node), **node.calls()},
             settings=rpc_settings(LiveConfig(config)),
         )
-        return [rpc]
+        return [] if config.data_dir in self._machines.closed_rpc_ports else [rpc]
 
 
 class Machines:
@@ -161,6 +161,7 @@ class Machines:
         self.disks: dict[str, MemoryDisk] = {}
         self.running: dict[str, Process] = {}
         self.errors: list[BaseException] = []
+        self.closed_rpc_ports: tuple[str, ...] = ()
 
     def make_id(self) -> str:
         return self.random.randbytes(16).hex()
@@ -199,6 +200,14 @@ class Machines:
 
     def node(self, host: str) -> Any:
         return self.running[host].node
+
+    def leader(self) -> str | None:
+        known = {host: each.node.leadership() for host, each in self.running.items()}
+        return max((host for host in known if known[host].is_leader), key=lambda host: known[host].term, default=None)
+
+    def make_leader(self, host: str) -> None:
+        self.call(self.leader(), lambda node: node.transfer_leadership({"to": host}))
+        assert self.leader() == host, self
 
     def call(self, host: str, function: Callable[[Any], object]) -> None:
         """Call a function with a node, in its process, and let a second pass."""
