@@ -37,6 +37,7 @@ class WatchRequest:
     :ivar merges_revisions: whether the receiver accepts several small revisions in one call.
     :ivar needs_leader: if false, the node's own revision and accounts count when the leader does not answer. The
         caller has to pass the barrier of a stale read first.
+    :ivar shares_connection: whether its connection can have other watches, as with gRPC.
     """
 
     start: bytes = b""
@@ -50,6 +51,7 @@ class WatchRequest:
     is_progress_regular: bool = False
     merges_revisions: bool = False
     needs_leader: bool = True
+    shares_connection: bool = False
 
 
 class WatchEvent:

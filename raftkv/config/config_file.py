@@ -105,6 +105,8 @@ def _check_text(text: bytes | str, name: str) -> CheckedFile:
     settings: dict[str, Any] = {setting.field: values[setting.key] for setting in found if not setting.is_limit}
     if any(key.startswith("history.") for key in values):
         settings.setdefault("history_ceiling_bytes", 0)
+    if limits.get("max_watchers") == Limits().max_watchers:  # Limits cannot know that this value was set
+        limits.setdefault("max_http_watchers", limits["max_watchers"])
     if "max_body_bytes" in limits:
         limits.setdefault("max_value_bytes", min(Limits().max_value_bytes, limits["max_body_bytes"]))
     required = {setting.field: "" for setting in SETTINGS if setting.required}  # for the checks, if they are missing

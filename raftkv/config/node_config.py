@@ -83,6 +83,10 @@ _DEFAULT_HTTP_ADDR: Final = Address("127.0.0.1", 8080)
 _DEFAULT_RAFT_BIND_ADDR: Final = Address("127.0.0.1", 8082)
 
 
+_DEFAULT_WATCHERS: Final = 100_000
+_DEFAULT_HTTP_WATCHERS: Final = 10_000
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """Limits of a node; each field is described in :data:`~raftkv.config.SETTINGS` under ``limits.``.
@@ -117,10 +121,17 @@ class Limits:
     max_leases: int = 100_000
     max_lock_wait_seconds: float = 3600.0
     max_lock_waiters: int = 100_000
-    max_watchers: int = 10_000
+    max_watchers: int = _DEFAULT_WATCHERS
+    max_http_watchers: int = 0
     etcd_watch_progress_seconds: float = 10.0
     watch_stall_seconds: float = 30.0
     watch_buffer_bytes: int = 64 * KIB
+
+    @property
+    def http_watchers(self) -> int:
+        """How many watches may have a connection of their own."""
+        is_default = self.max_watchers == _DEFAULT_WATCHERS
+        return self.max_http_watchers or (_DEFAULT_HTTP_WATCHERS if is_default else self.max_watchers)
 
     @property
     def max_combined_commands(self) -> int:

@@ -718,8 +718,15 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="limits.maxWatchers",
         field="max_watchers",
         kind=Integer(0, 1_000_000),
-        doc="Maximum number of watches on one node, including long polls; beyond it `429 overloaded`. Each "
-        "has a connection, so `limits.maxConnections` must be larger.",
+        doc="Maximum number of watches on one node, including long polls; beyond it `429 overloaded`.",
+    ),
+    Setting(
+        key="limits.maxHTTPWatchers",
+        field="max_http_watchers",
+        kind=Integer(0, 1_000_000),
+        derived="`10000`, or `limits.maxWatchers` if that is set",
+        doc="Maximum number of those watches that do not use gRPC; 0 for the default. Each has a connection, so "
+        "`limits.maxConnections` must be larger.",
     ),
     Setting(
         key="limits.etcdWatchProgress",
@@ -740,8 +747,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="watch_buffer_bytes",
         kind=Size(KIB, 64 * MIB),
         unit="bytes",
-        doc="Size of the unread events in memory for each watch; later ones wait in the history. A single "
-        "revision may exceed it.",
+        doc="Size of the unread events in memory for each stream; later ones wait in the history. A single "
+        "revision may exceed it. Full buffers count towards `limits.maxUnreadBytes`.",
     ),
 )
 

@@ -17,6 +17,7 @@ from raftkv.etcd.kv_translation import key_range, key_value
 from raftkv.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
 
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
+_DAY_SECONDS: Final = 86_400.0  # between two checks of a watch without notifications, so that idle ones cost no time
 _FRAGMENT_BYTES: Final = 1024 * 1024
 _MERGED_BYTES: Final = 64 * 1024  # of several revisions in one message
 _ENCODED_AT_ONCE: Final = 256  # events; a revision with more is encoded while it arrives
@@ -163,8 +164,9 @@ class _Watcher:
             deletes=FilterType.NODELETE not in request.filters,
             with_previous=request.prev_kv,
             merges_revisions=owner.stream.is_binary,
-            progress_seconds=self._call.member.limits.etcd_watch_progress_seconds,
+            progress_seconds=self._call.member.limits.etcd_watch_progress_seconds if self._notifies else _DAY_SECONDS,
             needs_leader=False,
+            shares_connection=owner.stream.is_binary,
         )
         self.watch = self._call.store.watch(watched, self)
 

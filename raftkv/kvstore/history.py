@@ -206,6 +206,11 @@ class History:
             slots = islice(slots_in(stored[start * _STRIDE :]) if type(stored) is tuple else stored.slots(start), limit)
         return [Change(key, new, old if type(old) is tuple and old[2] else None) for key, new, old in slots]
 
+    def blocks(self, revision: int) -> Sequence[Sequence[Any]]:
+        """Return the changes of a revision as flat blocks; only for reading."""
+        segment, place = self._place(revision)
+        return blocks_of(segment[place : place + _STRIDE])
+
     def slots_after(self, revision: int) -> Iterator[Slot]:
         """Yield the changes after a revision, up to the one that is the last when the iteration begins."""
         return slots_in(chain.from_iterable(self.blocks_after(revision)))

@@ -181,8 +181,8 @@ MUTANTS = (
         edits=(
             Edit(
                 HUB,
-                "            if now < watch.full_since + self._limits.watch_stall_seconds:\n",
-                "            if True:\n",
+                "if watch.state is State.FULL and now >=",
+                "if False and now >=",
             ),
         ),
         hints=HUB_TESTS,

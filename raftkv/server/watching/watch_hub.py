@@ -33,10 +33,11 @@ from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, Laggi
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
+from raftkv.transport.limit_log import LimitLog
 from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
-MANY_CHANGES: Final = 256  #: changes of one revision; with more, the watches read them from the history
+MANY_CHANGES: Final = 256  #: changes of one revision; with more, its watches read them from the history
 _READ_BYTES: Final = 4 * TURN_BYTES  # likewise of values from the disk for pending events
 _FEW_EVENTS: Final = 16  # they delay the responses of their turn less than a turn of their own would delay the next
 # Writes earn further steps of delivery: one for so many revisions or bytes, which is about half of what a step sends.
@@ -88,6 +89,8 @@ class Watches:
         self._at_turn_end = at_turn_end
         self._open: dict[ServerWatch, None] = {}  # in the order of their start
         self._counts: Counter[int] = Counter()  # of these, by namespace
+        self._connections = 0  # of these, with a connection of their own
+        self._limit_log = LimitLog(clock.seconds)
         self._revision = store().revision  # events up to it are found for all synced watches
         self._synced = WatchIndex()
         self._new_events = NewEvents()
@@ -99,6 +102,7 @@ class Watches:
         self._turn: IDelayedCall | None = None
         self._earned_steps = 0.0
         self._timers = WatchTimers(clock=clock, look=self._look)
+        self._stalls = WatchTimers(clock=clock, look=self._end_if_stalled)
         self._refused: type[RaftKVError] | None = None
 
     def counters(self) -> dict[str, float]:
@@ -185,24 +189,32 @@ class Watches:
         for revision in range(first, self._revision + 1):
             # If one entry both wrote and compacted a revision, its events are gone; the watches are ended with
             # ``Compacted``.
-            is_kept = revision >= store.compact_revision
-            changes = store.changes_of(revision, 0, MANY_CHANGES, with_values=False) if is_kept else None
-            if changes is None or len(changes) == MANY_CHANGES:
+            if revision < store.compact_revision:
                 self._fall_behind([*synced], revision)
                 return
-            for sub_revision, change in enumerate(changes):
-                groups = synced.concerned(change.key, is_delete=change.record is None)
-                if not groups:
-                    continue
-                event = WatchEvent(revision, sub_revision, whole := read_values(store, change, groups))
-                fresh.add(groups, event)
-                if whole is not change:
-                    self._read_bytes += event.size_bytes
-                    if self._read_bytes > _READ_BYTES:
-                        self._fall_behind([*synced], revision)
-                        return
+            if not self._queue_events(store, revision):
+                self._fall_behind(synced.possibly_concerned(store.records.history.blocks(revision)), revision)
+                if not synced.count:
+                    return
         if fresh.count > MAX_PENDING:
             self._fall_behind([*fresh], self._revision + 1)
+
+    def _queue_events(self, store: Store, revision: int) -> bool:
+        """Queue the events of a revision for the synced watches; return false if they are too many or too large."""
+        changes = store.changes_of(revision, 0, MANY_CHANGES, with_values=False)
+        if len(changes) == MANY_CHANGES:
+            return False
+        for sub_revision, change in enumerate(changes):
+            groups = self._synced.concerned(change.key, is_delete=change.record is None)
+            if not groups:
+                continue
+            if self._read_bytes > _READ_BYTES:
+                return False
+            event = WatchEvent(revision, sub_revision, whole := read_values(store, change, groups))
+            self._new_events.add(groups, event)
+            if whole is not change:
+                self._read_bytes += event.size_bytes
+        return True
 
     def _fall_behind(self, watches: Sequence[ServerWatch], revision: int) -> None:
         """Let synced watches read their next events from the history.
@@ -231,13 +243,14 @@ class Watches:
         if watch.state is not State.NEW or watch in self._open:
             raise ValueError("a watch begins once")
         namespace = number_of(watch.request.start)
-        refusal = self._refused() if self._refused is not None else self._refusal() or self._limit_refusal(namespace)
+        refusal = self._refused() if self._refused is not None else self._refusal() or self._limit_refusal(watch)
         if refusal is not None:
             watch.state = State.ENDED
-            watch.receiver.ended(refusal)
+            watch.receiver.ended(self._limit_log.noted(refusal))
             return
         self._open[watch] = None
         self._counts[namespace] += 1
+        self._connections += not watch.request.shares_connection
         watch.begun_at = self._clock.seconds()
         request = watch.request
         first = request.from_revision
@@ -248,14 +261,18 @@ class Watches:
         else:
             self._begin_at(watch, first)
 
-    def _limit_refusal(self, number: int) -> RaftKVError | None:
-        """Return why a namespace cannot have another watch."""
+    def _limit_refusal(self, watch: ServerWatch) -> RaftKVError | None:
+        """Return why the namespace of a watch cannot have another one."""
+        number = number_of(watch.request.start)
         accounts, count = self._store().accounts, self._counts[number]
         quota = accounts.shares(number).max_watches
         if 0 < quota <= count and (namespace := accounts.namespace_by_number(number)) is not None:
             return quota_error(namespace.name, "max_watches", quota, "watch")
-        limit = self._limits.max_watchers
-        return reserve_refusal("watch", count, limit, "maxWatchers") if len(self._open) >= limit else None
+        if len(self._open) >= (limit := self._limits.max_watchers):
+            return reserve_refusal("watch", count, limit, "maxWatchers")
+        if not watch.request.shares_connection and self._connections >= (limit := self._limits.http_watchers):
+            return reserve_refusal("watch", count, limit, "maxHTTPWatchers")
+        return None
 
     def _may_begin(self, watch: ServerWatch, error: RaftKVError | None) -> None:
         """A linearizable read could be served: so the state contains all revisions that any node has sent to this
@@ -302,12 +319,14 @@ class Watches:
             del self._open[watch]
             namespace = number_of(watch.request.start)
             self._counts[namespace] -= 1
+            self._connections -= not watch.request.shares_connection
             if not self._counts[namespace]:
                 del self._counts[namespace]
         if not self._open:
             self._stop_timers()
             return
         self._timers.one_ended()
+        self._stalls.one_ended()
         if was_ahead:
             self._ahead.one_ended()
 
@@ -369,7 +388,7 @@ class Watches:
             watch.queue.discard(watch)
         watch.state, watch.queue = State.FULL, None
         watch.full_since = self._clock.seconds()
-        self._timers.add(watch, watch.full_since + self._limits.watch_stall_seconds)
+        self._stalls.add(watch, watch.full_since + self._limits.watch_stall_seconds)
 
     # -- calls to the receivers --------------------------------------------------------------------------------------
 
@@ -427,18 +446,18 @@ class Watches:
 
     # -- time --------------------------------------------------------------------------------------------------------
 
+    def _end_if_stalled(self, watch: ServerWatch, now: float) -> None:
+        if watch.state is State.FULL and now >= watch.full_since + (seconds := self._limits.watch_stall_seconds):
+            self.overflowed += 1
+            self._limit_log.noted(f"ended a watch whose client has not read for {seconds:g} s (limits.watchStall)")
+            self._end(watch, Overflow(self.sent_revision(watch)))
+
     def _look(self, watch: ServerWatch, now: float) -> float | None:
-        """Send a progress notification if it is due, or end a watch with a stalled receiver; return the time of the
-        next check.
-        """
+        """Send a progress notification if it is due; return the time of the next check."""
         interval = watch.request.progress_seconds
         if watch.state is State.FULL:
-            # A stalled watch gets no notifications until its receiver can take them.
-            if now < watch.full_since + self._limits.watch_stall_seconds:
-                return now + interval
-            self.overflowed += 1
-            self._end(watch, Overflow(self.sent_revision(watch)))
-            return None
+            self._end_if_stalled(watch, now)  # a reload may have changed the limit
+            return now + interval  # it gets no notifications until its receiver can take them
         if watch.sub_revision:
             return now + interval  # not within a revision, whose events belong together
         since = watch.reported_at if watch.request.is_progress_regular else watch.quiet_since
@@ -479,6 +498,7 @@ class Watches:
     def _stop_timers(self) -> None:
         """Stop all timers, since there are no watches."""
         self._timers.stop()
+        self._stalls.stop()
         self._ahead = WatchHeap()
         if self._turn is not None:
             self._turn.cancel()

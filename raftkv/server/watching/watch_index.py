@@ -8,31 +8,36 @@ which is found, and moved to another index, as a whole.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, chain, takewhile
+from typing import Any, Final, Generic, TypeVar
 
+from raftkv.kvstore.revision_slots import slots_in
 from raftkv.server.watching.watch import DELETES, KEY, PREFIX, PUTS, ServerWatch, Span
 
 Held = TypeVar("Held")
 Bounds = tuple[bytes, bytes]  #: start and end; an end of ``b""`` is none, as everywhere
 
+_COST_RATIO: Final = 4  # of moving a watch to looking up a change, and of that to comparing a watch's range
 _BLOCK_RANGES: Final = 64  # a block with twice as many is split
 
 
 class RangeTable(Generic[Held]):
     """Values by range: a dictionary that also finds all ranges that contain a key.
 
-    The ranges are sorted by start, in blocks that know the largest end in them. A search visits the blocks up to the
-    key, and looks into those in which a range reaches beyond it: for n ranges about √n steps, besides the matches.
+    The ranges are sorted by start, in blocks that know the largest end in them. A search begins with the first block
+    in which a range reaches beyond the key, and looks into all such blocks up to the key.
     """
 
-    __slots__ = ("_blocks", "_by_bounds", "_firsts", "_reaches")
+    __slots__ = ("_blocks", "_by_bounds", "_firsts", "_furthest", "_reaches")
 
     def __init__(self) -> None:
         self._by_bounds: dict[Bounds, Held] = {}
         self._blocks: list[list[Bounds]] = []  # sorted, none of them empty
         self._firsts: list[Bounds] = []  # of each block
         self._reaches: list[bytes] = []  # of each block: the largest end, b"" where one has none
+        # The largest reach up to each block, before the first one without an end; None after a change.
+        self._furthest: list[bytes] | None = None
 
     def __len__(self) -> int:
         return len(self._by_bounds)
@@ -44,6 +49,7 @@ class RangeTable(Generic[Held]):
     def set(self, bounds: Bounds, held: Held) -> None:
         """Set the value of a range."""
         if bounds not in self._by_bounds:
+            self._furthest = None
             self._insert(bounds)
         self._by_bounds[bounds] = held
 
@@ -53,6 +59,7 @@ class RangeTable(Generic[Held]):
         :raises KeyError: it is not.
         """
         del self._by_bounds[bounds]
+        self._furthest = None
         position = bisect_right(self._firsts, bounds) - 1
         block = self._blocks[position]
         del block[bisect_left(block, bounds)]
@@ -68,12 +75,12 @@ class RangeTable(Generic[Held]):
     def holding(self, key: bytes) -> Iterator[Held]:
         """Yield the values of all ranges that contain a key, in the order of their starts."""
         by_bounds = self._by_bounds
-        for first, reach, block in zip(self._firsts, self._reaches, self._blocks, strict=True):
-            if first[0] > key:
-                break
-            if reach and reach <= key:
+        if self._furthest is None:
+            self._furthest = list(accumulate(takewhile(bool, self._reaches), max))
+        for position in range(bisect_right(self._furthest, key), bisect_left(self._firsts, (key + b"\0", b""))):
+            if b"" < self._reaches[position] <= key:
                 continue
-            for bounds in block:
+            for bounds in self._blocks[position]:
                 start, end = bounds
                 if start > key:
                     break
@@ -197,6 +204,28 @@ class WatchIndex:
             for groups in self._by_range.holding(key):
                 found += [group for group in groups.values() if group.span.kinds & kind]
         return found
+
+    def possibly_concerned(self, blocks: Sequence[Sequence[Any]]) -> list[ServerWatch]:
+        """Return the watches that the changes of a revision concern; also others, if excluding them would cost more.
+
+        :param blocks: of the history. If there are several, each is sorted.
+        """
+        changes = sum(map(len, blocks)) // 3
+        if len(blocks) > 1 and changes * _COST_RATIO > self.count:
+            low, high = min([block[0] for block in blocks]), max([block[-3] for block in blocks])
+            near = [each for each in self.groups() if each.span.start <= high and not b"" < each.span.end <= low]
+            watches = [watch for group in near for watch in group.watches]
+            if changes > len(watches) * _COST_RATIO:
+                return watches
+        groups: dict[Group, None] = {}
+        matches = 0
+        for key, record, _ in slots_in(chain.from_iterable(blocks)):
+            if found := self.concerned(key, is_delete=record is None):
+                groups.update(dict.fromkeys(found))
+                matches += len(found) - 1
+                if matches > self.count * _COST_RATIO**2:  # many different ranges contain the same keys
+                    return [*self]
+        return [watch for group in groups for watch in group.watches]
 
     # -- the tables --------------------------------------------------------------------------------------------------
 

@@ -29,7 +29,7 @@ from raftkv.transport.sending import limit_silence, send_at_once
 from raftkv.web.http.grpc_call import STEP_BYTES, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 
-OTHER_STREAMS: Final = 1000  #: that a connection may have, besides one for each watch that the node allows
+OTHER_STREAMS: Final = 1000  #: that a connection may have, besides as many as ``limits.maxHTTPWatchers``
 WRITES_AT_ONCE: Final = 4  #: of ``OUTPUT_BYTES`` each, before the other connections have their turn
 
 _STALLED_SECONDS: Final = 1.0  # after this, a stream that is not read is the first to lose its memory
@@ -68,7 +68,7 @@ class GrpcConnection(Protocol):
         now_seconds = self.received_seconds = self._active_seconds = self._seconds()
         self.session = Http2Session(
             partial(GrpcCall, self),
-            max_streams=self.limits.max_watchers + OTHER_STREAMS,
+            max_streams=self.limits.http_watchers + OTHER_STREAMS,
             max_header_bytes=self.limits.max_header_bytes,
             now_seconds=now_seconds,
         )

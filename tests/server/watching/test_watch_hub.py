@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
+from raftkv.config import Limits, parse_config
 from raftkv.errors import Compacted, FutureRevision, NoLeader, Overflow, Overloaded, RaftKVError, ShuttingDown
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, lock, put, revoke, transaction
 from raftkv.server.watching import event_delivery, watch_hub
+from raftkv.server.watching.watch import State
 from raftkv.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
 from tests.kvstore.helpers import snapshot
-from tests.server.watching.support import on_key, on_prefix
+from tests.server.watching.support import World, on_key, on_prefix
 from tests.server.watching.watch_test_case import WatchTestCase
 
 EVERYTHING = WatchRequest()
@@ -672,6 +674,35 @@ class BoundTests(WatchTestCase):
         self.assertIn("limits.maxWatchers", str(third.error))
         first.watch.cancel()
         self.assertIsNone(self.world.watch(EVERYTHING).error)
+
+    def test_own_connections(self) -> None:
+        """Watches that share connections count only towards the limit for all."""
+        world, shared = World(max_watchers=4, max_http_watchers=1), on_key(b"k", shares_connection=True)
+        readers = [world.watch(each) for each in (shared, EVERYTHING, EVERYTHING, shared, shared, shared)]
+        self.assertEqual([number for number, each in enumerate(readers) if each.error], [2, 5])
+        self.assertIn("limits.maxHTTPWatchers", str(readers[2].error))
+        readers[1].watch.cancel()
+        self.assertIsNone(world.watch(EVERYTHING).error)
+
+    def test_defaults(self) -> None:
+        """Without a setting, most watches need gRPC; any value of ``limits.maxWatchers`` applies to all kinds."""
+        self.assertEqual((Limits().max_watchers, Limits().http_watchers), (100_000, 10_000))
+        for count in (0, 10_000, 50_000, 100_000):
+            limits = parse_config(f"raft: {{nodeID: n, dataDir: d}}\nlimits.maxWatchers: {count}", "file").limits
+            self.assertEqual((limits.max_watchers, limits.http_watchers), (count, count))
+
+    def test_bystanders(self) -> None:
+        """A large revision sends only its own watches to the history, and the others get the rest of its entry."""
+        for count in (3, 300, 1500):
+            world = World()
+            world.write(*[put(b"m/%03d" % number, b"") for number in range(300)])
+            for request in (on_key(b"m/000"), on_key(b"m/299"), EVERYTHING, WatchRequest(start=b"b", end=b"m/001")):
+                world.watch(request)
+            others = [world.watch(on_key(b"%b%d" % (b"az"[n % 2 :], n))) for n in range(count)]
+            world.write(put(b"m/000", b""), delete_range(b"m/", b"m0"), put(b"z1", b""), put(b"m/299", b""))
+            self.assertEqual({each.watch.state for each in others}, {State.SYNCED})
+            world.run_due_calls()
+            self.assertEqual([len(each.received) for each in world.readers[:7]], [2, 2, 4, 2, 0, 1, 0])
 
     def test_refused(self) -> None:
         """A node that may not send events refuses new watches with the reason."""
