@@ -174,8 +174,14 @@ ALARMS: Final = (
     ),
     Alarm(
         name="encryption_delayed",
-        meaning="the log keeps its old key, or stays unencrypted, since the disk lacks space for two segments",
+        meaning="the log or the engine keeps its old key, or stays unencrypted, since the disk lacks space",
         advice="free disk space, and take a snapshot",
+        page="encryption.md#turn-it-on",
+    ),
+    Alarm(
+        name="unencrypted_member",
+        meaning="for a minute, a member has had unencrypted files while others encrypt theirs",
+        advice="give the key file to the member that raftkv doctor names, reload it, and take a snapshot there",
         page="encryption.md#turn-it-on",
     ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),

@@ -373,8 +373,8 @@ def _engine(name: str, config: NodeConfig, reactor: Any, open_files: int) -> Eng
 
 
 def _master_keys(config: NodeConfig) -> MasterKeys:
-    if config.encryption_key_file and config.engine != "memory":  # a reload leaves the running engine in force
-        raise ConfigurationError(f"encryption.keyFile: this node runs {config.engine}, which needs an encrypted disk")
+    if config.encryption_gap and not config.readable_key_names:  # a reload leaves the running engine in force
+        raise ConfigurationError(f"encryption.readableKeyNames: expected true, to accept that {config.encryption_gap}")
     return load_keys(config.encryption_key_file)
 
 

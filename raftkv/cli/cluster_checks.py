@@ -169,13 +169,9 @@ def _encryption(answers: Statuses) -> Iterator[Finding]:
     reported = {name: status["encryption"] for name, status in answers.items() if status.get("encryption")}
     used = {name: sorted({keys["active"], *keys["in_use"]}) for name, keys in reported.items()}
     first, *others = {key for keys in used.values() for key in keys}
-    engines = [name for name, status in answers.items() if status.get("engine", {}).get("name", "memory") != "memory"]
-    if engines:
-        found = f"a node with a storage engine cannot catch up from an encrypted snapshot: {_and(engines)}"
-        yield problem("encryption", found, "change raft.engine to memory there, or turn encryption off on all nodes")
-    elif any("key_file" in status.get("alarms", ()) for status in answers.values()):
+    if any("key_file" in status.get("alarms", ()) for status in answers.values()):
         return  # reported as an alarm
-    elif others:
+    if others:
         found = ", ".join(f"{name} uses {_and(keys)}" for name, keys in used.items())
         yield warning("encryption", found, "reload all nodes with the same key file, and take a snapshot on each")
     else:

@@ -158,9 +158,8 @@ def _check(config: NodeConfig, document: YamlDocument) -> None:
     _check_cluster(config, document)
     _check_discovery(config, document)
     _check_proportions(config, document)
-    if config.encryption_key_file and config.engine != "memory":
-        expected = f"no key file with raft.engine: {config.engine}, which needs an encrypted disk instead"
-        document.refuse("encryption.keyFile", expected, "raft.engine")
+    if config.encryption_gap and not config.readable_key_names:
+        document.refuse("encryption.readableKeyNames", f"true, to accept that {config.encryption_gap}", "raft.engine")
     if config.has_tls and not config.tls_dir:
         document.refuse("tls.dir", f"the directory with the certificates, as tls.mode is {config.tls_mode}", "tls.dir")
     if config.tls_requires_client_cert and config.tls_mode != "required":

@@ -206,6 +206,7 @@ class NodeConfig:
     min_password_characters: int = MIN_PASSWORD_CHARACTERS
     max_staleness_seconds: float = 60.0
     encryption_key_file: str = ""
+    readable_key_names: bool = False
     audit_file: str = ""
     audit_level: Literal["refusals", "writes", "all"] = "refusals"
     etcd_api: bool = True
@@ -229,6 +230,13 @@ class NodeConfig:
     def with_tls_dir(self, folder: str | None) -> NodeConfig:
         """Return the configuration with this ``tls.dir``, unless it has one or a ``tls.mode``."""
         return replace(self, tls_dir=folder) if folder and not self.tls_mode else self
+
+    @property
+    def encryption_gap(self) -> str:
+        """What stays readable in spite of a key file, and needs ``encryption.readableKeyNames``; else empty."""
+        if not self.encryption_key_file or self.engine == "memory":
+            return ""
+        return f"with raft.engine: {self.engine}, values are encrypted, but the names of keys stay readable on disk"
 
     @property
     def has_tls(self) -> bool:

@@ -514,7 +514,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="encryption_key_file",
         kind=Text("the path of a file"),
         derived="none",
-        doc="File with the keys that encrypt the log, snapshots, archive and backups.",
+        doc="File with the keys that encrypt the log, snapshots, archive, backups and the values in an engine.",
+    ),
+    Setting(
+        key="encryption.readableKeyNames",
+        field="readable_key_names",
+        kind=Boolean(),
+        doc="Accepts that the names of keys stay readable in the files of `rocksdb` or `lmdb`; needed to encrypt them.",
     ),
     # -- limits: what a node accepts, and how long it waits
     Setting(

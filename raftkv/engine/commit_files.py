@@ -21,11 +21,11 @@ import msgpack
 
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.past_values import PLACES, PastValues, ValueIndex, write_past
+from raftkv.engine.sealed_engine import table_cipher
 from raftkv.engine.table_base import UNMEASURED, BlockMaker, Blocks, TableBase, changed_blocks, large_records
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import SnapshotError, Store
-from raftkv.kvstore.commands import MAX_BIN_BYTES
 from raftkv.kvstore.commit_chunks import (
     CHANGES,
     LEASED,
@@ -41,6 +41,7 @@ from raftkv.kvstore.overlay import EmptyBase
 from raftkv.kvstore.snapshot_chunks import RECORDS, LaterFormat
 from raftkv.persistence.data_directory import COMMIT_FOLDER, ENGINE_FOLDER, SNAPSHOT_FOLDER
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX
+from raftkv.persistence.file_cipher import Keyring
 from raftkv.snapshot.snapshot_directory import snapshot_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, SnapshotWriter, open_reader
 from raftkv.snapshot.snapshot_format import SnapshotHead
@@ -63,13 +64,16 @@ def temporary_file(folder: str, name: str) -> str:
     return f"{folder}/{name}{TEMPORARY_SUFFIX}"
 
 
-def read_commit(disk: IDisk, info: SnapshotInfo) -> EngineCommit:
+def read_commit(disk: IDisk, info: SnapshotInfo, keyring: Keyring) -> EngineCommit:
     """Find the table of a commit.
 
     :raises raftkv.errors.CorruptData: the file is damaged.
+    :raises raftkv.errors.KeyUnavailable: the key of the file or of the table is missing or wrong.
     """
-    _, chunk = islice(_chunks(disk, info), 2)
-    return EngineCommit(info=info, table=msgpack.unpackb(chunk)[1])
+    _, chunk = islice(_chunks(disk, info, keyring), 2)
+    _, table = msgpack.unpackb(chunk)
+    table_cipher(disk, table, keyring)
+    return EngineCommit(info=info, table=table)
 
 
 @contextmanager
@@ -126,9 +130,8 @@ def write_commit(
         so that no value is in memory twice.
     """
     mappings: dict[int, dict[bytes, int]] = {LEASED: {}, SIGNS: {}}
-    earlier = (
-        [*takewhile(lambda chunk: chunk_kind(chunk) != SUMS, _chunks(engine.disk, previous.info))] if previous else []
-    )
+    previous_chunks = _chunks(engine.disk, previous.info, engine.keyring) if previous else ()
+    earlier = [*takewhile(lambda chunk: chunk_kind(chunk) != SUMS, previous_chunks)]
     changes: dict[bytes, bytes | None] = {}
     leased, pack = mappings[LEASED], msgpack.Packer().pack
     state = [chunk for chunk in chunks if chunk_kind(chunk) not in (CHANGES, SIGNS)]
@@ -185,7 +188,7 @@ def _values_of(commit: EngineCommit, engine: StorageEngine) -> Callable[[bytes, 
 
 def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) -> SnapshotInfo:
     """Write a table and a commit with the state of a snapshot."""
-    reader = open_reader(SnapshotReader, engine.disk, f"{SNAPSHOT_FOLDER}/{snapshot.name}")
+    reader = open_reader(SnapshotReader, engine.disk, f"{SNAPSHOT_FOLDER}/{snapshot.name}", engine.keyring)
     with _as_damage(engine, f"{SNAPSHOT_FOLDER}/{snapshot.name}"):
         store, blocks, leased = load_into_table(name, engine, reader)
     view = CommitView(store)
@@ -201,7 +204,7 @@ def load_into_table(
     :param progress: called with the number of chunks so far.
     :raises SnapshotError: the state does not match its digest.
     """
-    large_bytes = MAX_BIN_BYTES if reader.label else engine.large_value_bytes  # a cipher has no random access
+    large_bytes = engine.large_value_bytes
     restorer, past = CommitRestorer(large_bytes), PastValues(reader, ValueIndex(large_bytes))
     maker, leased, following = BlockMaker(), dict[bytes, int](), list[bytes]()
 
@@ -236,7 +239,7 @@ def load_into_table(
 def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> SnapshotInfo:
     """Write a snapshot with the state of a commit, and compare all records with its digest."""
     store, _ = open_store(commit, engine, for_long=True)
-    writer = _writer(engine.disk, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
+    writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
     with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
         for chunk in store.capture():
             writer.write(chunk)
@@ -256,13 +259,14 @@ def _head_of(info: SnapshotInfo) -> SnapshotHead:
     return SnapshotHead(cluster_id=info.cluster_id, meta=info.meta, revision=info.revision)
 
 
-def _chunks(disk: IDisk, commit: SnapshotInfo) -> Iterator[bytes]:
-    with closing(open_reader(SnapshotReader, disk, f"{COMMIT_FOLDER}/{commit.name}")) as reader:
+def _chunks(disk: IDisk, commit: SnapshotInfo, keyring: Keyring) -> Iterator[bytes]:
+    with closing(open_reader(SnapshotReader, disk, f"{COMMIT_FOLDER}/{commit.name}", keyring)) as reader:
         yield from reader.chunks()
 
 
 def _past_of(engine: StorageEngine, file: str) -> PastValues:
-    return PastValues(open_reader(SnapshotReader, engine.disk, file), ValueIndex(engine.large_value_bytes))
+    reader = open_reader(SnapshotReader, engine.disk, file, engine.keyring)
+    return PastValues(reader, ValueIndex(engine.large_value_bytes))
 
 
 def _block_chunks(blocks: Blocks) -> list[bytes]:
@@ -288,7 +292,7 @@ def _write_commit_file(
     leased: dict[bytes, int],
 ) -> tuple[SnapshotInfo, list[bytes]]:
     state = (chunk for chunk in view if chunk_kind(chunk) not in (CHANGES, SIGNS))
-    writer = _writer(engine.disk, temporary_file(COMMIT_FOLDER, name), head)
+    writer = _writer(engine, temporary_file(COMMIT_FOLDER, name), head)
     index, of_base = ValueIndex(engine.large_value_bytes), _block_chunks(blocks)
     for chunk in chain([next(state), msgpack.packb((TABLE, name))], of_base, mapping_chunks(LEASED, leased), state):
         if chunk_kind(chunk) == PAST:
@@ -298,6 +302,8 @@ def _write_commit_file(
     return writer.commit(), [*of_base, *index.chunks()]
 
 
-def _writer(disk: IDisk, temporary: str, head: SnapshotHead) -> SnapshotWriter:
+def _writer(engine: StorageEngine, temporary: str, head: SnapshotHead) -> SnapshotWriter:
     name = snapshot_name(head.meta.index, head.meta.term)
-    return SnapshotWriter(disk, temporary=temporary, name=name, head=head, install=lambda _, info: info)
+    return SnapshotWriter(
+        engine.disk, temporary=temporary, name=name, head=head, install=lambda _, info: info, keyring=engine.keyring
+    )

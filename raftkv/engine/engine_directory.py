@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import sys
 import time
-from dataclasses import replace
+from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
 from raftkv.engine.commit_files import export_snapshot, read_commit, temporary_file
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.job_process import write_probes
+from raftkv.engine.sealed_engine import SealedEngine, table_key_id
 from raftkv.errors import ConfigurationError, CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError
@@ -22,10 +23,9 @@ from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
-    ENGINE_FORMAT_VERSIONS,
-    FORMAT_VERSION,
     SNAPSHOT_FOLDER,
     Meta,
+    load_existing_meta,
     store_meta,
 )
 from raftkv.persistence.file_access import storage_errors
@@ -89,6 +89,7 @@ class SavedStates:
 
     def __init__(self, disk: IDisk, snapshots: SnapshotDirectory) -> None:
         self._disk = disk
+        self.keyring = snapshots.keyring
         self.snapshots = snapshots
         self.commits = snapshots.beside(COMMIT_FOLDER)
         self.newest_folder = snapshots  #: of the last result of :meth:`newest`
@@ -119,15 +120,28 @@ class SavedStates:
         return restorer.header is None or restorer.header.feature_level >= ACCOUNTS_LEVEL
 
     def unused_tables(self) -> list[str]:
-        """Return the tables that no readable commit names."""
+        """Return the tables that no readable commit names.
+
+        :raises raftkv.errors.KeyUnavailable: the key of a commit or of its table is missing or wrong.
+        """
         used = set()
         for info in self.commits.list():
             try:
-                used.add(read_commit(self._disk, info).table)
+                used.add(read_commit(self._disk, info, self.keyring).table)
             except CorruptData:
                 continue  # no start can use this commit, and a start reports it
         with storage_errors("read", f"{self._disk.root}/{ENGINE_FOLDER}"):
             return [name for name in self._disk.names(ENGINE_FOLDER) if name not in used]
+
+    def report_table_keys(self, of_jobs: Iterable[str] = ()) -> None:
+        """Report the keys of all tables to the keyring, and those with which running jobs write."""
+        with storage_errors("read", f"{self._disk.root}/{ENGINE_FOLDER}"):
+            names = self._disk.names(ENGINE_FOLDER)
+        if self.keyring.tracks_files:  # a power loss must not restore a table or a temporary file with another key
+            for folder in (ENGINE_FOLDER, COMMIT_FOLDER, SNAPSHOT_FOLDER):
+                with storage_errors("fsync", f"{self._disk.root}/{folder}"):
+                    self._disk.sync_folder(folder)
+        self.keyring.report(ENGINE_FOLDER, [*map(table_key_id, names), *of_jobs])
 
     def remove_commits(self) -> None:
         """Remove all commits, but not their tables."""
@@ -137,21 +151,29 @@ class SavedStates:
             self._disk.sync_folder(COMMIT_FOLDER)
 
     def begin_engine(self, meta: Meta, name: str) -> None:
-        """Prepare the directory for commits; called at each start with an engine, after the end of another one."""
+        """Prepare the directory for commits; called at each start with an engine, after the end of another one.
+
+        :raises raftkv.errors.KeyUnavailable: the key of a commit or of its table is missing or wrong.
+        """
         with storage_errors("create", f"{self._disk.root}/{ENGINE_FOLDER}"):
             self._disk.make_folder(COMMIT_FOLDER)
             self._disk.make_folder(ENGINE_FOLDER)
             self._disk.sync_folder("")
         if meta.engine != name:
-            store_meta(self._disk, replace(meta, format_version=ENGINE_FORMAT_VERSIONS[name]))
+            store_meta(self._disk, meta.with_format(name, is_encrypted=meta.is_encrypted))
         self.commits.clean()
+        if meta.is_encrypted:
+            self.unused_tables()  # checks the keys while an error can still refuse the start
+        self.report_table_keys()
 
-    def end_engine(self, meta: Meta, engine: StorageEngine, job_name: str) -> None:
-        """Replace the commits and their tables by a snapshot."""
+    def end_engine(self, meta: Meta, engine: StorageEngine, job_name: str) -> Meta:
+        """Replace the commits and their tables by a snapshot; return the new content of ``meta``."""
         self.begin_engine(meta, meta.engine)
         commit, snapshot = self.commits.newest(), self.snapshots.newest()
         if commit is not None and (snapshot is None or snapshot.name < commit.name):
-            written = engine.run(partial(export_snapshot, job_name, read_commit(self._disk, commit)))
+            self.keyring.hold(SNAPSHOT_FOLDER)
+            job = partial(export_snapshot, job_name, read_commit(self._disk, commit, self.keyring))
+            written = SealedEngine(engine, self.keyring).run(job)
             self.snapshots.install(temporary_file(SNAPSHOT_FOLDER, job_name), written)
         elif commit is None and (damaged := self._disk.names(COMMIT_FOLDER)):
             path = f"{self._disk.root}/{COMMIT_FOLDER}/{damaged[-1]}"
@@ -161,4 +183,9 @@ class SavedStates:
             engine.remove(name)
         with storage_errors("fsync", f"{self._disk.root}/{ENGINE_FOLDER}"):
             self._disk.sync_folder(ENGINE_FOLDER)
-        store_meta(self._disk, replace(meta, format_version=FORMAT_VERSION))
+        for folder in (COMMIT_FOLDER, ENGINE_FOLDER):
+            self.keyring.report(folder, ())
+        # The snapshot may be the first encrypted file.
+        meta = meta.with_format("memory", is_encrypted=load_existing_meta(self._disk).is_encrypted)
+        store_meta(self._disk, meta)
+        return meta

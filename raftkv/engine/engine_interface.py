@@ -6,14 +6,19 @@ disk, and :exc:`raftkv.errors.StorageError` for other failures of the disk.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Protocol, TypeVar
 
 from raftkv.interfaces import IDisk
+from raftkv.persistence.file_cipher import Keyring
 
 T = TypeVar("T")
+Change = tuple[bytes, bytes | None]  #: a key with its new value; ``None`` deletes it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,13 +51,25 @@ class EngineTable(Protocol):
         """Yield the keys of a range with their values, in order; ``None`` for no end."""
 
 
+def merged(*sources: Iterable[Change]) -> Iterator[Change]:
+    """Merge changes in the order of their keys; the first source that has a key counts."""
+    return (next(same) for _, same in groupby(heapq.merge(*sources, key=itemgetter(0)), key=itemgetter(0)))
+
+
+def changed_records(table: EngineTable, changes: Iterable[Change]) -> Iterator[Change]:
+    """Yield all records that a table would have after changes."""
+    return (record for record in merged(changes, table.items(b"", None)) if record[1] is not None)
+
+
 class StorageEngine(Protocol):
     """The tables in the folder ``engine`` of a data directory.
 
     :ivar large_value_bytes: the history leaves values of this length or more on disk.
+    :ivar keyring: for the commits and snapshots of its jobs; only a ``SealedEngine`` has keys.
     """
 
     large_value_bytes: int
+    keyring: Keyring
 
     @property
     def disk(self) -> IDisk:
@@ -64,13 +81,11 @@ class StorageEngine(Protocol):
         :param for_long: whether it stays open during many commits. Opening it may then take long.
         """
 
-    def write(
-        self, name: str, previous: str, changes: Iterable[tuple[bytes, bytes | None]], *, defragment: bool = False
-    ) -> None:
+    def write(self, name: str, previous: str, changes: Iterable[Change], *, defragment: bool = False) -> None:
         """Create a table, and sync it. Deletes need little space. Not for the process of a node.
 
         :param previous: the table with the initial content; empty for none.
-        :param changes: in the order of their keys; ``None`` deletes a key.
+        :param changes: in the order of their keys.
         :param defragment: whether all records are written again, so that the table has no unused space.
         """
 

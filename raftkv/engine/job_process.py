@@ -1,7 +1,7 @@
 """Runs a job of an engine in a child process, where it cannot hold the interpreter's lock of the node.
 
 The job and its result pass as msgpack through the standard input and output of the child. The child ends when its
-input is closed, so it does not outlive a node that is killed.
+input is closed, so it does not outlive a node that is killed. Encryption keys also pass only through that pipe.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
+import secrets
 import selectors
 import signal
 import subprocess
@@ -32,9 +33,12 @@ from raftkv.engine.commit_files import (
     write_defragmented_commit,
 )
 from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.sealed_engine import run_with_keys
 from raftkv.errors import CorruptData, InvariantViolation, NoRoom, SnapshotFailed, StorageError
 from raftkv.kvstore.commands import MAX_BIN_BYTES
 from raftkv.kvstore.commit_chunks import chunk_kind
+from raftkv.persistence.file_cipher import Keyring
+from raftkv.persistence.key_file import MasterKeys
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_file import SnapshotInfo
@@ -69,8 +73,11 @@ _JOBS: Final[tuple[Callable[..., Any], ...]] = (
     write_probes,
     write_defragmented_commit,
     write_commit,
+    run_with_keys,
 )
-_VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta)
+_VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta, MasterKeys)
+_KEYRING_CODE: Final = 64  # of msgpack's extension types; the lower ones are places in _VALUES
+_JOB_CODE: Final = 65
 
 
 def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool], *settings: int) -> T:
@@ -132,11 +139,19 @@ def _pieces(value: object, packer: msgpack.Packer) -> Iterator[bytes]:
 def _encode(value: Any) -> msgpack.ExtType:
     if isinstance(value, Configuration):
         return msgpack.ExtType(0, value.encode())
+    if isinstance(value, Keyring):
+        return msgpack.ExtType(_KEYRING_CODE, msgpack.packb(value.keys, default=_encode))
+    if callable(value):
+        return msgpack.ExtType(_JOB_CODE, bytes([_JOBS.index(value)]))
     content = {field.name: getattr(value, field.name) for field in fields(value)}
     return msgpack.ExtType(_VALUES.index(type(value)), msgpack.packb(content, default=_encode))
 
 
 def _decode(code: int, data: bytes) -> object:
+    if code == _KEYRING_CODE:
+        return Keyring(msgpack.unpackb(data, ext_hook=_decode), secrets.token_bytes)
+    if code == _JOB_CODE:
+        return _JOBS[data[0]]
     return _VALUES[code](**msgpack.unpackb(data, ext_hook=_decode)) if code else Configuration.decode(data)
 
 

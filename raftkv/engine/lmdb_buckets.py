@@ -30,8 +30,7 @@ import lmdb
 from msgpack import Packer, packb, unpackb
 
 from raftkv.checksums import extend
-
-Change = tuple[bytes, bytes | None]
+from raftkv.engine.engine_interface import Change
 
 BUCKET_BYTES: Final = 640  #: of keys and values in a new bucket; it is split at twice this size
 _PLACE_BYTES: Final = 510

@@ -25,8 +25,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial
-from itertools import chain, groupby
-from operator import itemgetter
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -34,11 +33,10 @@ from weakref import WeakValueDictionary
 import lmdb
 
 from raftkv.engine.commit_files import EngineCommit
-from raftkv.engine.engine_interface import TableSpace
+from raftkv.engine.engine_interface import Change, TableSpace, changed_records, merged
 from raftkv.engine.job_process import run_in_child, serve_job
 from raftkv.engine.lmdb_buckets import (
     BucketWriter,
-    Change,
     Hiding,
     KeyRanges,
     ReplacedValues,
@@ -201,8 +199,7 @@ class LmdbEngine(TableFolders):
 
     def write(self, name: str, previous: str, changes: Iterable[Change], *, defragment: bool = False) -> None:
         if defragment and previous:
-            records = _merged(changes, self.open(previous).items(b"", None))
-            return self.write(name, "", (record for record in records if record[1] is not None))
+            return self.write(name, "", changed_records(self.open(previous), changes))
         path, before = self._path(name), self._checked_note(previous) if previous else None
         with _errors("write", path):
             self._make_folder(name, previous)
@@ -313,12 +310,7 @@ def _restoring(database: Any, note: _Note, changes: Iterable[Change]) -> Iterato
         replaced, cursor = ReplacedValues(transaction, note.steps, note.hidden), transaction.cursor()
         ranges = zip(note.hidden[::2], note.hidden[1::2], strict=True)
         hidden = ((key, None) for keys in ranges for key, _ in bucket_items(cursor, *keys, reverse=False))
-        yield from _merged(changes, replaced.items(), hidden)
-
-
-def _merged(*sources: Iterable[Change]) -> Iterator[Change]:
-    """Merge changes in the order of their keys; the first source that has a key counts."""
-    return (next(same) for _, same in groupby(heapq.merge(*sources, key=itemgetter(0)), key=itemgetter(0)))
+        yield from merged(changes, replaced.items(), hidden)
 
 
 def _open_database(path: str, map_bytes: int) -> Any:

@@ -18,9 +18,11 @@ from raftkv.checksums import extend
 from raftkv.kvstore.commit_chunks import PAST, chunk_kind
 from raftkv.kvstore.revision_slots import is_on_disk, slots_in, value_bytes
 from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, HISTORY
-from raftkv.snapshot.snapshot_file import SnapshotReader, SnapshotWriter
+from raftkv.snapshot.snapshot_file import FramePlace, SnapshotReader, SnapshotWriter
+from raftkv.snapshot.snapshot_format import DIGEST_BYTES
 
 #: Kind of the chunks ``(PLACES, entries, offsets)``, in which a job returns the index. They are in no file.
+#: For an encrypted file, the contexts of the frames follow.
 PLACES: Final = 82
 PAST_CHUNK_BYTES: Final = 16 * 1024  #: of a commit's chunks with large values, since reading one takes the whole chunk
 _RECORD_BYTES: Final = 64  # unpacking a record takes as long as reading so many bytes
@@ -39,23 +41,29 @@ class ValueIndex:
         self.large_bytes = large_bytes
         self._entries = array("Q")  # a checksum of key and revision, and the number of an offset
         self._offsets = array("Q")
+        self._contexts = bytearray()  # one for each offset, or none
         self._is_sorted = True
 
     def __bool__(self) -> bool:
         return bool(self._entries)
 
-    def add(self, offset: int, records: Iterable[tuple[bytes, int]]) -> None:
-        """Add the keys and mod revisions of the chunk at an offset."""
+    def add(self, place: FramePlace, records: Iterable[tuple[bytes, int]]) -> None:
+        """Add the keys and mod revisions of a chunk."""
         if entries := [_first_entry(*each) + len(self._offsets) for each in records]:
             self._entries.extend(entries)
-            self._offsets.append(offset)
+            self._offsets.append(place.offset)
+            self._contexts += place.context
             self._is_sorted = False
 
-    def offsets(self, key: bytes, revision: int) -> list[int]:
-        """Return the offsets of all chunks with a value, and rarely of others."""
+    def places(self, key: bytes, revision: int) -> list[FramePlace]:
+        """Return the places of all chunks with a value, and rarely of others."""
         entries, first = self.sort(), _first_entry(key, revision)
         found = entries[bisect_left(entries, first) : bisect_left(entries, first + 2**_NUMBER_BITS)]
-        return [self._offsets[entry - first] for entry in found]
+        return [self._place(entry - first) for entry in found]
+
+    def _place(self, number: int) -> FramePlace:
+        start = number * DIGEST_BYTES
+        return FramePlace(self._offsets[number], bytes(self._contexts[start : start + DIGEST_BYTES]))
 
     def sort(self) -> array[int]:
         """Prepare for searches."""
@@ -65,15 +73,16 @@ class ValueIndex:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the index for :meth:`feed` in another process."""
-        entries, offsets = self.sort().tobytes(), self._offsets.tobytes()
-        for at in range(0, len(entries), CHUNK_BYTES):
-            yield msgpack.packb((PLACES, entries[at : at + CHUNK_BYTES], offsets[at : at + CHUNK_BYTES]))
+        parts = [self.sort().tobytes(), self._offsets.tobytes(), *([bytes(self._contexts)] if self._contexts else ())]
+        for at in range(0, max(map(len, parts)), CHUNK_BYTES):
+            yield msgpack.packb((PLACES, *(part[at : at + CHUNK_BYTES] for part in parts)))
 
     def feed(self, chunk: bytes) -> None:
         """Add the next chunk of :meth:`chunks`."""
-        _, entries, offsets = msgpack.unpackb(chunk)
+        _, entries, offsets, *contexts = msgpack.unpackb(chunk)
         self._entries.frombytes(entries)
         self._offsets.frombytes(offsets)
+        self._contexts += b"".join(contexts)
 
 
 def _first_entry(key: bytes, revision: int) -> int:
@@ -82,7 +91,7 @@ def _first_entry(key: bytes, revision: int) -> int:
 
 
 class PastValues:
-    """The large values in the history of one file, which must not be encrypted.
+    """The large values in the history of one file.
 
     :param reader: closed with the last reference to this object. The file may be renamed or removed meanwhile.
     :param index: empty unless it is known; then :meth:`scan` must come first.
@@ -101,13 +110,13 @@ class PastValues:
     def scan(self) -> Iterator[bytes]:
         """Yield all chunks of the file, and build the index."""
         key = b""
-        for offset, chunk in self._reader.placed_chunks():
+        for place, chunk in self._reader.placed_chunks():
             yield chunk  # first, so that the caller reports a malformed one
             if parts := _parts(chunk):
                 values, last_key = self._values(parts, key)
-                self.index.add(offset, values)
+                self.index.add(place, values)
                 if values and type(parts[0]) is not bytes:
-                    self._first_keys[offset] = key
+                    self._first_keys[place.offset] = key
                 key = last_key
         self.index.sort()
 
@@ -118,9 +127,9 @@ class PastValues:
         """
         wanted = (key, revision)
         if wanted not in self._recent:
-            for offset in self.index.offsets(key, revision):
-                parts = _parts(self._reader.chunk_at(offset))
-                self._recent, _ = self._values(parts, self._first_keys.get(offset, b""))
+            for place in self.index.places(key, revision):
+                parts = _parts(self._reader.chunk_at(place))
+                self._recent, _ = self._values(parts, self._first_keys.get(place.offset, b""))
                 if wanted in self._recent:
                     break
         return self._recent.get(wanted)
@@ -168,6 +177,6 @@ def write_past(
                 if value_bytes(state) >= index.large_bytes:
                     large[key, state[2]] = None
         if (large and size_bytes >= PAST_CHUNK_BYTES) or 3 * number == len(flat):
-            index.add(writer.size_bytes, large)
+            index.add(writer.next_place, large)
             writer.write(msgpack.packb((PAST, parts)))
             parts, large, size_bytes = [], {}, 0

@@ -12,6 +12,7 @@ from msgpack import Packer, unpackb
 
 from raftkv.engine.engine_interface import EngineTable
 from raftkv.engine.past_values import PAST_CHUNK_BYTES, PastValues
+from raftkv.engine.sealed_engine import SealedTable
 from raftkv.errors import CorruptData, StorageError
 from raftkv.kvstore.digest import Record
 
@@ -73,6 +74,7 @@ class TableBase:
         self.large_bytes = past.index.large_bytes
         self.read_bytes = 0
         self._table = table
+        self._counted = table.stored if isinstance(table, SealedTable) else table  # a count need not decrypt
         self._past = past
         self.edges: Sequence[bytes] = list(blocks.sizes)
         self._ranks = list(accumulate(blocks.sizes.values(), initial=0))  # keys before each block, and all keys
@@ -150,7 +152,7 @@ class TableBase:
         if start == end:
             return 0
         try:
-            sizes = [len(packed) for _, packed in self._table.items(start, end)]
+            sizes = [len(packed) for _, packed in self._counted.items(start, end)]
         except StorageError as error:
             raise self.failed(error) from None
         # An engine also reads the record after the range, which is about as large as the others in its block.

@@ -10,6 +10,7 @@ from typing import Final
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS
 
 _MIN_WASTE_BYTES: Final = 256 * 1024
 _TOLERATED_WASTE_BYTES: Final = 16 * 1024 * 1024  # on a disk with much free space
@@ -27,6 +28,7 @@ class TableFolders:
     """
 
     large_value_bytes = 1024
+    keyring = NO_KEYS
 
     def __init__(self, root: str) -> None:
         self.disk = LocalDisk(root)

@@ -144,6 +144,8 @@ class CommitView:
     """Freezes the overlay of a store, and yields the chunks of that moment while writes continue.
 
     The header is the first one. An empty chunk stands for a portion of other work. :meth:`close` must follow.
+
+    :ivar size_bytes: of the keys and values in the whole state.
     """
 
     def __init__(self, store: Store) -> None:
@@ -152,6 +154,8 @@ class CommitView:
         self._others = store.capture(with_records=False)
         self._segments = deque(records.history.capture_segments())
         self._sums = (SUMS, records.weight % digest.MODULUS, records.count_usage().rows(), self._segments[0][0])
+        self.key_count = store.key_count
+        self.size_bytes = sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
         self.overlay.freeze()
 
     def __iter__(self) -> Iterator[bytes]:

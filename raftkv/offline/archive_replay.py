@@ -19,6 +19,7 @@ from typing import Final
 
 from raftkv.engine.commit_files import load_into_table
 from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.sealed_engine import SealedEngine, table_name
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError, Store
@@ -333,7 +334,8 @@ def read_snapshot(
                     report(number)
             store = restorer.finish()
         else:
-            store, _, _ = load_into_table("snapshot", engine, reader, report)
+            table = table_name("snapshot", place.keyring.new_cipher().label)
+            store, _, _ = load_into_table(table, SealedEngine(engine, place.keyring), reader, report)
     except SnapshotError as error:
         raise CorruptData(place.path, 0, str(error)) from error
     if store.applied_index != reader.info.meta.index:

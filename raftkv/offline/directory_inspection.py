@@ -9,6 +9,7 @@ from typing import Any
 
 from raftkv.engine.commit_files import check_table, read_commit
 from raftkv.engine.engine_directory import load_engine
+from raftkv.engine.sealed_engine import SealedEngine
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.offline.archive_replay import Progress
@@ -93,7 +94,7 @@ def inspect(disk: IDisk, keyring: Keyring = NO_KEYS, progress: Progress = lambda
     commits = directory.beside(COMMIT_FOLDER)
     for info in commits.list():
         if _checks_out(commits, info, note):
-            _check_table(disk, meta.engine, info, note)
+            _check_table(disk, meta.engine, info, keyring, note)
             snapshots.append(replace(info, name=f"{COMMIT_FOLDER}/{info.name}"))
     survey = survey_log(disk, meta.log_identity, keyring=keyring)
     findings = DirectoryReport(meta=meta, hard_state=hard_state, survey=survey, snapshots=snapshots)
@@ -135,9 +136,12 @@ def _checks_out(directory: SnapshotDirectory, info: SnapshotInfo, note: Callable
     return True
 
 
-def _check_table(disk: IDisk, engine: str, commit: SnapshotInfo, note: Callable[[CorruptData], None]) -> None:
+def _check_table(
+    disk: IDisk, engine: str, commit: SnapshotInfo, keyring: Keyring, note: Callable[[CorruptData], None]
+) -> None:
     try:
-        load_engine(engine, disk.root).run(partial(check_table, read_commit(disk, commit)))
+        job = partial(check_table, read_commit(disk, commit, keyring))
+        SealedEngine(load_engine(engine, disk.root), keyring).run(job)
     except CorruptData as error:
         note(error)
 

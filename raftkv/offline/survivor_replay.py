@@ -13,6 +13,7 @@ from zope.interface import implementer
 from raftkv.engine.commit_files import open_store, read_commit
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.sealed_engine import SealedEngine
 from raftkv.errors import InvariantViolation
 from raftkv.interfaces import IBatchWorker, IDisk, Recovered
 from raftkv.kvstore import Store
@@ -61,12 +62,12 @@ def state_loaders(
     """Return a function for each saved state that the log continues, the newest first."""
 
     def from_commit(info: SnapshotInfo, engine: StorageEngine) -> Store:
-        return open_store(read_commit(disk, info), engine)[0]
+        return open_store(read_commit(disk, info, saved.keyring), SealedEngine(engine, saved.keyring))[0]
 
     def from_snapshot(info: SnapshotInfo) -> Store:
         if engine is not None:
             remove_unused_tables(saved, engine)  # an earlier attempt may have left the table that is written next
-        place = StoredFile(disk=disk, file=f"{SNAPSHOT_FOLDER}/{info.name}", keyring=saved.snapshots.keyring)
+        place = StoredFile(disk=disk, file=f"{SNAPSHOT_FOLDER}/{info.name}", keyring=saved.keyring)
         return read_snapshot(place, progress, engine)[1]
 
     found: list[tuple[int, int, Callable[[], Store]]] = [(0, 0, Store)]

@@ -41,7 +41,15 @@ from raftkv.raft.messages import HardState
 META_FILE = "meta"
 FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no longer read it
 ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
-ENGINE_FORMAT_VERSIONS = {"rocksdb": 3, "lmdb": 4}  #: while the directory may have commits of that storage engine
+# By version: the engine whose commits the directory may have, and whether it may have encrypted files.
+_FORMATS = {
+    FORMAT_VERSION: ("memory", False),
+    ENCRYPTED_FORMAT_VERSION: ("memory", True),
+    3: ("rocksdb", False),
+    4: ("lmdb", False),
+    5: ("rocksdb", True),
+    6: ("lmdb", True),
+}
 JOINED_FILE = "joined"
 HISTORY_FILE = "history"
 NEW_FILE = "new"
@@ -92,7 +100,17 @@ class Meta:
     @property
     def engine(self) -> str:
         """The storage engine whose files the directory may have."""
-        return {version: name for name, version in ENGINE_FORMAT_VERSIONS.items()}.get(self.format_version, "memory")
+        return _FORMATS[self.format_version][0]
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether the directory may have encrypted files."""
+        return _FORMATS[self.format_version][1]
+
+    def with_format(self, engine: str, *, is_encrypted: bool) -> Meta:
+        """Return this identity with the format version for such files."""
+        (version,) = (version for version, files in _FORMATS.items() if files == (engine, is_encrypted))
+        return replace(self, format_version=version)
 
     @property
     def log_identity(self) -> bytes:
@@ -190,7 +208,7 @@ def decode_meta(data: bytes, path: str) -> Meta:
     :raises raftkv.errors.ConfigurationError: a newer version of the program wrote it.
     """
     value = decode_note(data, path)
-    if value["format_version"] not in (FORMAT_VERSION, ENCRYPTED_FORMAT_VERSION, *ENGINE_FORMAT_VERSIONS.values()):
+    if value["format_version"] not in _FORMATS:
         raise ConfigurationError(
             f"{path} is of format version {value['format_version']}, which this program cannot read; "
             "start the version of raftkv that wrote it"
@@ -236,25 +254,11 @@ def store_meta(disk: IDisk, meta: Meta) -> None:
     write_whole(disk, META_FILE, encode_meta(meta))
 
 
-def refuse_engine_files(disk: IDisk, meta: Meta) -> None:
-    """Refuse to encrypt a directory in which a storage engine keeps plain text.
-
-    :raises raftkv.errors.ConfigurationError: it has such files.
-    """
-    if meta.engine != "memory":
-        raise ConfigurationError(
-            f"{disk.root} has the files of a storage engine, which cannot be encrypted; "
-            "first start the node with raft.engine: memory and without a key file"
-        )
-
-
 def mark_encrypted(disk: IDisk, *, is_encrypted: bool) -> Meta:
     """Record in ``meta`` whether the directory may have encrypted files, and return its new content."""
     meta = load_existing_meta(disk)
-    refuse_engine_files(disk, meta)
-    version = ENCRYPTED_FORMAT_VERSION if is_encrypted else FORMAT_VERSION
-    if meta.format_version != version:
-        meta = replace(meta, format_version=version)
+    if meta.is_encrypted != is_encrypted:
+        meta = meta.with_format(meta.engine, is_encrypted=is_encrypted)
         store_meta(disk, meta)
     return meta
 

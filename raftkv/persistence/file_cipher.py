@@ -107,18 +107,23 @@ class Keyring:
     :param random_bytes: returns so many unpredictable bytes; not needed for reading.
     :ivar lacks_key: whether a received snapshot could not be decrypted with the present keys.
     :ivar postponed_key: the id of a key that the log could not change to, for lack of space; else empty.
+    :ivar postponed_table_key: the same for the table of a storage engine.
     """
 
     def __init__(self, keys: MasterKeys | None = None, random_bytes: Callable[[int], bytes] = no_random_bytes) -> None:
         self.keys = keys or MasterKeys()
         self.lacks_key = False
-        self.postponed_key = ""
+        self.postponed_key = self.postponed_table_key = ""
         self._random_bytes = random_bytes
 
     @property
     def is_delayed(self) -> bool:
-        """Whether the log lacks the space to change to the active key."""
-        return self.postponed_key == self.keys.active
+        """Whether the log or the engine lacks the space to change to the active key."""
+        return self.keys.active in (self.postponed_key, self.postponed_table_key)
+
+    def detached(self) -> Keyring:
+        """Return a keyring that keeps the present keys after a reload."""
+        return Keyring(self.keys, self._random_bytes)
 
     def new_cipher(self, key_id: str | None = None, salt: bytes = b"") -> FileCipher:
         """Return the cipher for a new file.

@@ -9,13 +9,7 @@ from typing import Any
 
 from raftkv.errors import ConfigurationError, KeyUnavailable
 from raftkv.interfaces import IDisk
-from raftkv.persistence.data_directory import (
-    ENCRYPTED_FORMAT_VERSION,
-    SNAPSHOT_FOLDER,
-    Meta,
-    mark_encrypted,
-    refuse_engine_files,
-)
+from raftkv.persistence.data_directory import SNAPSHOT_FOLDER, Meta, mark_encrypted
 from raftkv.persistence.file_access import NoRoomForFile
 from raftkv.persistence.file_cipher import Keyring, no_random_bytes
 from raftkv.persistence.key_file import NO_KEY, MasterKeys
@@ -37,14 +31,9 @@ class NodeKeyring(Keyring):
         self._meta_lock = threading.Lock()
 
     def attach(self, disk: IDisk, meta: Meta) -> None:
-        """Begin to keep track of a directory, before its log and its snapshots are read.
-
-        :raises raftkv.errors.ConfigurationError: there are keys, and the directory has the files of a storage engine.
-        """
-        if self.keys.path:
-            refuse_engine_files(disk, meta)
+        """Begin to keep track of a directory, before its files are read. The log must be the last to report."""
         self._disk, self._used = disk, {}
-        self._is_marked = meta.format_version == ENCRYPTED_FORMAT_VERSION
+        self._is_marked = meta.is_encrypted
 
     # -- for the threads that write files ----------------------------------------------------------------------------
 

@@ -64,6 +64,7 @@ from raftkv.server.state.quarantine import Quarantine
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.state.token_cleanup import TokenCleanup
+from raftkv.server.state.unencrypted_members import UnencryptedMembers
 from raftkv.server.watching import Watches
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
@@ -120,6 +121,7 @@ class NodeParts:
     quarantine: Quarantine
     resync: Resync
     tokens: TokenCleanup
+    unencrypted: UnencryptedMembers
     participants: tuple[Participant, ...]
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
@@ -586,7 +588,7 @@ class Replica(Service):
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make: about members, states and the log."""
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
-        calls |= self._parts.tokens.calls() | self._parts.successors.calls()
+        calls |= self._parts.tokens.calls() | self._parts.unencrypted.calls() | self._parts.successors.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries
         # are valid.

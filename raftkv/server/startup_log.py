@@ -114,6 +114,8 @@ def logged_reload(live: LiveConfig) -> dict[str, list[str]]:
 def log_reloadable_settings(config: NodeConfig, *, port_limit: int, open_files: int) -> None:
     """Warn about those settings that a reload can change."""
     _log_plain_text(config)
+    if config.encryption_gap:
+        _log.info("{reason}", reason=config.encryption_gap)
     if port_limit < config.limits.max_connections:
         _log.warn(
             "this process may open {total} files, which leaves {count} connections for the clients of each port, "

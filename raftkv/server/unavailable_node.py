@@ -18,6 +18,7 @@ from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.resync import SEND_STATE
 from raftkv.server.state.token_cleanup import TOKEN_USES
+from raftkv.server.state.unencrypted_members import EXPECT_ENCRYPTION
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _CALLS: Final = (
@@ -30,6 +31,7 @@ _CALLS: Final = (
     "compare_state",
     SEND_STATE,
     TOKEN_USES,
+    EXPECT_ENCRYPTION,
     UNREACHED,
     LOG_ENTRIES,
 )

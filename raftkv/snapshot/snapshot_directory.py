@@ -278,6 +278,7 @@ class SnapshotDirectory:
         for name in self._names():
             if name < snapshot_name(index, 0) and name not in self._pinned:
                 discard(self._disk, f"{self._folder}/{name}")
+                self._sync_folder()  # a power loss must not restore it after its key was removed
 
     def remove_at(self, index: int) -> None:
         """Remove the snapshot that ends at an index, if there is one, because its content is wrong."""

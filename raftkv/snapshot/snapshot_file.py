@@ -9,14 +9,15 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TypeVar
+from functools import cached_property
+from typing import NamedTuple, TypeVar
 
 import zstandard
 
 from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import storage_errors
-from raftkv.persistence.file_cipher import NO_KEYS, Keyring, key_id_of
+from raftkv.persistence.file_cipher import NO_KEYS, FileCipher, Keyring, key_id_of
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_format import (
     FIXED_BYTES,
@@ -73,7 +74,21 @@ class SnapshotInfo:
     key_id: str
 
 
+class FramePlace(NamedTuple):
+    """What is needed to read a frame without those before it.
+
+    :ivar context: what its encryption is bound to; empty if the file is not encrypted.
+    """
+
+    offset: int
+    context: bytes
+
+
 Install = Callable[[str, SnapshotInfo], SnapshotInfo]  #: renames a verified temporary file
+
+
+def _place(offset: int, cipher: FileCipher, digest: hashlib.blake2b) -> FramePlace:
+    return FramePlace(offset, frame_context(digest) if cipher.label else b"")
 
 
 class FramedFile:
@@ -117,20 +132,28 @@ class FramedFile:
         :raises raftkv.errors.CorruptData: a frame is damaged.
         :raises raftkv.errors.KeyUnavailable: its key is missing or wrong.
         """
-        for offset, compressed, raw_length in self._compressed_frames(digest):
+        for (offset, _), compressed, raw_length in self._compressed_frames(digest):
             yield offset, decompress(compressed, raw_length, self.path, offset)
 
-    def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[int, bytes, int]]:
-        cipher = self._keyring.cipher_of(self.label, self.path)
+    @cached_property
+    def _cipher(self) -> FileCipher:
+        return self._keyring.cipher_of(self.label, self.path)
+
+    def _unsealed(self, data: bytes, place: FramePlace) -> bytes:
+        if (compressed := self._cipher.unseal(data, place.context)) is None:
+            raise CorruptData(self.path, place.offset, "the file was changed after its encryption")
+        return compressed
+
+    def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[FramePlace, bytes, int]]:
+        cipher = self._cipher
         digest.update(self.read_raw(0, self._first_frame))
         offset, read = self._first_frame, self._reading_ahead()
         while offset < self.tail_offset:
             fixed, head, data = self._frame_at(offset, read)
-            if (compressed := cipher.unseal(data, frame_context(digest))) is None:
-                raise CorruptData(self.path, offset, "the file was changed after its encryption")
+            place = _place(offset, cipher, digest)
             digest.update(fixed)
             digest.update(data)
-            yield offset, compressed, head.raw_length
+            yield place, self._unsealed(data, place), head.raw_length
             offset += FRAME.size + len(data)
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
@@ -181,28 +204,28 @@ class SnapshotReader(FramedFile):
         """
         return (chunk for _, chunk in self.placed_chunks())
 
-    def placed_chunks(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the same with their offsets."""
-        for offset, compressed, raw_length in self._checked_frames():
-            yield offset, decompress(compressed, raw_length, self.path, offset)
+    def placed_chunks(self) -> Iterator[tuple[FramePlace, bytes]]:
+        """Yield the same with their places."""
+        for place, compressed, raw_length in self._checked_frames():
+            yield place, decompress(compressed, raw_length, self.path, place.offset)
 
-    def _checked_frames(self) -> Iterator[tuple[int, bytes, int]]:
+    def _checked_frames(self) -> Iterator[tuple[FramePlace, bytes, int]]:
         digest = new_digest()
         count, raw_bytes = 0, 0
-        for offset, compressed, raw_length in self._compressed_frames(digest):
+        for place, compressed, raw_length in self._compressed_frames(digest):
             count += 1
             raw_bytes += raw_length
-            yield offset, compressed, raw_length
+            yield place, compressed, raw_length
         if SnapshotTail(chunks=count, raw_bytes=raw_bytes, digest=digest.digest()) != self._expected:
             raise CorruptData(self.path, self.tail_offset, "the content does not match the end of the snapshot")
 
-    def chunk_at(self, offset: int) -> bytes:
-        """Return one chunk of a file that is not encrypted.
+    def chunk_at(self, place: FramePlace) -> bytes:
+        """Return one chunk.
 
         :raises raftkv.errors.CorruptData: it is damaged.
         """
-        _, head, data = self._frame_at(offset, self.read_raw)
-        return decompress(data, head.raw_length, self.path, offset)
+        _, head, data = self._frame_at(place.offset, self.read_raw)
+        return decompress(self._unsealed(data, place), head.raw_length, self.path, place.offset)
 
     def verify(self) -> None:
         """Read and check the whole file.
@@ -300,6 +323,11 @@ class SnapshotWriter:
         """Size of the written data."""
         return self._offset
 
+    @property
+    def next_place(self) -> FramePlace:
+        """The place of the next chunk."""
+        return _place(self._offset, self._cipher, self._digest)
+
     def write(self, chunk: bytes) -> None:
         """Append a chunk.
 
@@ -307,7 +335,7 @@ class SnapshotWriter:
         """
         if len(chunk) > MAX_CHUNK_BYTES:
             raise InvariantViolation(f"a chunk of {len(chunk)} bytes is larger than the format allows")
-        sealed = self._cipher.seal(self._compressor.compress(chunk), frame_context(self._digest))
+        sealed = self._cipher.seal(self._compressor.compress(chunk), self.next_place.context)
         self._put(encode_frame(sealed, len(chunk)))
         self._chunks += 1
         self._raw_bytes += len(chunk)

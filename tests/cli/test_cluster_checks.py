@@ -61,12 +61,6 @@ class ClusterChecksTests(SynchronousTestCase):
         self.assertEqual(self.found(a=a, b=a)["encryption"][0], "ok")
         self.assertEqual(self.found(a=a, b=b)["encryption"][:2], ("warning", "a uses k1, b uses k1 and none"))
 
-    def test_encryption_and_engine(self) -> None:
-        """A node with a storage engine in an encrypted cluster is a problem."""
-        a = status(encryption={"active": "k1", "in_use": ["k1"]}, engine={"name": "memory"})
-        result, message, _ = self.found(a=a, b=status(engine={"name": "lmdb"}))["encryption"]
-        self.assertEqual((result, message.rpartition(": ")[2]), ("problem", "b"))
-
     def test_two_histories(self) -> None:
         """Members with different histories are named with the way out, and not as a closed port."""
         new = refusing("c", last_index=3, revision=2)

@@ -33,12 +33,15 @@ class KeysTests(SynchronousTestCase):
             self.assertIn(str(self.path), self.keys(command, status=1))
 
     def test_storage_engine(self) -> None:
-        """A configuration with a key file and RocksDB is refused, with the alternative."""
+        """A configuration with a key file and RocksDB has to accept that the names of keys stay readable."""
         config = self.path.with_name("node.yaml")
         raft = "{nodeID: a, bindAddr: '127.0.0.1:7000', dataDir: d, engine: rocksdb}"
         config.write_text(f"rpcAddr: :7001\nhttpAddr: :7002\nraft: {raft}\nencryption.keyFile: {self.path}")
         done = CliRunner().invoke(main, ["config", "check", str(config)])
-        self.assertEqual((1, True), (done.exit_code, "needs an encrypted disk" in done.output), done.output)
+        self.assertEqual((1, True), (done.exit_code, "names of keys stay readable" in done.output), done.output)
+        config.write_text(f"{config.read_text()}\nencryption.readableKeyNames: true")
+        done = CliRunner().invoke(main, ["config", "check", str(config)])
+        self.assertEqual(0, done.exit_code, done.output)
 
     def test_changes(self) -> None:
         """Changes keep the other keys, comments, the mode and a symbolic link."""

@@ -8,6 +8,7 @@ from raftkv.engine import commit_files
 from raftkv.engine.commit_files import EngineCommit, temporary_file
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.engine.engine_interface import StorageEngine
+from raftkv.engine.sealed_engine import table_name
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import CommitView
 from raftkv.persistence.data_directory import COMMIT_FOLDER, SNAPSHOT_FOLDER, Meta, make_snapshot_folder
@@ -33,7 +34,8 @@ class Commits:
         make_snapshot_folder(engine.disk)
         self.saved = SavedStates(engine.disk, SnapshotDirectory(engine.disk, cluster_id="c1", unreadable=print))
         self.saved.begin_engine(Meta(cluster_id="c1", node_id="n1", incarnation="1"), "rocksdb")
-        self._names = map(str, count())
+        self.label = engine.keyring.new_cipher().label  # of the next tables
+        self._names = (table_name(str(number), self.label) for number in count())
 
     def commit(self, store: Store) -> None:
         self.finish(CommitView(store), head_of(store))

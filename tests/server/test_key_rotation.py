@@ -7,7 +7,6 @@ from typing import Any
 
 from twisted.logger import capturedLogs
 
-from raftkv.errors import ConfigurationError
 from raftkv.kvstore.commands import put
 from raftkv.persistence.data_directory import load_existing_meta
 from tests.persistence.sample_keys import CANARY, WRONG, has_canary, keys
@@ -97,32 +96,6 @@ class RotationTests(LevelTestCase):
         self.run_for(3)
         self.assertEqual(self.read("n1", b"later"), self.replica("n3").get(b"later"))
         self.assertEqual([], self.replica("n3").status()["alarms"])
-
-    def test_storage_engine(self) -> None:
-        """An encrypted directory gets no engine, and that of an engine gets keys only after a start without both."""
-        cluster, node = self.cluster, self.cluster.nodes["n1"]
-
-        def start(engine: str, *ids: str) -> None:
-            cluster.adapt, node.keys = lambda config: replace(config, engine=engine), keys(*ids)
-            self.restart("n1", 3)
-
-        start("rocksdb")
-        self.wait(self.replica("n1").backups.take("linearizable"))
-        self.assertIn("files of a storage engine", str(self.assertRaises(ConfigurationError, start, "memory", "k1")))
-        start("memory")
-        self.rotate(["n1"], "k1")
-        self.assertFalse(has_canary(node.disk))
-        self.assertIn("is encrypted", str(self.assertRaises(ConfigurationError, start, "rocksdb")))
-
-    def test_member_with_engine(self) -> None:
-        """A node with a storage engine warns once if another member encrypts."""
-        self.cluster.adapt = lambda config: replace(config, engine="lmdb")
-        self.restart("n3", 3)
-        self.run_for(1)  # a rise before its first tick would count as part of the past
-        with capturedLogs() as events:
-            self.rotate(["n1"], "k1")
-            self.run_for(3)
-        self.assertEqual([each["node_id"] for each in events if "turned encryption on" in each["log_format"]], ["n3"])
 
     def test_older_member(self) -> None:
         """It gets no encrypted snapshot, and the level rises after its upgrade."""

@@ -8,12 +8,10 @@ from functools import partial
 from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred
-from twisted.logger import globalLogPublisher
 
 from raftkv.errors import SnapshotFailed
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import delete_range, put, set_feature_level
-from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
+from raftkv.kvstore.commands import delete_range, put
 from raftkv.offline.archive_replay import ReplayTarget, rebuild_state
 from raftkv.server.snapshots import snapshotter
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
@@ -255,19 +253,3 @@ class CompactTests(PaceTestCase):
         compacting = self.replica().backups.compact()
         self.advance(1)
         self.failureResultOf(compacting, SnapshotFailed)
-
-
-class EncryptionWarningTests(PaceTestCase):
-    def test_level_of_the_past(self):
-        """A node with an engine does not warn about encryption that was on before its start."""
-        self.begin(engine="memory")
-        self.replica().write([set_feature_level(ENCRYPTION_LEVEL)], lambda outcome: None)
-        self.advance(1)
-        events = []
-        globalLogPublisher.addObserver(events.append)
-        self.addCleanup(globalLogPublisher.removeObserver, events.append)
-        self.restart(engine="lmdb")
-        self.until_ready("n1")
-        self.advance(1)
-        self.assertEqual(self.replica().state().feature_level, ENCRYPTION_LEVEL)
-        self.assertEqual([event for event in events if "encryption" in event["log_format"]], [])

@@ -166,7 +166,7 @@ class DamageTests(SnapshotTestCase):
         """Frames that are intact but out of order are found at the start, although it does not decompress them."""
         older, newer = self.take(5), self.take(9, [b"first", b"other", b"third"])
         reader = self.directory.open(newer)
-        first, second, third = (offset for offset, _ in reader.placed_chunks())
+        first, second, third = (place.offset for place, _ in reader.placed_chunks())
         exchanged = reader.read_raw(second, third - second) + reader.read_raw(first, second - first)
         reader.close()
         file = self.disk.open(f"snapshots/{newer.name}")

@@ -2,11 +2,14 @@
 
 Jobs have their own workers, so that an export does not delay commits. Their files are renamed and removed by the worker
 of the snapshots, in one order with all other changes of these folders.
+
+The first commit after a change of the encryption key writes all records to a new table. If that table does not fit,
+the commit keeps the old key, since only commits free space.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -15,28 +18,35 @@ from typing import Final, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.engine import commit_files
 from raftkv.engine.commit_files import EngineCommit, temporary_file
 from raftkv.engine.engine_directory import SavedStates
 from raftkv.engine.engine_interface import StorageEngine, TableSpace
+from raftkv.engine.sealed_engine import SealedEngine, table_key_id, table_label, table_name
 from raftkv.engine.table_base import TableBase
 from raftkv.errors import CorruptData, NoRoom, ShuttingDown, SnapshotFailed, StorageError
 from raftkv.interfaces import IBatchWorker
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import CommitView
 from raftkv.kvstore.overlay import Overlay
-from raftkv.persistence.data_directory import COMMIT_FOLDER, SNAPSHOT_FOLDER
+from raftkv.persistence.data_directory import COMMIT_FOLDER, ENGINE_FOLDER, SNAPSHOT_FOLDER
+from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
 from raftkv.snapshot.snapshot_format import SnapshotHead
 from raftkv.snapshot.snapshot_taker import SliceSettings
 
 T = TypeVar("T")
+_Written = tuple[SnapshotInfo, list[bytes]]  # the result of write_commit
 
 _SLICE_SECONDS: Final = 0.003
 _MIN_PREFETCH_KEYS: Final = 16  # fewer are not worth a switch of threads
+_RECORD_BYTES: Final = 64  # in a table, besides key and value: revisions, nonce and tag
+_SPARE_SHARE: Final = 4  # of a new table's estimated size, for its error and for the log
+_KEY_PAUSE_FACTOR: Final = 10  # after a failed change of the key, commits keep the old one for so many times as long
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +62,15 @@ class EngineEnvironment:
 class _Job:
     name: str  # of its table and its temporary file
     source: str  # the table that it reads
+    engine: SealedEngine  # with the keys at its start
     is_cancelled: bool = False
+
+    @property
+    def key_id(self) -> str:
+        return self.engine.keyring.keys.active
+
+    def new_label(self) -> bytes:
+        return self.engine.keyring.new_cipher().label
 
     def check(self) -> None:
         if self.is_cancelled:
@@ -69,6 +87,8 @@ class EngineJobs:
     :ivar disk_bytes: size of all tables, as of the last job.
     :ivar space: of the newest table.
     """
+
+    _log = Logger()
 
     def __init__(
         self,
@@ -93,6 +113,8 @@ class EngineJobs:
         self._disk_failed = disk_failed
         self._is_exporting = self._defragments = False
         self._jobs: list[_Job] = []
+        self._keyring = saved.keyring
+        self._next_key_change_seconds = 0.0
 
     def start(self) -> None:
         """Start the workers, and remove the tables of jobs that a crash has interrupted."""
@@ -149,18 +171,63 @@ class EngineJobs:
                         job.check()
                         now = self._clock.seconds()
                         end = now + max(_SLICE_SECONDS, SliceSettings().earned_seconds(now - paused, share()))
-            write = partial(function, job.name, previous, head, chunks)
-            info, of_base = await self._run(job, self._commit_calls, write)
+            await self._hold_key(job)
+            key_id, stem = job.key_id, job.name
+
+            async def write(label: bytes, chunks: list[bytes]) -> _Written:
+                job.name = table_name(stem, label)
+                return await self._run(job, self._commit_calls, partial(function, job.name, previous, head, chunks))
+
+            written = None
+            if previous and table_key_id(previous.table) != key_id and await self._may_change_key(job, previous, view):
+                written = await self._try_key_change(job, write(job.new_label(), [*chunks]))
+            info, of_base = written or await write(table_label(previous.table) if previous else job.new_label(), chunks)
             base = await self._call(
-                job, self._commit_calls, partial(commit_files.open_base, job.name, of_base, self._engine)
+                job, self._commit_calls, partial(commit_files.open_base, job.name, of_base, job.engine)
             )
             space = await self._call(job, self._commit_calls, partial(self._engine.space, job.name))
             commit, self.space = await self._install_commit(job, info), space
             return commit, base
 
+    async def _may_change_key(self, job: _Job, previous: EngineCommit, view: CommitView) -> bool:
+        def free_bytes() -> int:
+            with storage_errors("statvfs", job.engine.disk.root):
+                return int(job.engine.disk.free_bytes())
+
+        if self._clock.seconds() < self._next_key_change_seconds:
+            return False
+        # The present table may be compressed, and an encrypted one is not.
+        table_bytes = max(self.space.live_bytes, view.size_bytes + _RECORD_BYTES * view.key_count)
+        needed_bytes = table_bytes + table_bytes // _SPARE_SHARE + previous.info.size_bytes
+        return needed_bytes <= await self._call(job, self._calls, free_bytes)
+
+    async def _try_key_change(self, job: _Job, writing: Awaitable[_Written]) -> _Written | None:
+        began = self._clock.seconds()
+        self._log.info("writing all records of the engine again, with the key {what}", what=job.key_id)
+        try:
+            return await writing
+        except SnapshotFailed as error:
+            self._log.warn("the engine's records keep their key: {reason}", reason=error)
+        now = self._clock.seconds()
+        self._next_key_change_seconds = now + _KEY_PAUSE_FACTOR * (now - began)
+        failed, job.name = job.name, ""
+        await self._remove_files(failed)
+        return None
+
+    async def _hold_key(self, job: _Job) -> None:
+        """Mark the directory as encrypted before the job writes, and let no reload remove the job's key."""
+        while True:
+            job.engine = SealedEngine(self._engine, self._keyring)
+            if self._keyring.tracks_files:
+                await self._call(job, self._calls, partial(self._keyring.hold, ENGINE_FOLDER))
+            if self._keyring.keys is job.engine.keyring.keys:  # otherwise a reload came first
+                return
+
     async def ingest(self, snapshot: SnapshotInfo) -> SnapshotInfo:
         """Write a commit with the state of a snapshot."""
         with self._job(snapshot.meta.index, None) as job:
+            await self._hold_key(job)
+            job.name = table_name(job.name, job.new_label())
             info = await self._run(job, self._commit_calls, partial(commit_files.ingest_snapshot, job.name, snapshot))
             return (await self._install_commit(job, info)).info
 
@@ -168,8 +235,8 @@ class EngineJobs:
         """Read the state of a commit."""
 
         def read() -> tuple[EngineCommit, Store, TableBase]:
-            commit = commit_files.read_commit(self._engine.disk, info)
-            store, base = commit_files.open_store(commit, self._engine)
+            commit = commit_files.read_commit(self._engine.disk, info, self._keyring)
+            store, base = commit_files.open_store(commit, SealedEngine(self._engine, self._keyring))
             self.space = self._engine.space(commit.table)
             return commit, store, base
 
@@ -186,6 +253,7 @@ class EngineJobs:
             pinned.close()
             self._is_exporting = True
             try:
+                await self._hold_key(job)
                 info = await self._run(job, self._export_calls, partial(commit_files.export_snapshot, job.name, commit))
             finally:
                 self._is_exporting = False
@@ -196,10 +264,11 @@ class EngineJobs:
     async def _install_commit(self, job: _Job, info: SnapshotInfo) -> EngineCommit:
         job.check()
         await self._calls.run(partial(self._saved.commits.install, temporary_file(COMMIT_FOLDER, job.name), info))
+        self._keyring.postponed_table_key = "" if table_key_id(job.name) == job.key_id else job.key_id
         return EngineCommit(info=info, table=job.name)
 
     async def _run(self, job: _Job, calls: BlockingCalls, function: partial[T]) -> T:
-        return await self._call(job, calls, partial(self._engine.run, function, lambda: job.is_cancelled))
+        return await self._call(job, calls, partial(job.engine.run, function, lambda: job.is_cancelled))
 
     async def _call(self, job: _Job, calls: BlockingCalls, function: Callable[[], T]) -> T:
         try:
@@ -214,31 +283,37 @@ class EngineJobs:
 
     @contextmanager
     def _job(self, index: int, source: EngineCommit | None) -> Iterator[_Job]:
-        job = _Job(f"{index:020d}-{self._make_id()[:16]}", source.table if source else "")
+        name = f"{index:020d}-{self._make_id()[:16]}"
+        job = _Job(name, source.table if source else "", SealedEngine(self._engine, self._keyring))
         self._jobs.append(job)
         try:
             yield job
         except Exception:
-            for folder in (COMMIT_FOLDER, SNAPSHOT_FOLDER):
-                remove = partial(discard, self._engine.disk, temporary_file(folder, job.name))
-                self._calls.run(remove).addErrback(self._disk_failed)
-            self.remove_unused()
+            self._remove_files(job.name)
             raise
         finally:
             self._jobs.remove(job)
 
+    def _remove_files(self, job_name: str) -> Deferred[object]:
+        for folder in (COMMIT_FOLDER, SNAPSHOT_FOLDER):
+            remove = partial(discard, self._engine.disk, temporary_file(folder, job_name))
+            self._calls.run(remove).addErrback(self._disk_failed)
+        return self.remove_unused()
+
     def remove_unused(self) -> Deferred[object]:
         """Remove the tables that neither a commit, a job nor the state uses."""
 
-        def remove(names: list[str]) -> None:
+        def remove(names: list[str], key_ids: list[str]) -> None:
             for name in names:
                 self._engine.remove(name)
             self.disk_bytes = self._engine.size_bytes()
+            self._saved.report_table_keys(key_ids)
 
         def found(names: list[str]) -> object:
             # A job whose commit the listing has missed has not ended yet, since the same worker renames that commit.
             used = {table for job in self._jobs for table in (job.name, job.source)}
             used.add(self.current.table if self.current else "")
-            return self._calls.run(partial(remove, [name for name in names if name not in used]))
+            unused = [name for name in names if name not in used]
+            return self._calls.run(partial(remove, unused, [job.key_id for job in self._jobs]))
 
         return self._calls.run(self._saved.unused_tables).addCallback(found).addErrback(self._disk_failed)

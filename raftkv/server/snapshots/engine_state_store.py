@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 
 from raftkv.engine.commit_files import EngineCommit
 from raftkv.engine.engine_directory import SavedStates
+from raftkv.engine.sealed_engine import table_key_id
 from raftkv.engine.table_base import TableBase
 from raftkv.errors import CorruptData, ShuttingDown, SnapshotFailed, StorageError
 from raftkv.kvstore import Store
@@ -178,9 +179,28 @@ class EngineStateStore:
         base.failed = self._report_later
 
     def remove_unused(self, *, is_trusted: bool) -> None:
+        self._remove_unused(is_trusted=is_trusted)
+
+    def _remove_unused(self, *, is_trusted: bool) -> Deferred[object]:
         if is_trusted and not self.is_replacing:
             self._calls.run(partial(self._saved.snapshots.prune, 1)).addErrback(self.disk_failed)
-        self.jobs.remove_unused()
+        return self.jobs.remove_unused()
+
+    @property
+    def has_other_key(self) -> bool:
+        commit = self.jobs.current
+        key_ids = {commit.info.key_id, table_key_id(commit.table)} if commit else set()
+        return bool(key_ids - {self._saved.keyring.keys.active})
+
+    @property
+    def snapshot_has_other_key(self) -> bool:
+        """Whether the newest snapshot file lacks the active encryption key."""
+        return self.snapshot is not None and self.snapshot.key_id != self._saved.keyring.keys.active
+
+    async def finish_rotation(self, *, is_trusted: bool) -> None:
+        await self._remove_unused(is_trusted=is_trusted)
+        for folder in (self.states, self._saved.snapshots):
+            await self._calls.run(folder.finish_rotation)
 
     async def keep_newest(self) -> None:
         """Remove the earlier commits with their tables, and the earlier snapshots; the log stays."""
@@ -215,7 +235,7 @@ class EngineStateStore:
     async def _export(self, index: int, before_writing: Callable[[], None]) -> SnapshotInfo | None:
         if self.snapshot is not None and self.snapshot.meta.index >= index:
             self.snapshot = await self._calls.run(self._saved.snapshots.newest)
-        if self.snapshot is None or self.snapshot.meta.index < index:
+        if self.snapshot is None or self.snapshot.meta.index < index or self.snapshot_has_other_key:
             if (commit := self.jobs.current) is None or commit.info.meta.index < index:
                 return None
             if self._given_up or self.is_replacing:

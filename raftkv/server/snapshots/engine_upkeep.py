@@ -13,7 +13,6 @@ from twisted.logger import Logger
 
 from raftkv.errors import Conflict, CorruptData, RaftKVError
 from raftkv.kvstore.commit_chunks import overlay_of
-from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role
@@ -51,8 +50,6 @@ class EngineUpkeep:
         self._engine = engine
         self._overlay_bytes = overlay_bytes
         self._quarantine = quarantine
-        self._feature_level: int | None = None  # at the last tick; None while the node replays the past
-        self._recovered_index = node.last_index
         self._size_bytes = 0  # of the overlay, after the last slice of entries
         self._unavoidable_bytes = 0  # its size before the running commit, or after a long entry
         self._is_held = False  # whether entries wait for the end of the running commit
@@ -74,13 +71,12 @@ class EngineUpkeep:
     def tick(self) -> None:
         """Commit a large overlay, and take care of the snapshot of the only voter."""
         engine, snapshotter = self._engine, self._snapshotter
-        self._note_level(self._state_machine.store.feature_level)
         if engine.damage is not None and snapshotter.is_only_voter and not engine.is_replacing:
             ensureDeferred(self._rebuild(engine.damage)).addErrback(engine.disk_failed)
         if not snapshotter.can_save:
             return
         # Also during a commit: under a full load one follows the other, and the log is kept until the next snapshot.
-        if snapshotter.is_only_voter and not snapshotter.is_replaying and snapshotter.is_export_due(engine.snapshot):
+        if not snapshotter.is_replaying and self._is_export_due():
             # Its failures are logged, and a later tick repeats it.
             snapshotter.export(self._node.snapshot_index).addErrback(lambda failure: failure.trap(RaftKVError))
         if snapshotter.is_busy:
@@ -89,20 +85,13 @@ class EngineUpkeep:
         if self._unavoidable_bytes >= self._overlay_bytes // 2:
             snapshotter.take_out_of_turn()
 
-    def _note_level(self, level: int) -> None:
-        if self._feature_level is None:
-            # The level stays when encryption is turned off, so an earlier rise says nothing about the present.
-            past_index = max(self._recovered_index, self._node.commit_index, 1)
-            if self._state_machine.store.applied_index < past_index:
-                return
-        elif self._feature_level < level == ENCRYPTION_LEVEL:
-            self._log.warn(
-                "{node_id}: a member has turned encryption on; while it encrypts, this node cannot catch up from its "
-                "snapshots, because {setting} is not memory",
-                node_id=self._node.node_id,
-                setting="raft.engine",
-            )
-        self._feature_level = level
+    def _is_export_due(self) -> bool:
+        engine, snapshotter = self._engine, self._snapshotter
+        if snapshotter.is_only_voter and snapshotter.is_export_due(engine.snapshot):
+            return True
+        # The last step of a change of the encryption key: commits do not replace the snapshot file.
+        is_last_file = engine.snapshot_has_other_key and not engine.has_other_key
+        return is_last_file and snapshotter.can_export and not snapshotter.has_failed
 
     # -- the overlay ---------------------------------------------------------------------------------------------
 

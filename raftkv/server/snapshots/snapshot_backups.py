@@ -207,6 +207,8 @@ class Backups:
     async def _take_and_rotate(self, consistency: Consistency) -> SnapshotInfo:
         info = await self._take(consistency)
         if self._directory.keyring.is_rotating:
+            if self._snapshotter.states.has_other_key:
+                await self._snapshotter.save_again()
             if self._archiver is not None:  # it keeps the log, and reports its own errors; not awaited, as it may hang
                 self._archiver.archive_now().addErrback(lambda failure: failure.trap(RaftKVError))
             await self._snapshotter.remove_other_keys()

@@ -529,10 +529,15 @@ class Snapshotter(Service):
         configuration = self._node.configuration
         return configuration.voters | configuration.outgoing_voters == {self._node.node_id}
 
+    @property
+    def can_export(self) -> bool:
+        """Whether no export runs, and none has just failed."""
+        return not self._exporting.locked and self._clock.seconds() >= self._next_export
+
     def is_export_due(self, newest: SnapshotInfo | None) -> bool:
         """Return whether the log after the newest snapshot file is incomplete, or long compared with that file."""
         index, size_bytes = (newest.meta.index, newest.raw_bytes) if newest else (0, 0)
-        if index >= self._node.snapshot_index or self._exporting.locked or self._clock.seconds() < self._next_export:
+        if index >= self._node.snapshot_index or not self.can_export:
             return False
         is_long = self._storage.log_bytes_behind(index) >= self._rule(size_bytes).limit_bytes
         return is_long or self._is_short or index < self.min_snapshot_index
@@ -622,10 +627,10 @@ class Snapshotter(Service):
 
     async def _remove_other_keys(self) -> None:
         snapshots = await self._calls.run(self._directory.list_verified)
-        self._keep(
-            snapshots, only_newest=bool(snapshots) and snapshots[0].key_id == self._directory.keyring.keys.active
-        )
-        await self._calls.run(self._directory.finish_rotation)
+        if not self.states.is_replacing:
+            has_active_key = bool(snapshots) and snapshots[0].key_id == self._directory.keyring.keys.active
+            self._keep(snapshots, only_newest=has_active_key and not self.states.has_other_key)
+        await self.states.finish_rotation(is_trusted=self._is_trusted())
         # Also without entries to remove: an idle log changes its key only now, and removes its empty segment.
         await self._until_compacted()
 

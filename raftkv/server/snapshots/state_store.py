@@ -84,6 +84,13 @@ class StateStore(Protocol):
     def remove_unused(self, *, is_trusted: bool) -> None:
         """Remove the files that the remaining states do not need; called after states were pruned."""
 
+    async def finish_rotation(self, *, is_trusted: bool) -> None:
+        """Do the same while files have other encryption keys, and report the keys of the remaining files."""
+
+    @property
+    def has_other_key(self) -> bool:
+        """Whether the state has to be saved again for the active encryption key, even after an :meth:`export`."""
+
     def hurry(self) -> None:
         """Write without pauses from now on, because the node serves no more requests."""
 
@@ -143,6 +150,7 @@ class FileStateStore:
     noun = "snapshot"
     is_replacing = False
     is_damaged = False
+    has_other_key = False
     fallback_index = None
 
     def __init__(
@@ -210,6 +218,9 @@ class FileStateStore:
 
     def remove_unused(self, *, is_trusted: bool) -> None:
         """Nothing to do: a snapshot is one file."""
+
+    async def finish_rotation(self, *, is_trusted: bool) -> None:
+        await self._calls.run(self.states.finish_rotation)
 
     def hurry(self) -> None:
         self._taker.hurry()

@@ -1,6 +1,6 @@
 """Raises the feature level while this node encrypts, so that no program joins that could not read its snapshots.
 
-It also warns if the log cannot change to the active key.
+It also warns if the log or the engine cannot change to the active key.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class EncryptionLevel:
         was_delayed, self._is_delayed = self._is_delayed, self._keyring.is_delayed
         if self._is_delayed and not was_delayed:
             self._log.warn(
-                "the log keeps its old encryption key, or stays unencrypted, until the disk has space for two segments",
+                "files keep their old encryption key, or stay unencrypted, until the disk has space for {what}",
+                what="two segments of the log" if self._keyring.postponed_key else "a copy of the engine's records",
                 alarm="encryption_delayed",
             )
 

@@ -14,6 +14,7 @@ from raftkv.engine.engine_interface import TableSpace
 from raftkv.errors import CorruptData
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.file_cipher import NO_KEYS
 from raftkv.snapshot.snapshot_file import discard
 from raftkv.testing.disk import MemoryDisk
 
@@ -53,6 +54,7 @@ class SimulatedEngine:
     """A :class:`~raftkv.engine.engine_interface.StorageEngine`."""
 
     large_value_bytes = 4
+    keyring = NO_KEYS
 
     def __init__(self, disk: MemoryDisk) -> None:
         self.disk = disk
