@@ -11,6 +11,7 @@ from tests.released.programs import (
     FIRST_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
+    THIRD_RELEASE,
     MixedClusterTestCase,
     released_program,
 )
@@ -24,6 +25,11 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         self.release = NEWEST_RELEASE
+        await self.upgrade_and_return()
+
+    async def test_third_release(self) -> None:
+        """The same with 0.2.0."""
+        self.release = THIRD_RELEASE
         await self.upgrade_and_return()
 
     async def test_second_release(self) -> None:

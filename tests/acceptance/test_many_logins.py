@@ -1,4 +1,4 @@
-"""A user reaches its real limit of tokens, in a cluster with a node of the last release."""
+"""A user reaches its real limit of tokens, in a cluster with a node of 0.2.0."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
-from tests.released.programs import MixedClusterTestCase
+from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase
 
 
 class ManyLoginsTests(MixedClusterTestCase):
+    release = THIRD_RELEASE
+
     timeout = 600
 
     def test_used_logins_stay(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.functional import test_rolling_upgrades
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE
+from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE
 
 
 class FirstReleaseTests(test_rolling_upgrades.RollingTests):
@@ -12,3 +12,7 @@ class FirstReleaseTests(test_rolling_upgrades.RollingTests):
 
 class SecondReleaseTests(test_rolling_upgrades.RollingTests):
     release = SECOND_RELEASE
+
+
+class ThirdReleaseTests(test_rolling_upgrades.RollingTests):
+    release = THIRD_RELEASE

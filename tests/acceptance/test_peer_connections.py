@@ -8,10 +8,12 @@ import time
 from typing import Any
 
 from tests.functional.processes import Node
-from tests.released.programs import MixedClusterTestCase, released_program
+from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
 
 
 class PeerConnectionTestCase(MixedClusterTestCase):
+    release = THIRD_RELEASE
+
     timeout = 300
 
     def put_megabytes(self, node: Node, count: int) -> None:

@@ -1,4 +1,4 @@
-"""Real nodes repair a wrong snapshot: with encryption, with the engines, and beside the last release."""
+"""Real nodes repair a wrong snapshot: with encryption, with the engines, and beside 0.2.0."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from raftkv.kvstore.snapshot_chunks import HISTORY, RECORDS
 from raftkv.persistence.disk import LocalDisk
 from raftkv.simulation.features.wrong_snapshots import falsify
 from tests.functional.processes import RAFTKV, STEADY, Node, is_ready
-from tests.released.programs import MixedClusterTestCase
+from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase
 
 
 class WrongSnapshotTests(MixedClusterTestCase):
+    release = THIRD_RELEASE
+
     timeout = 300
 
     def snapshot(self, node: Node, value: str, query: str = "") -> None:

@@ -19,7 +19,7 @@ from urllib.parse import quote
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, Node
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, released_program
+from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, released_program
 
 RELEASED = ROOT / "tests" / "released"
 
@@ -162,6 +162,10 @@ class SecondReleaseTests(ReleasedTests):
     revision = SECOND_RELEASE
 
 
+class ThirdReleaseTests(ReleasedTests):
+    revision = THIRD_RELEASE
+
+
 class NewestReleaseTests(ReleasedTests):
     revision = NEWEST_RELEASE
 
@@ -237,7 +241,11 @@ class ReleasedFeatureTests(ClusterTestCase):
         self.check("encrypted")
 
 
-class NewestFeatureTests(ReleasedFeatureTests):
+class ThirdFeatureTests(ReleasedFeatureTests):
     """The same at feature level 4, with past values on disk."""
 
+    revision = THIRD_RELEASE
+
+
+class NewestFeatureTests(ReleasedFeatureTests):
     revision = NEWEST_RELEASE

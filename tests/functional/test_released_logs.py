@@ -17,7 +17,7 @@ from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
 from tests.kvstore.accounts_test_case import on_prefix
 from tests.kvstore.helpers import restore, snapshot
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, released_program
+from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, released_program
 
 REPLAY = """
 import sys, msgpack
@@ -73,6 +73,7 @@ class ReplayTests(SynchronousTestCase):
         ]
         payloads = [commands.pack_batch(n, n, batch, [(author, len(batch))]) for n, (batch, author) in enumerate(log)]
         self.replay(SECOND_RELEASE, payloads)
+        self.replay(THIRD_RELEASE, payloads)
         store = self.replay(NEWEST_RELEASE, payloads)
         self.assertEqual((len(store), store.feature_level), (0, 2))
         trail = audit_page(store, AuditQuery(), limit=2).entries
