@@ -30,8 +30,9 @@ from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.local_configs import local_configs, with_tls
 from raftkv.cli.printing import json_line
 from raftkv.config import NodeConfig, load_config
-from raftkv.errors import ConfigurationError
+from raftkv.errors import ConfigurationError, StorageError
 from raftkv.node_urls import DEFAULT_ADDRESSES
+from raftkv.offline.local_founding import ensure_one_cluster, peers_advice
 from raftkv.persistence.data_directory import REMOVED_FILE
 
 _EXAMPLES = ("conf/node1.yaml", "conf/node2.yaml", "conf/node3.yaml")
@@ -55,6 +56,8 @@ _TIMEOUT_SECONDS = 0.5
 @json_option
 def cluster(configs: tuple[str, ...], nodes: str | None, data_dir: str | None, tls: bool, as_json: bool) -> None:
     """Start a node for each of CONFIGS in the foreground, until Ctrl-C stops them all.
+
+    Files without raft.peers become one cluster if all their data directories are empty.
 
     Without arguments, use conf/node1.yaml, conf/node2.yaml and conf/node3.yaml if they exist. Otherwise start three
     nodes on free ports, with their data and configuration files in a new folder. The next start uses the same folder.
@@ -95,7 +98,15 @@ class _LocalCluster:
         """Start the nodes, watch them until a signal arrives or none is left, and stop them; return the exit status."""
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, self._on_signal)
-        _refuse_running([node.config for node in self._nodes])
+        configs = [node.config for node in self._nodes]
+        _refuse_running(configs)
+        try:
+            ensure_one_cluster(configs)
+        except (ConfigurationError, StorageError) as error:
+            raise click.ClickException(str(error)) from None
+        if len(configs) > 1 and all(config.is_alone for config in configs):
+            risk = "These nodes are one cluster, but a node that loses its data directory would found its own store."
+            self._report("note", f"{risk}\nTo prevent that, {peers_advice(configs)}")
         for name in self._removed:
             self._report("removed", f"{name} was removed from the cluster, and is not started")
         try:
@@ -121,6 +132,8 @@ class _LocalCluster:
                     raise click.ClickException(f"{node.config.node_id} did not start: {node.reason()}")
             if self._watch.look() is not None:
                 give_up = min(give_up, time.monotonic() + _SETTLING_SECONDS)
+            if self._watch.has_several_clusters:
+                raise click.ClickException("the nodes run as separate clusters; expected one raft.peers in all files")
             if self._watch.is_settled or time.monotonic() > give_up:
                 return True
             time.sleep(_POLL_SECONDS)
@@ -372,6 +385,11 @@ class LocalLeaderWatch:
         self._known = max(leaders)
         self._leader_index = next(each["last_index"] for each in self._statuses if each["node_id"] == self._known[1])
         return self._sentence()
+
+    @property
+    def has_several_clusters(self) -> bool:
+        """Whether the nodes have founded or joined different clusters."""
+        return len({status["cluster_id"] for status in self._statuses if status.get("cluster_id")}) > 1
 
     @property
     def is_settled(self) -> bool:

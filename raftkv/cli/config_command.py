@@ -11,6 +11,7 @@ from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.file_checks import all_warnings
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
+from raftkv.config.file_warnings import more_nodes_advice
 from raftkv.config.value_text import value_text
 from raftkv.errors import ConfigurationError
 
@@ -33,11 +34,16 @@ def check(file: str, as_json: bool) -> None:
     checked = check_file(file)
     mistakes = sorted(checked.mistakes, key=lambda mistake: getattr(mistake, "line", None) or 0)
     warnings = [] if checked.config is None else list(all_warnings(checked.config))
+    notes = []
+    if checked.config is not None and checked.config.is_alone:
+        advice = more_nodes_advice(checked.config)
+        notes.append(f"with an empty data directory, this node founds a cluster of one; {advice}")
     if as_json:
         report = {
             "file": file,
             "errors": [_facts(mistake) for mistake in mistakes],
             "warnings": [{"line": checked.lines.get(key), "key": key, "message": text} for key, text in warnings],
+            "notes": notes,
         }
         click.echo(json.dumps(report, indent=2, ensure_ascii=False))
     else:
@@ -46,6 +52,8 @@ def check(file: str, as_json: bool) -> None:
         for key, text in warnings:
             line = f", line {checked.lines[key]}" if key in checked.lines else ""
             click.echo(f"{file}{line}: warning: {key}: {text}")
+        for note in notes:
+            click.echo(f"{file}: note: {note}")
         click.echo(f"{_count(len(mistakes), 'error')}, {_count(len(warnings), 'warning')}")
     if mistakes:
         raise SystemExit(1)

@@ -16,6 +16,11 @@ from raftkv.cli.cluster_checks import Finding, problem, waiting_node
 from raftkv.cli.first_node import NoNodeAnswers, connect
 
 _ANSWER_SECONDS: Final = 3.0
+_SINGLE_NODES_ADVICE: Final = (
+    "each node is a cluster of one. To make one cluster, keep the data of one node: save the keys of the others with "
+    "raftkv export, stop them and empty their data directories. Then give all nodes the same raft.peers, and restart "
+    "them, the node with the data first"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,11 +29,13 @@ class GivenNode:
 
     :ivar status: ``/v1/status``; only ``node_id`` and ``history_id`` if the node does not accept our credentials.
     :ivar reason: why it is not ready.
+    :ivar is_alone: whether it is the only member of its cluster.
     """
 
     url: str
     status: Mapping[str, Any]
     reason: str = ""
+    is_alone: bool = False
 
     def __str__(self) -> str:
         status, name = self.status, f"{self.status['node_id']} at {self.url}"
@@ -53,7 +60,8 @@ def check_given_nodes(nodes: Sequence[GivenNode]) -> Iterator[Finding]:
     """Yield a problem if the nodes belong to several clusters, and one for each node that waits for its cluster."""
     if len(clusters := _clusters(nodes)) > 1:
         sides = "; another on ".join(", ".join(map(str, cluster)) for cluster in clusters)
-        yield problem("histories", f"the addresses lead to {len(clusters)} clusters: one is on {sides}", HISTORY_ADVICE)
+        advice = _SINGLE_NODES_ADVICE if all(node.is_alone for node in nodes) else HISTORY_ADVICE
+        yield problem("histories", f"the addresses lead to {len(clusters)} clusters: one is on {sides}", advice)
     for node in nodes:
         if node.status.get("role") == "joining":
             yield waiting_node(f"{node.status['node_id']} at {node.url}", node.reason)
@@ -95,6 +103,10 @@ def _ask(calls: ClusterCalls, url: str) -> GivenNode | None:
             connection.request("GET", "/v1/status", headers=dict(calls.settings.headers))
             response = connection.getresponse()
             public = {"node_id": node_id, "history_id": ready.getheader("X-Raft-History")}
-            return GivenNode(url=url, status=json.load(response) if response.status == 200 else public, reason=reason)
+            status, is_alone = json.load(response) if response.status == 200 else public, False
+            if status.get("role") == "leader":
+                connection.request("GET", "/v1/cluster", headers=dict(calls.settings.headers))
+                is_alone = len(json.load(connection.getresponse()).get("members", ())) == 1
+            return GivenNode(url=url, status=status, reason=reason, is_alone=is_alone)
     except (NoNodeAnswers, OSError, HTTPException, ValueError):
         return None

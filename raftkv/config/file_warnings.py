@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 from raftkv.config.node_config import Address, NodeConfig
@@ -54,3 +55,10 @@ def _address_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
             )
         elif Address.parse(advertised).is_loopback:
             yield advertised_key, f"other machines cannot reach {advertised}; expected an address of the network"
+
+
+def more_nodes_advice(config: NodeConfig) -> str:
+    """Return how a node that is alone gets other members, in one line."""
+    others = [name for name in ("node2", "node3", "node1") if name != config.node_id][:2]
+    peers = {config.node_id: config.raft_advertised_addr, **dict.fromkeys(others, "HOST:PORT")}
+    return f"for more nodes, add this line to the file of each: raft.peers: {json.dumps(peers)}"

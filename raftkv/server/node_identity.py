@@ -11,6 +11,7 @@ from twisted.logger import Logger
 
 from raftkv.alarms import ALARMS
 from raftkv.config import NodeConfig, cluster_id_of_peers
+from raftkv.config.file_warnings import more_nodes_advice
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import Identity, IDisk, Joined, Recovered
 from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
@@ -166,7 +167,7 @@ def check_members(config: NodeConfig, joined: Joined | None, meta: Meta, recover
 
 
 class SoleMemberAlarm:
-    """Raises ``runs_alone`` if a node starts as the only member, although its settings name other nodes."""
+    """Logs that a node starts as the only member, and raises ``runs_alone`` if its settings name other nodes."""
 
     def __init__(self, config: NodeConfig, node: RaftNode) -> None:
         self._node = node
@@ -176,6 +177,8 @@ class SoleMemberAlarm:
             [alarm] = (each for each in ALARMS if each.name == "runs_alone")
             reason = f"{alarm.meaning}; {alarm.advice}"
             _log.warn("{node_id}: {reason}", node_id=config.node_id, reason=reason, alarm=alarm.name)
+        elif config.is_alone and node.configuration.members.keys() == {node.node_id}:
+            _log.info("{node_id} is a cluster of one; {what}", node_id=config.node_id, what=more_nodes_advice(config))
 
     def soft_state_changed(self, state: SoftState) -> None:
         """Nothing to do."""

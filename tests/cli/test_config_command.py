@@ -106,6 +106,16 @@ class ConfigCommandTests(SynchronousTestCase):
         result = self.call("check", CLUSTER)
         self.assertEqual((result.exit_code, result.output), (0, "no errors, no warnings\n"))
 
+    def test_alone(self) -> None:
+        """A file without other nodes gets a note, which is no warning, with a line that can be added as it is."""
+        text = "raft:\n  nodeID: node2\n  dataDir: data\n"
+        result = self.call("check", text)
+        note, total = result.output.splitlines()
+        self.assertEqual((result.exit_code, total), (0, "no errors, no warnings"))
+        line = note.partition("of each: ")[2].replace("HOST:PORT", "127.0.0.1:1", 1).replace("HOST:PORT", "127.0.0.1:2")
+        report = json.loads(self.call("check", text + line, "--json").output)
+        self.assertEqual((report["errors"], report["notes"]), ([], []))
+
     def test_missing_file(self) -> None:
         """A file that cannot be read is the only error."""
         for options in ((), ("--json",)):

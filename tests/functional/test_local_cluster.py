@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import socket
 import subprocess
 import urllib.request
 
-from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, free_port
+import yaml
+
+from raftkv.client import KVClient
+from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, files_in, free_port
 
 
 class LocalClusterTests(FunctionalTestCase):
@@ -70,6 +74,75 @@ class LocalClusterTests(FunctionalTestCase):
         self.wait_until(lambda: self.said().count(" leads in term") >= 2, "the new leader to be told")
         command.send_signal(signal.SIGINT)
         self.assertEqual(command.wait(60), 1, self.said())
+
+    def nine_settings(self) -> list[Node]:
+        """Return three nodes whose files have the basic settings, and name no other node."""
+        nodes = [self.make_node(name) for name in ("n1", "n2", "n3")]
+        for node in nodes:
+            raft = {key: node.settings["raft"][key] for key in ("nodeID", "bindAddr", "dataDir")}
+            raft |= {"advertisedAddr": raft["bindAddr"], "logLevel": "info"}
+            node.configure(raft={**raft, "snapshotInterval": 30, "snapshotThreshold": "64MiB", "maxSnapshots": 5})
+        return nodes
+
+    def assert_refusal(self, nodes: list[Node], reason: str) -> None:
+        """Check that the command refuses the nodes and changes no file; then add the lines that it prints."""
+        before = {path: path.read_bytes() for path in files_in(self.folder / "data") if path.name != "reserve"}
+        self.assertEqual(self.begin(nodes).wait(60), 1, self.said())
+        self.assertIn(reason, self.said())
+        after = {path: path.read_bytes() for path in files_in(self.folder / "data") if path.name != "reserve"}
+        self.assertTrue(before == after)
+        added = yaml.safe_load(self.said().partition("add raft.peers to each file:")[2])
+        for node in nodes:
+            node.configure(raft=node.settings["raft"] | added["raft"])
+
+    def assert_one_cluster(self, nodes: list[Node], value: str) -> None:
+        self.begin(nodes)
+        self.wait_until(lambda: "Ctrl-C to stop" in self.said(), "the cluster to come up")
+        self.wait_ready(*nodes)
+        self.assertEqual([node.get("k") for node in nodes], [value] * 3)
+
+    async def test_files_without_peers(self) -> None:
+        """They become one cluster, which twistd continues. A node that has lost its disk needs the printed lines."""
+        nodes = self.nine_settings()
+        command = self.begin(nodes)
+        self.wait_until(lambda: "Ctrl-C to stop" in self.said(), "the cluster to come up")
+        self.assertRegex(self.said(), f"(?s)would found its own store.*raft.peers.*{nodes[2].raft_port}")
+        self.assertEqual(nodes[0].set("k", "first").status, 200)
+        self.end(command)
+        for node in nodes:
+            node.start()
+        self.wait_ready(*nodes)
+        self.assertEqual([node.get("k") for node in nodes], ["first"] * 3)
+        self.assertNotIn("cluster of one", self.logs(1000))
+        (leader := self.leader(nodes)).kill()
+        async with KVClient([node.url for node in nodes], timeout=60) as client:
+            self.assertEqual(await client.get("k"), "first")
+            await client.set("k", "second")
+        survivors = [node for node in nodes if node is not leader]
+        self.assertEqual([node.get("k") for node in survivors], ["second"] * 2)
+        for node in survivors:
+            node.stop()
+        shutil.rmtree(leader.data_dir)
+        self.assert_refusal(nodes, f"{leader.name} would found a separate store")
+        self.assert_one_cluster(nodes, "second")
+
+    def test_separate_stores(self) -> None:
+        """Nodes that have run alone say so, and are refused with advice that leads to one cluster."""
+        nodes = self.nine_settings()
+        for node in nodes:
+            node.start()
+        self.wait_ready(*nodes)
+        doctor = [*RAFTKV, "doctor", "--json", *(f"--address={node.url}" for node in nodes)]
+        report = subprocess.run(doctor, env=environment(), capture_output=True, text=True, check=False).stdout
+        self.assertIn("each node is a cluster of one", report)
+        for node in nodes:
+            node.set("k", node.name)
+            node.stop()
+            self.assertRegex(node.log(), "#info.*is a cluster of one.*raft.peers")
+        self.assert_refusal(nodes, "n1 holds another cluster than that of n2, n3")
+        for node in nodes[:2]:
+            shutil.rmtree(node.data_dir)
+        self.assert_one_cluster(nodes, "n3")
 
     def test_removed_member(self) -> None:
         """After the removal of a member, the same command starts the others."""
