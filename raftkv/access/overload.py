@@ -85,11 +85,18 @@ class OverloadControl:
         self._service_seconds = 0.0  # between two successes; 0 unless there is a queue
         self._cohort_ends = self._overload_ends = self._logged = -inf
 
-    def refuses(self, connection: int | None = None, count: int = 1, waited_seconds: float = 0.0) -> bool:
+    def refuses(
+        self,
+        connection: int | None = None,
+        count: int = 1,
+        waited_seconds: float = 0.0,
+        passes: Callable[[], bool] = bool,
+    ) -> bool:
         """Return whether requests that have just been read are answered with :func:`overload_error`.
 
         :param connection: its ``id``; ``None`` if it has only one request at a time.
         :param waited_seconds: before they were read, as far as that is known.
+        :param passes: returns whether they are exempt. It is only called before a refusal, so it may decode them.
         """
         if (now := self._seconds()) >= self._cohort_ends:
             self._advance(now)
@@ -101,7 +108,7 @@ class OverloadControl:
         self._period.late_count += count
         self._period.has_unread |= waited_seconds > self._period_seconds
         self._period.late_seconds[connection] += count * wait_seconds
-        if now >= self._overload_ends:
+        if now >= self._overload_ends or passes():
             return False
         self.refused += count
         if now >= self._logged + _LOG_SECONDS:

@@ -75,7 +75,7 @@ class EtcdStream:
         is_node_full = member.queued_bytes > member.limits.max_buffered_body_bytes
         if self._queued_bytes > (_GUARANTEED_BYTES if is_node_full else member.limits.max_body_bytes):
             setting = "limits.maxBufferedBodyBytes" if is_node_full else "limits.maxBodyBytes"
-            self.fail(Overloaded(f"the waiting requests of the stream exceed {setting}"))
+            self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of the stream exceed {setting}")))
 
     def _count(self, added_bytes: int) -> None:
         self._queued_bytes += added_bytes

@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from raftkv.config import Limits
 from raftkv.errors import Overloaded
 from raftkv.kvstore.page_cache import PageCache
+from raftkv.transport.limit_log import LimitLog
 
 FREE_BYTES: Final = 2048  #: a smaller response never waits; this is also about the memory of a waiting call
 
@@ -76,6 +77,7 @@ class ResponseMemory:
     def __init__(self, limits: Limits, clock: IReactorTime) -> None:
         self._limits = limits
         self._clock = clock
+        self.limit_log = LimitLog(clock.seconds)
         self.reserved_bytes = 0
         self.unread_bytes: Callable[[], int] = lambda: 0
         self.pages = PageCache(lambda: limits.max_unread_bytes, lambda: self._others_bytes(None))
@@ -158,7 +160,7 @@ class ResponseMemory:
 
     async def _wait_in_queue(self, reservation: Reservation, request_bytes: int) -> None:
         if self._queued_bytes + request_bytes > self._limits.max_buffered_body_bytes:
-            raise Overloaded("the waiting requests exceed limits.maxBufferedBodyBytes")
+            raise Overloaded(self.limit_log.noted("the waiting requests exceed limits.maxBufferedBodyBytes"))
         connection = id(reservation.call.context.peer)
 
         def enter(resume: _Resume) -> None:

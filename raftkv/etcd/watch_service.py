@@ -244,6 +244,7 @@ class _Watcher:
             self.flush()
             stream.send_framed(large.pieces)
         elif others_bytes > member.limits.max_unread_bytes:
+            member.memory.limit_log.noted("the events of large revisions exceed limits.maxUnreadBytes")
             # After this code, clients watch again from their last revision.
             stream.end(EtcdError(etcd_errors.UNAVAILABLE, "too many watches receive a large revision at once"))
 

@@ -332,11 +332,31 @@ def leases_of(command: Command) -> list[int]:
 
 
 _PASSING_CODES: Final = ROWS.codes(lambda row: row.cluster_right) | {KEEPALIVE, commands.REVOKE, commands.UNLOCK}
+_SHORT_PARTS: Final = 16  # comparisons and operations of a short transaction
 
 
 def passes_overload(write: Sequence[Command]) -> bool:
-    """Return whether an overloaded node accepts a write: it only has keepalives, releases or an operator's commands."""
-    return all(innermost(command)[0] in _PASSING_CODES for command in write)
+    """Return whether an overloaded node accepts a write: it only has keepalives, releases or an operator's commands.
+
+    Any key may be a lock. So a delete of one key is a release, also in a short transaction that writes nothing else.
+    """
+    return all(each[0] in _PASSING_CODES or _deletes_single_keys(each) for each in map(innermost, write))
+
+
+def _deletes_single_keys(command: Command) -> bool:
+    waiting, parts, deletes = [command], 0, False
+    while waiting and parts <= _SHORT_PARTS:
+        operation = waiting.pop()
+        code = operation[0]
+        if code == TXN:
+            compares, success, failure = operation[2:5]
+            parts += len(compares) + len(success) + len(failure)
+            waiting += (*failure, *success)
+        elif code == commands.DELETE or (code == commands.DELETE_RANGE and operation[3] == operation[2] + b"\0"):
+            deletes = True
+        elif code not in READ_CODES:
+            return False
+    return deletes and parts <= _SHORT_PARTS
 
 
 def only_renews(write: Sequence[Command]) -> bool:

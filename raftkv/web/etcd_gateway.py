@@ -27,6 +27,7 @@ from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
 from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
+from raftkv.etcd.etcd_releases import is_release
 from raftkv.reading.range_reads import STEP_RECORDS
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
@@ -77,11 +78,16 @@ def _route_each_method(handler: Handler) -> Handler:
 class EtcdGateway:
     """Serves etcd's API as JSON.
 
-    :param refuses: returns whether an overload refuses the present request.
+    :param refuses: returns whether an overload refuses the present request, given a function that may exempt it.
     """
 
     def __init__(
-        self, api: EtcdApi, limits: Limits, clock: IReactorTime, open_bodies: OpenBodies, refuses: Callable[[], bool]
+        self,
+        api: EtcdApi,
+        limits: Limits,
+        clock: IReactorTime,
+        open_bodies: OpenBodies,
+        refuses: Callable[[Callable[[], bool]], bool],
     ) -> None:
         self._refuses = refuses
         self._open_bodies = open_bodies
@@ -99,7 +105,8 @@ class EtcdGateway:
     @Operation("A call of etcd's API", right="etcd", body="json", checks_query=False, is_direct=True)
     def serve(self, exchange: Exchange, parameters: Parameters) -> None:
         method = _METHODS_BY_PATH[exchange.route]
-        if not passes_overload(method.path, exchange.body) and self._refuses():
+        passes = partial(is_release, method, exchange.body, lambda body: self._requests(method, body)[0], self._limits)
+        if not passes_overload(method.path, exchange.body) and self._refuses(passes):
             exchange.answer(gateway_error(etcd_error(overload_error())))
             return
         headers = exchange.headers

@@ -111,11 +111,12 @@ class Api:
         collectors = (OverloadMetric(self.overload), *collectors)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
         node_routes = NodeRoutes(node, registry, reload, guessed_http_addr)
+        self._transactions = TransactionRoutes(store, tokens)
         keys, ranges = KeyRoutes(store), RangeRoutes(store, tokens, TurnBudget(clock))
         routes = app.routes_of(
             keys,
             ranges,
-            TransactionRoutes(store, tokens),
+            self._transactions,
             LeaseRoutes(store, tokens),
             LockRoutes(store, tokens),
             ElectionRoutes(store),
@@ -144,9 +145,9 @@ class Api:
             return self.limits.max_value_bytes, LIMIT_KEYS["max_value_bytes"]
         return self.limits.max_body_bytes, LIMIT_KEYS["max_body_bytes"]
 
-    def refuses(self) -> bool:
-        """Return whether the present request of HTTP/1.1 is refused because of an overload."""
-        return self.overload.refuses(None, 1, self.queue.waited_seconds)
+    def refuses(self, passes: Callable[[], bool] = bool) -> bool:
+        """Return whether the present request of HTTP/1.1 is refused because of an overload, unless it ``passes``."""
+        return self.overload.refuses(None, 1, self.queue.waited_seconds, passes)
 
     def serve(self, route: HttpRoute, exchange: Exchange) -> None:
         """Answer a request, now or later, after the checks that apply to all requests."""
@@ -171,8 +172,10 @@ class Api:
                     exchange.body = b""  # free the memory before the response
                 elif size_bytes > MAX_PUBLIC_BODY_BYTES and method.right == "public":
                     raise TooLarge(f"body: {size_bytes} bytes, at most {MAX_PUBLIC_BODY_BYTES} are allowed here")
-            if method.right == "keys" and not method.passes_overload and self.refuses():
-                raise overload_error()
+            if method.right == "keys" and not method.passes_overload:
+                is_transaction = method.document == "Transaction"
+                if self.refuses(partial(self._transactions.is_release, exchange.body) if is_transaction else bool):
+                    raise overload_error()
             self._admit(method, exchange)
         except Exception as error:
             fail(exchange, error)

@@ -98,7 +98,14 @@ class KeyRoutes:
 
     @app.route("/delete", methods=["DELETE"])
     @Operation(
-        "Delete a key", right="keys", query=_KEY, required=_KEY, response="Deleted", is_store_write=True, is_direct=True
+        "Delete a key",
+        right="keys",
+        query=_KEY,
+        required=_KEY,
+        response="Deleted",
+        is_store_write=True,
+        passes_overload=True,
+        is_direct=True,
     )
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
         refuse_conditions(exchange.headers)
@@ -159,7 +166,9 @@ class KeyRoutes:
         self._write_if(condition, exchange, make, partial(_set_response, key))
 
     @app.route("/v1/kv/<path:key>", methods=["DELETE"])
-    @Operation("Delete a key", right="keys", response="Deleted", is_store_write=True, is_direct=True)
+    @Operation(
+        "Delete a key", right="keys", response="Deleted", is_store_write=True, passes_overload=True, is_direct=True
+    )
     def delete_key(self, exchange: Exchange, parameters: Parameters) -> None:
         key = self._key_of_path(exchange)
         condition = condition_of(exchange.headers)

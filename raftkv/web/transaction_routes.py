@@ -16,6 +16,7 @@ from raftkv.interfaces import Command, Result
 from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
+from raftkv.kvstore.command_table import passes_overload
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
@@ -57,6 +58,7 @@ _OPERATION_FIELDS: Final = {
     "range": frozenset({"op", "limit", "reverse", "keys_only", "count_only", "revision"}) | _RANGE,
     "txn": frozenset({"op"}) | _BRANCHES,
 }
+_SHORT_BYTES: Final = 16 * 1024  # an overloaded node parses no longer transaction
 
 
 class TransactionRoutes:
@@ -81,6 +83,15 @@ class TransactionRoutes:
         check_json_type(exchange.headers)
         command = self._transaction(json_object(exchange.body, _BRANCHES), "", 1)
         self._store.write(exchange, command, partial(self._answer, command))
+
+    def is_release(self, body: bytes) -> bool:
+        """Return whether an overloaded node serves a transaction."""
+        if len(body) > _SHORT_BYTES or b"delete" not in body:
+            return False
+        try:
+            return passes_overload([self._transaction(json_object(body, _BRANCHES), "", 1)])
+        except (BadRequest, TooLarge):
+            return False  # an invalid request releases nothing
 
     @app.route("/v1/get", methods=["POST"])
     @Operation(

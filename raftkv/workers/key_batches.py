@@ -20,6 +20,7 @@ from raftkv.access.overload import overload_error
 from raftkv.config import NodeConfig
 from raftkv.errors import InvariantViolation, RaftKVError
 from raftkv.interfaces import Consistency, Result
+from raftkv.kvstore.command_table import passes_overload
 from raftkv.kvstore.commands import OK, error_of_result
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import Exchange, Headers, header_lines
@@ -92,7 +93,8 @@ class LinkToWorker(TunnelLink):
         for tunnel in offered:
             tunnel.connection.begin_request(method)
         batch = _KeyBatch(self, first.site, access, kind)
-        if api.overload.refuses(None, len(offered), waited_seconds):
+        passes = kind.consistency is None and passes_overload([*offered.values()])
+        if not passes and api.overload.refuses(None, len(offered), waited_seconds):
             batch.refuse([*offered], overload_error())
         elif kind.consistency is None:
             batch.write(offered)

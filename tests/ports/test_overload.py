@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from raftkv.access.overload import overload_error
 from raftkv.http2.http2_frames import PING
 from raftkv.kvstore import commands
@@ -10,18 +12,41 @@ from raftkv.transport import request_queue
 from tests.ports import request_paths
 from tests.ports.connections import GrpcClient, connect
 from tests.ports.paths_test_case import PathsTestCase
-from tests.ports.request_paths import KV, LEASE, OK, Request, get, grant, keepalive, put, revoke, swap
+from tests.ports.request_paths import KV, LEASE, OK, Request, delete, get, grant, keepalive, put, revoke, swap
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
 from tests.web.api_test_case import request
 from tests.web.grpc_test_case import PUT, GrpcTestCase, message
 from tests.workers.memory_worker import ClientSocket, MemoryWorker
 
 
+def resign(key, *, count=1, otherwise=""):
+    """Delete a key after comparisons; otherwise ``put`` it, or ``clear`` its prefix."""
+    name, end = commands.prefix_range(key.encode())
+    http, etcd, rpc = {
+        "": ({"op": "get", "key": key}, {"request_range": {"key": name}}, commands.get(name)),
+        "put": ({"op": "put", "key": key, "value": ""}, {"request_put": {"key": name}}, commands.put(name, b"")),
+        "clear": (
+            {"op": "delete", "prefix": key},
+            {"request_delete_range": {"key": name, "range_end": end}},
+            commands.delete_range(name, end),
+        ),
+    }[otherwise]
+    compares = [{"key": key, "target": "version", "op": ">", "value": 0}] * count
+    document = {"compare": compares, "success": [{"op": "delete", "key": key}], "failure": [http]}
+    fields = {"compare": [{"key": name, "result": 1}] * count, "success": [{"request_delete_range": {"key": name}}]}
+    compare = commands.compare(commands.TARGET_VERSION, commands.GREATER, name, 0)
+    return Request(
+        ("POST", "/v1/txn", json.dumps(document).encode()),
+        (WRITE, (commands.transaction([compare] * count, [commands.delete(name)], [rpc]),), 0),
+        (KV + "Txn", {**fields, "failure": [etcd]}),
+    )
+
+
 class RefusalTests(PathsTestCase):
     """The node has decided that it is overloaded."""
 
     def overload(self, node):
-        return self.patch(node.api.overload, "refuses", lambda *_, **__: True)
+        return self.patch(node.api.overload, "refuses", lambda _, count, waited=0, passes=bool: not passes())
 
     def test_every_path(self):
         """Reads and writes get the protocol's error and are not applied; keepalives and releases among them pass."""
@@ -34,6 +59,34 @@ class RefusalTests(PathsTestCase):
             self.assertEqual(outcomes, [OK, *(path.expected(each, overload_error()) for each in refused), OK], path)
             self.assertEqual({"limits.maxQueueDelay" in each for each in path.messages}, {True})
             self.assertEqual(self.leader.replica.revision(), revision)
+
+    def test_deletes(self):
+        """Deletes of single keys pass, also in a short transaction that can write nothing else."""
+        refused = resign("app/c", otherwise="put"), resign("app/c", otherwise="clear"), resign("app/c", count=15)
+        for path in self.paths():
+            self.write([commands.put(b"app/a", b""), commands.put(b"app/b", b"")])
+            patch = self.overload(path.node)
+            outcomes = path.outcomes(delete("app/a"), *refused, resign("app/b", count=14))
+            patch.restore()
+            self.assertEqual(outcomes, [OK, *(path.expected(each, overload_error()) for each in refused), OK], path)
+            self.assertEqual([key for key, _ in self.leader.replica.state().scan(b"", None, 9)], [b"app/c"])
+
+    def test_locks_of_client_libraries(self):
+        """The gateway serves their releases and the search for a predecessor, but no other range or invalid call."""
+        self.overload(self.node)
+        key, keys = {"key": "YXBwL2E="}, {"key": "YXBwLw==", "range_end": "YXBwMA=="}
+        for status, name, body in (
+            (200, "deleterange", {**key, "prev_kv": True}),
+            (200, "txn", {"success": [{"request_txn": {"success": [{"request_delete_range": key}]}}]}),
+            (200, "range", {**keys, "limit": 1, "max_create_revision": 3}),
+            (429, "range", {**keys, "limit": 1}),
+            (429, "deleterange", keys),
+            (429, "deleterange", {}),
+            (429, "txn", {"success": [{"request_range": key}]}),
+            (429, "txn", b"{"),
+        ):
+            self.expect(status, f"POST /v3/kv/{name}", self.header, body=body)
+        self.expect(429, "POST /v1/txn", self.header, body=b"{")
 
     def test_errors(self):
         """HTTP says when to retry; the gateway has etcd's text; the RPC port also refuses ranges."""
@@ -98,7 +151,9 @@ class ManyConnectionsTests(ServedClusterTestCase):
         self.expect(200, "PUT /v1/kv/k", body=b"v")
         self.patch(request_queue, "UNTIMED_REQUESTS", 2)
         self.patch(request_queue, "TURN_REQUESTS", 6)
-        self.patch(self.node.api.overload, "refuses", lambda connection, count, waited_seconds: waited_seconds > 0.5)
+        self.patch(
+            self.node.api.overload, "refuses", lambda _, count, waited_seconds, passes=bool: waited_seconds > 0.5
+        )
 
     def assert_late_ones_refused(self, connections):
         self.advance(0.1)

@@ -379,6 +379,7 @@ class RpcServerProtocol(HandshakeProtocol):
         try:
             totals.add_waiting(size_bytes)
         except Overloaded as error:
+            self._warnings.warn("reached a limit: {reason}", reason=str(error))
             self._refuse_gets(waiting, error)
             return
 

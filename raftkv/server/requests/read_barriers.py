@@ -23,6 +23,7 @@ from raftkv.interfaces import Consistency, Position
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import ReadState, SoftState
 from raftkv.server.state.state_machine import StateMachine
+from raftkv.transport.limit_log import LimitLog
 
 _KEEP_FRESH_SECONDS: Final = 10.0  # how long the age is kept up to date after a stale read, since more usually follow
 
@@ -114,6 +115,7 @@ class Reads:
         self._node = node
         self._state_machine = state_machine
         self._seconds = seconds
+        self._limit_log = LimitLog(seconds)
         self._state_age = state_age
         self._wake = wake
         self._limits = limits
@@ -168,7 +170,8 @@ class Reads:
             done(None)
         elif self._pending >= self._limits.max_pending_writes:
             limit = self._limits.max_pending_writes
-            done(Overloaded(f"{self._pending} reads are pending; the limit is {limit} (limits.maxPendingWrites)"))
+            reason = f"{self._pending} reads are pending; the limit is {limit} (limits.maxPendingWrites)"
+            done(Overloaded(self._limit_log.noted(reason)))
         elif is_local:
             # It waits for a reported entry, or for a long one that changes leases, and proves nothing about the age.
             self._pending += 1

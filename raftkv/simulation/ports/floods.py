@@ -40,7 +40,7 @@ def is_refusal(command: Command, outcome: Any) -> bool:
     if (
         is_refused
         and command
-        and commands.innermost(command)[0] in (commands.KEEPALIVE, commands.REVOKE, commands.UNLOCK)
+        and commands.innermost(command)[0] in (commands.KEEPALIVE, commands.REVOKE, commands.UNLOCK, commands.DELETE)
     ):
         raise Violation("needless refusal", f"an overloaded node refuses {command}")
     return is_refused

@@ -23,6 +23,7 @@ from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error, request_too_large, server_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, PREFIX_BYTES, SMALL_REQUEST_BYTES, EtcdMethod
+from raftkv.etcd.etcd_releases import is_release
 from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
@@ -365,8 +366,8 @@ class GrpcCall(Http2Stream):
         connection = self._connection
         connection.incomplete_bytes -= self._counted_bytes
         self._counted_bytes = 0
-        refuses = connection.api.overload.refuses
-        if not passes_overload(self.route, message) and refuses(id(connection), 1, connection.waited_seconds):
+        refuses, passes = connection.api.overload.refuses, partial(self._is_release, message)
+        if not passes_overload(self.route, message) and refuses(id(connection), 1, connection.waited_seconds, passes):
             self._finish(_OVERLOADED, HTTP_STATUSES[codes.RESOURCE_EXHAUSTED])
         elif len(message) <= SMALL_REQUEST_BYTES:
             self._call(message)
@@ -375,6 +376,9 @@ class GrpcCall(Http2Stream):
             if not self._is_over and self._abandon is None:
                 self._abandon = abandon
         connection.check_turn()
+
+    def _is_release(self, message: bytes) -> bool:
+        return is_release(self._method, message, self._method.request.decode, self._connection.limits)
 
     def _call(self, message: bytes, refusal: EtcdError | None = None) -> None:
         if refusal is not None:

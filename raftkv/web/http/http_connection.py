@@ -786,9 +786,11 @@ class HttpConnection(Protocol):
             data = b"".join(self._out)
             self._out.clear()
             self._out_bytes = 0
+            was_choked = self._is_choked
             send_at_once(self._tcp, data)
             if self._is_choked:
-                self._site.unread.add(self, len(data))
+                buffer_bytes = 0 if was_choked or self._outgoing is None else self._outgoing.buffer_bytes
+                self._site.unread.add(self, max(len(data), buffer_bytes))
         if self._is_closing:
             self._is_closing = False
             # A paused producer would keep the transport open.

@@ -22,6 +22,7 @@ from raftkv.config import LIMIT_KEYS
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
+from raftkv.transport.limit_log import LimitLog
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import Protocol, SeldomLog
 from raftkv.web.http.grpc_connection import GrpcConnection
@@ -67,6 +68,7 @@ class ApiSite(Factory):
             self.unread.make_room = api.etcd.memory.pages.trim
         self.puts = PlainPuts(api, reactor_calls(reactor).after_events)
         self._dropped_readers = 0
+        self._limit_log = LimitLog(reactor.seconds)
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)
         self._sweeping = LoopingCall(self._sweep)
@@ -92,9 +94,13 @@ class ApiSite(Factory):
             self._close_idle_for_others()
         served = count - len(self._closing_for_others)
         if served > limit:
-            return f"{limit} connections are open; {LIMIT_KEYS['max_connections']} allows no more"
+            return self._limit_log.noted(
+                f"{limit} connections are open; {LIMIT_KEYS['max_connections']} allows no more"
+            )
         if self._quota.is_full or served > self._quota.port_limit:
-            return f"{count - 1} connections are open; the node's limit of open files allows no more"
+            return self._limit_log.noted(
+                f"{count - 1} connections are open; the node's limit of open files allows no more"
+            )
         return ""
 
     def switch_to_http2(self, connection: HttpConnection, refusal: str) -> GrpcConnection | None:
@@ -122,7 +128,10 @@ class ApiSite(Factory):
 
     def add_buffered(self, added_bytes: int) -> bool:
         self._buffered_bytes += added_bytes
-        return added_bytes <= 0 or self._buffered_bytes <= self.api.limits.max_buffered_body_bytes
+        if added_bytes <= 0 or self._buffered_bytes <= self.api.limits.max_buffered_body_bytes:
+            return True
+        self._limit_log.noted(f"incomplete HTTP requests exceed {LIMIT_KEYS['max_buffered_body_bytes']}")
+        return False
 
     def call_next_turn(self, call: Callable[[], None]) -> IDelayedCall:
         return self._reactor.callLater(0, call)

@@ -78,9 +78,13 @@ class ResponseBody:
     :ivar is_writable: whether the client keeps up. Data that is written anyway is buffered.
     :ivar is_over: whether the body has ended or was aborted; further writes are ignored.
     :ivar size_bytes: how much has been written.
+    :ivar buffer_bytes: that are unread when a stream of events stops being writable; 0 for other bodies.
     """
 
-    __slots__ = ("_open", "_remaining_bytes", "_source", "_transport", "is_over", "is_writable", "size_bytes", "status")
+    __slots__ = (
+        *("_open", "_remaining_bytes", "_source", "_transport"),
+        *("buffer_bytes", "is_over", "is_writable", "size_bytes", "status"),
+    )
 
     _log = Logger()
 
@@ -93,6 +97,7 @@ class ResponseBody:
         self.is_over = False
         self.size_bytes = 0
         self.status = streamed.status
+        self.buffer_bytes = streamed.buffer_bytes or 0
 
     # -- called by the source -----------------------------------------------------------------------------------------
 
