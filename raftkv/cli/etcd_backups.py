@@ -108,6 +108,7 @@ def export_to_etcd(
     passwords_path: str | None,
     without_accounts: bool,
     skip_unsupported: bool,
+    namespace: str | None = None,
 ) -> dict[str, Any]:
     """Write a backup as a snapshot of etcd, and return its properties.
 
@@ -115,8 +116,12 @@ def export_to_etcd(
     """
     passwords = read_passwords(passwords_path) if passwords_path else {}
     # The file is created first, so that a wrong path fails at once.
-    with storage_errors("write", output), replacing_file(output) as file, open_export(place, progress) as export:
-        accounts = EtcdAccounts() if without_accounts else translate_accounts(export.accounts, passwords)
+    with (
+        storage_errors("write", output),
+        replacing_file(output) as file,
+        open_export(place, progress, namespace) as export,
+    ):
+        accounts = EtcdAccounts() if without_accounts else translate_accounts(export.accounts, passwords, namespace)
         skipped, reasons = [*export.unsupported(), *accounts.unsupported], []
         if skipped and not skip_unsupported:
             listed = "".join(f"\n  the {each}" for each in skipped)

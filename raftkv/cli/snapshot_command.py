@@ -332,6 +332,7 @@ def _restored_text(facts: dict[str, Any]) -> str:
     type=InputFile(dir_okay=False),
     help="Passwords for etcd's users: lines of USER:HASH, as 'htpasswd -nB USER' prints them.",
 )
+@click.option("--namespace", metavar="NAME", help="Convert only this namespace, with its users and the administrators.")
 @click.option("--without-accounts", is_flag=True, help="Leave out all users and roles, and turn authentication OFF.")
 @click.option(
     "--skip-unsupported",

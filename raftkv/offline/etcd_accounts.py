@@ -13,8 +13,8 @@ from raftkv.errors import ConfigurationError
 from raftkv.etcd.auth_service import ROOT
 from raftkv.etcd.etcd_permissions import permission_of
 from raftkv.kvstore.accounts import Accounts, User
-from raftkv.kvstore.callers import ANONYMOUS_USER
-from raftkv.kvstore.rights import ADMIN, BUILT_IN_ROLES, LOCK, AccessRole
+from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
+from raftkv.kvstore.rights import ADMIN, LOCK, AccessRole
 from raftkv.offline.etcd_snapshot import STORED
 from raftkv.persistence.file_access import storage_errors
 
@@ -61,26 +61,45 @@ def read_passwords(path: str) -> dict[str, str]:
     return hashes
 
 
-def translate_accounts(accounts: Accounts, passwords: Mapping[str, str]) -> EtcdAccounts:
+def translate_accounts(accounts: Accounts, passwords: Mapping[str, str], namespace: str | None = None) -> EtcdAccounts:
     """Return the accounts for etcd.
 
     :param passwords: bcrypt hashes by user. etcd cannot verify raftkv's, which are Argon2.
-    :raises ConfigurationError: one of them is for a user that etcd does not get, or a certificate would gain rights.
+    :param namespace: the one that moves, with its users and their roles; ``None`` if the whole cluster does.
+    :raises ConfigurationError: a password is for a user that etcd does not get, or a certificate would gain rights.
     """
     result = EtcdAccounts(is_closed=not accounts.is_open)
-    users = [user for user in accounts.users() if user.number != ANONYMOUS_USER]
-    unused = BUILT_IN_ROLES.keys() - {role for user in users for role in user.roles}
-    role_names = {role.name: _add_role(result, role) for role in accounts.roles() if role.name not in unused}
+    moving = [user for user in accounts.users() if _moves(accounts, user, namespace)]
+    users = [user for user in moving if user.number != ANONYMOUS_USER]
+    kept = {role for user in users for role in user.roles}
+    if namespace is None:
+        kept |= accounts.role_table.rows.keys()
+        staying = sorted({*accounts.tenants()} - {user.name for user in users})
+        result.unsupported += [f"user {name!r}, who has an etcd_namespace" for name in staying]
+    role_names = {
+        role.name: _add_role(result, role, namespace or DEFAULT_NAMESPACE)
+        for role in accounts.roles()
+        if role.name in kept
+    }
     for user in users:
         roles = sorted({name.encode() for role in user.roles if (name := role_names[role])})  # etcd bisects them
         _add_user(result, accounts, user, roles, passwords.get(user.name, ""))
-    if result.is_closed and any(user.roles for user in accounts.users() if user.number == ANONYMOUS_USER):
+    if result.is_closed and any(user.roles for user in moving if user.number == ANONYMOUS_USER):
         result.unsupported.append("rights of clients without credentials (the user 'anonymous')")
     if result.is_closed and ROOT.encode() not in result.users.get(ROOT, {}).get("roles", ()):
         _add_root(result, accounts)
     if unknown := [name for name in passwords if not result.users.get(name, {}).get("password")]:
         raise ConfigurationError(f"--passwords: expected an enabled user of the backup, got {unknown[0][:128]!r}")
     return result
+
+
+def _moves(accounts: Accounts, user: User, namespace: str | None) -> bool:
+    """Return whether etcd gets a user. A tenant of another namespace would find foreign keys in place of its own."""
+    roles, own = [*filter(None, map(accounts.role, user.roles))], accounts.etcd_namespace(user.number)
+    if own == (namespace or DEFAULT_NAMESPACE) or any(ADMIN in role.cluster for role in roles):
+        return True
+    grants = (grant for role in roles for grant in role.grants)
+    return own == DEFAULT_NAMESPACE and any(permission_of(grant, namespace or own) for grant in grants)
 
 
 def _add_root(result: EtcdAccounts, accounts: Accounts) -> None:
@@ -97,7 +116,7 @@ def _add_root(result: EtcdAccounts, accounts: Accounts) -> None:
     result.is_root_added = True
 
 
-def _add_role(result: EtcdAccounts, role: AccessRole) -> str | None:
+def _add_role(result: EtcdAccounts, role: AccessRole, namespace: str) -> str | None:
     """Return its name in etcd; ``None`` if it is left out."""
     if ADMIN in role.cluster:
         result.roles[ROOT] = {}
@@ -105,7 +124,7 @@ def _add_role(result: EtcdAccounts, role: AccessRole) -> str | None:
     if role.name == ROOT:
         result.unsupported.append(f"role {ROOT!r}, which would have all rights in etcd")
         return None
-    permissions = filter(None, map(permission_of, role.grants))
+    permissions = filter(None, (permission_of(grant, namespace) for grant in role.grants))
     result.roles[role.name] = {"permissions": sorted(permissions, key=itemgetter("key"))}
     lost = [*role.cluster, *([LOCK] if any(LOCK in grant.rights for grant in role.grants) else ())]
     if lost:  # grants in other namespaces end with these

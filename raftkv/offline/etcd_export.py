@@ -15,11 +15,12 @@ from contextlib import contextmanager
 from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
+from raftkv.errors import ConfigurationError
 from raftkv.kvstore import Restorer
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import History
 from raftkv.kvstore.leases import Leases
-from raftkv.kvstore.namespaces import DEFAULT, number_of
+from raftkv.kvstore.namespaces import DEFAULT, Namespace, number_of
 from raftkv.kvstore.records import Records
 from raftkv.offline.archive_replay import Progress, StoredFile, read_snapshot
 from raftkv.offline.bolt_file import write_bolt_file
@@ -36,10 +37,12 @@ _PIECE_BYTES: Final = 1024 * 1024
 class _Changes:
     """The content of etcd's bucket ``key``.
 
-    :ivar key_counts: by the number of the namespace. Only the keys of ``default`` are kept.
+    :ivar namespace: the one whose keys are kept; ``None`` keeps none.
+    :ivar key_counts: by the number of the namespace.
     """
 
     def __init__(self, file: IO[bytes], index: sqlite3.Connection) -> None:
+        self.namespace: Namespace | None = None
         self.key_counts: Counter[int] = Counter()
         self.largest_bytes = 0
         self._file = file
@@ -61,7 +64,8 @@ class _Changes:
         rows = []
         with storage_errors("write", TEMPORARY_FILE):
             for revision, fields in changes:
-                if number_of(fields["key"]) == DEFAULT.number:
+                if self.namespace is not None and number_of(fields["key"]) == self.namespace.number:
+                    fields["key"] = self.namespace.strip(fields["key"])
                     length = self._file.write(STORED["KeyValue"].encode(fields))
                     rows.append((revision, self._size_bytes, length, are_deletions))
                     self._size_bytes += length
@@ -134,29 +138,48 @@ class _PassingRestorer(Restorer):
 class EtcdExport:
     """A backup that was read and verified.
 
-    :ivar key_count: in the namespace ``default``; likewise ``leases``, their ids.
+    :param name: of the namespace to write; ``None`` for ``default``, and the others then count as unsupported.
+    :ivar key_count: in that namespace; likewise ``leases``, their ids.
     :ivar largest_bytes: of a record in etcd's encoding.
     """
 
-    def __init__(self, place: StoredFile, changes: _Changes, progress: Progress) -> None:
+    def __init__(self, place: StoredFile, changes: _Changes, progress: Progress, name: str | None) -> None:
         self._changes = changes
         self._progress = progress
+        self._is_whole_cluster = name is None
+        self._namespace = changes.namespace = (
+            DEFAULT if name is None or name == DEFAULT.name else self._find(place, name)
+        )
         _, self._store = read_snapshot(place, progress, restorer=_PassingRestorer(changes))
         self.accounts = self._store.accounts
         self.revision = self._store.revision
-        self.key_count = changes.key_counts[DEFAULT.number]
+        self.key_count = changes.key_counts[self._namespace.number]
         self.largest_bytes = changes.largest_bytes
-        self.leases = self._store.owned_leases(DEFAULT.number, None)
+        self.leases = self._store.owned_leases(self._namespace.number, None)
+
+    def _find(self, place: StoredFile, name: str) -> Namespace:
+        """Read the backup without keeping a record: the names of the namespaces follow their keys."""
+        _, store = read_snapshot(place, self._progress, restorer=_PassingRestorer(self._changes))
+        self._changes.key_counts.clear()
+        if (found := store.accounts.namespace(name)) is None:
+            names = ", ".join(each.name for each in store.accounts.namespaces())
+            raise ConfigurationError(f"--namespace: expected one of the backup ({names:.500}), got {name[:80]!r}")
+        return found
 
     def unsupported(self) -> Iterator[str]:
         """Describe what :meth:`write` leaves out, apart from accounts."""
         for namespace in self.accounts.namespaces():
-            if namespace.number != DEFAULT.number:
-                yield f"namespace {namespace.name!r} (keys: {self._changes.key_counts[namespace.number]:,})"
-            elif namespace != DEFAULT or DEFAULT.number in self.accounts.share_table.rows:
+            if namespace.number != self._namespace.number:
+                if self._is_whole_cluster:
+                    yield f"namespace {namespace.name!r} (keys: {self._changes.key_counts[namespace.number]:,})"
+            elif (
+                namespace != Namespace(namespace.name, namespace.number)
+                or namespace.number in self.accounts.share_table.rows
+            ):
                 yield f"quotas of the namespace {namespace.name!r}"
-        for lock in self._store.locks(limit=self._store.ticket_count, end=DEFAULT.range(b"", b"")[1]):
-            yield f"lock {quoted(lock.name)}"
+        start, end = self._namespace.range(b"", b"")
+        for lock in self._store.locks(limit=self._store.ticket_count, start=start, end=end):
+            yield f"lock {quoted(self._namespace.strip(lock.name))}"
 
     def write(self, file: IO[bytes], accounts: EtcdAccounts) -> str:
         """Write the snapshot to an empty file that is also open for reading, and return its checksum in hex."""
@@ -184,11 +207,11 @@ class EtcdExport:
 
 
 @contextmanager
-def open_export(place: StoredFile, progress: Progress) -> Iterator[EtcdExport]:
+def open_export(place: StoredFile, progress: Progress, namespace: str | None = None) -> Iterator[EtcdExport]:
     """Read a backup.
 
     :raises raftkv.errors.StorageError: it is damaged or unreadable, or there is no space for its records.
     """
     # Closing the file repeats a write that has failed.
     with storage_errors("write", TEMPORARY_FILE), TemporaryFile() as file, temporary_index() as index:
-        yield EtcdExport(place, _Changes(file, index), progress)
+        yield EtcdExport(place, _Changes(file, index), progress, namespace)

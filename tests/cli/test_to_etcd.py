@@ -88,6 +88,33 @@ class ToEtcdTests(SynchronousTestCase):
         self.assertRegex(self.convert("--skip-unsupported").stderr, names)
         self.assertEqual(([*dict(self.written().records(""))], self.written().revision), ([b"a"], self.store.revision))
 
+    def test_namespace(self):
+        """The file of a namespace has its keys, leases and users, and no trace of another tenant."""
+        self.change(commands.set_feature_level(6), set_user("root", roles=["admin"], certificates=["cn:root"]))
+        self.change(set_open(False), commands.put(b"k", b"stranger"), commands.grant(9000, 7))
+        for name, lease in (("team", 80), ("stranger", 90)):
+            role = set_role(name, [Grant(name, b"k", b"l", ("read",)), Grant("default", b"x", b"y", ("read",))])
+            self.change(set_namespace(name), role, set_user(name, roles=[name], etcd_namespace=name))
+            namespace = self.store.accounts.namespace(name)
+            key, gone = namespace.key(b"k"), namespace.key(name.encode())
+            batch = [commands.grant(9000, lease), commands.put(key, name.encode(), lease=lease)]
+            batch += [commands.put(gone, b""), commands.delete(gone)]
+            authors = [((0, "", "", namespace.number, False), len(batch))]
+            self.store.apply(self.store.applied_index + 1, commands.pack_batch(0, 0, batch, authors))
+        self.change()
+        self.assertIn("(default, stranger, team), got 'typo'", self.refusal("--namespace", "typo"))
+        self.assertIn("user 'team', who has an etcd_namespace", self.refusal())
+        self.assertEqual(json.loads(self.convert("--namespace", "team", "--json").stdout)["keys"], 1)
+        written, key = self.written(), self.store.accounts.namespace("team").key(b"k")
+        self.assertEqual(([*written.records("")], written.leases), ([(b"k", self.store.get(key))], {80: 9}))
+        self.assertEqual([each.name for each in written.users], [b"root", b"team"])
+        self.assertEqual([each.key for each in written.roles[1].permissions], [b"k"])
+        self.assertNotIn(b"stranger", self.output.read_bytes())
+
+        self.output.unlink()
+        self.change(set_namespace("team", max_keys=9), commands.lock(key, ttl_ms=9), commands.lock(b"x", ttl_ms=9))
+        self.assertIn("the quotas of the namespace 'team'\n  the lock 'k'\nLeave", self.refusal("--namespace", "team"))
+
     def test_closed(self):
         """A closed cluster stays closed and needs an administrator's password, unless a flag opens it."""
         self.change(set_user("a:b", roles=["admin"], password_hash=cheap_hash()), set_open(False))
