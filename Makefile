@@ -29,6 +29,11 @@ $(VENV)/.product: setup.cfg pyproject.toml constraints.txt
 	$(INSTALL) --editable .
 	@touch $@
 
+# The tests import few modules of these packages, so compiling all of them would be wasted.
+$(VENV)/.tests: $(VENV)/.product
+	$(INSTALL) --no-compile --editable '.[test]'
+	@touch $@
+
 $(VENV)/.installed: $(VENV)/.product
 	$(INSTALL) --editable '.[dev]'
 	@touch $@
@@ -36,16 +41,16 @@ $(VENV)/.installed: $(VENV)/.product
 cluster: $(VENV)/.product ## Run a cluster of three nodes on this machine until Ctrl-C
 	@$(BIN)/raftkv cluster
 
-test: $(VENV)/.installed ## Run the tests, except the long ones; the last line is "N passed, N failed, N skipped"
+test: $(VENV)/.tests ## Run the quick tests; the last line is "N passed, N failed, N skipped"
 	@$(BIN)/python tests/run.py -j $(JOBS)
 
-unit: $(VENV)/.installed ## Run only the unit tests
+unit: $(VENV)/.tests ## Run only the quick unit tests
 	@$(BIN)/python tests/run.py -j $(JOBS) --unit
 
-functional: $(VENV)/.installed ## Run only the tests with real processes
+functional: $(VENV)/.tests ## Run only the quick tests with real processes
 	@$(BIN)/python tests/run.py -j $(JOBS) --functional
 
-long: $(VENV)/.installed ## Run the tests that are listed in tests/long_tests.txt
+long: $(VENV)/.tests ## Run the tests that "make test" leaves out, except the acceptance tests
 	@$(BIN)/python tests/run.py -j $(JOBS) --long $(FLAGS)
 
 # Without them, these tests are skipped.
@@ -74,6 +79,8 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 	done
 	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
 		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
+	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
+		--override-channels -c conda-forge actionlint
 	@$(BIN)/python tests/run.py -j 1 --acceptance
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")

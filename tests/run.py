@@ -1,11 +1,11 @@
 """Run tiers of the test suite, each spread over processes; ``CONTRIBUTING.md`` describes the tiers.
 
-``python tests/run.py [-j JOBS] [--unit | --functional | --long | --acceptance] [MODULE...]`` shows trial's own output
-and the time of each tier. It ends with one line, ``N passed, N failed, N skipped``, added up from what trial reported.
+``python tests/run.py [-j JOBS] [--unit | --functional | --long | --acceptance] [MODULE...]`` shows trial's output, and
+the progress and time of each tier. The last line, ``N passed, N failed, N skipped``, adds up what trial reported.
 The status is 0 only if something ran and nothing failed. Among the acceptance tests, a skipped one counts as a failure.
 
-A test that lacks a component, such as etcd, skips itself with the words "not installed". These tests are listed in
-``_trial_temp/without-components``, so that ``.ci/run`` can repeat them after it has installed the components.
+A test that lacks a component, such as etcd or an earlier release, skips itself with the words "not installed". These
+tests are listed in ``_trial_temp/without-components``, so that ``.ci/run`` can repeat them with the components.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ _WAITING_JOBS = {"unit": 2, "functional": 1}
 # "PASSED (skips=1, successes=20)" or "FAILED (failures=2, errors=1, successes=18)": trial's last line.
 _VERDICT = re.compile(r"^(PASSED|FAILED)(?: \((.*)\))?\s*$")
 _MISSING_COMPONENT = re.compile(r"^\[SKIPPED\]\n.*not installed.*\n\n((?:\w[\w.]*\n)+)", re.MULTILINE)
+_SELECTED = re.compile(r"(\d+) tests are selected$")
+_RESULT = re.compile(r" \[(OK|FAIL|ERROR|SKIPPED|TODO)\]$")
 _GOOD = ("successes", "expectedFailures")
 _BAD = ("failures", "errors", "unexpectedSuccesses")
 
@@ -76,12 +78,18 @@ def run_trial(name: str, command: list[str], output: TextIO) -> TierResult:
     if name.endswith(("unit", "seeds")):  # real nodes keep their different orders of sets
         environment.setdefault("PYTHONHASHSEED", "1")  # so that a test that has passed once passes again
     counts: Counter[str] | None = None
-    lines = []
+    lines, finished, total = [], 0, 0
     began = time.monotonic()
     with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True) as trial:
         assert trial.stdout is not None
         for line in trial.stdout:
-            print(line, end="", file=output, flush=True)
+            progress = ""
+            if selected := _SELECTED.match(line):
+                total = int(selected[1])
+            elif total and _RESULT.search(line):
+                finished = min(finished + 1, total)  # a test can have several errors
+                progress = f" {name} {finished}/{total}"
+            print(line.removesuffix("\n") + progress, file=output, flush=True)
             lines.append(line)
             counts = parse_verdict(line) or counts
     if counts is None:
@@ -151,6 +159,8 @@ def main(arguments: list[str] | None = None) -> int:
     counts = sum((each.counts for each in results), Counter[str]())
     without_components = [name for each in results for name in each.without_components]
     (TEMPORARY / "without-components").write_text("".join(f"{name}\n" for name in without_components))
+    if without_components and options.require_components:
+        print(f"{len(without_components)} tests fail for a missing component or release; see [SKIPPED] above")
     if options.plan == "acceptance":
         line, status = summarize(counts, counts["skips"])
     else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import pkgutil
 from collections import Counter
 from contextlib import redirect_stdout
 from pathlib import Path
@@ -12,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import run
 from tests.run import PLANS, parse_verdict, summarize
-from tests.tiers import TESTS, long_names, modules_of, select
+from tests.tiers import QUICK, TESTS, long_names, modules_of, select
 
 SAMPLE = """
 import unittest
@@ -77,7 +78,12 @@ class TierTests(SynchronousTestCase):
         self.assertCountEqual(selected, names)
 
     def test_long_names(self) -> None:
-        """Each line of the list names tests that exist, and none of the acceptance tests."""
+        """Each line of the list names unit tests that exist. The quick tests exist too."""
         for name in long_names():
-            self.assertNotIn("acceptance", name)
+            self.assertNotRegex(name, r"^tests\.(acceptance|functional|seeds)\.")
+        for name in (*long_names(), *QUICK["functional"], *QUICK["seeds"]):
             self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
+
+    def test_acceptance_is_no_package(self) -> None:
+        """``trial tests`` does not find the tests that install programs or need root."""
+        self.assertNotIn("acceptance", [module.name for module in pkgutil.iter_modules([str(TESTS)])])

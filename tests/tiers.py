@@ -18,11 +18,28 @@ TESTS = Path(__file__).resolve().parent
 LONG_TESTS = TESTS / "long_tests.txt"
 
 _OWN_TIER = ("functional", "acceptance", "seeds")  # packages; the tests of all others are unit tests
+#: What ``make test`` runs of these packages: the promises of the README, and ten mixed seeds.
+QUICK = {
+    "functional": [
+        "tests.functional.test_cluster",  # kills the leader under load
+        "tests.functional.test_first_steps",
+        "tests.functional.test_key_commands",
+        "tests.functional.test_lock_commands",
+        "tests.functional.test_etcd_grpc",
+        "tests.functional.test_klein_dispatch",
+        "tests.functional.test_treq",
+    ],
+    "seeds": ["tests.seeds.test_seeds.SeedTests.test_from_2000000000"],
+}
 
 
 def modules_of(tier: str) -> list[str]:
     """Return the packages and modules in which the tests of a tier are."""
     kind = tier.removeprefix("long-")
+    if tier in QUICK:
+        return QUICK[tier]
+    if tier == "acceptance":  # has no __init__.py, so that "trial tests" leaves it out
+        return sorted(f"tests.acceptance.{path.stem}" for path in TESTS.glob("acceptance/test_*.py"))
     if kind in _OWN_TIER:
         return [f"tests.{kind}"]
     packages = {path.parent.name for path in TESTS.glob("*/__init__.py")} - set(_OWN_TIER)
@@ -30,14 +47,16 @@ def modules_of(tier: str) -> list[str]:
 
 
 def long_names() -> list[str]:
-    """Return the modules, classes and tests that belong to the long tiers."""
+    """Return the modules, classes and tests that belong to the long unit tests."""
     return [name for line in LONG_TESTS.read_text().splitlines() if (name := line.partition("#")[0].strip())]
 
 
 def select(tier: str, ids: Iterable[str], long: Iterable[str]) -> list[str]:
     """Return those of the tests in :func:`modules_of` that belong to a tier."""
-    prefixes = tuple(f"{name}." for name in long)
-    return [each for each in ids if f"{each}.".startswith(prefixes) == tier.startswith("long-")]
+    kind, is_long = tier.removeprefix("long-"), tier.startswith("long-")
+    listed, takes_listed = (QUICK[kind], not is_long) if kind in QUICK else (long, is_long)
+    prefixes = tuple(f"{name}." for name in listed)
+    return [each for each in ids if f"{each}.".startswith(prefixes) == takes_listed]
 
 
 def _tests_in(suite: Any) -> Iterator[TestCase]:
@@ -52,7 +71,9 @@ def main(tier: str, *options: str) -> None:
     """Run trial, which ends the process."""
     loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
     # A module that cannot be imported has its name as id, and so fails again in trial.
-    sys.argv = ["trial", *options, *select(tier, (test.id() for test in _tests_in(loaded)), long_names())]
+    ids = select(tier, (test.id() for test in _tests_in(loaded)), long_names())
+    print(f"{len(ids)} tests are selected", flush=True)
+    sys.argv = ["trial", *options, *ids]
     trial.run()
 
 

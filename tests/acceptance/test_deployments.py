@@ -35,6 +35,12 @@ class SchemaTests(FunctionalTestCase):
             done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
+    def test_workflow(self) -> None:
+        """actionlint accepts the workflow for hosted CI."""
+        command = [ROOT / ".components/actionlint/bin/actionlint", ROOT / ".github/workflows/ci.yml"]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
 
 class ComposeTests(ImageTestCase):
     """The image and the Compose files."""

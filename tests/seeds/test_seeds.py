@@ -9,11 +9,11 @@ from tests.seeds.fixed_seeds import add_tests
 
 
 class SeedTests(SynchronousTestCase):
-    """The seeds of ``make test``."""
+    """Plain and mixed seeds; ``make test`` runs the first ten mixed ones."""
 
 
 class MoreSeedTests(SynchronousTestCase):
-    """The seeds of ``make long``."""
+    """Further mixed seeds."""
 
 
 add_tests(SeedTests, range(20))

@@ -1,0 +1,22 @@
+name: CI
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+jobs:
+  checks:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: debian:12 # the tests use its packages
+      options: --privileged --init # they mount small disks, and create networks
+    steps:
+      - run: apt-get update && apt-get install -y bzip2 curl git make procps python3-venv
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests run earlier releases
+      - run: git config --system safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run
