@@ -2,8 +2,8 @@
 
 Each ends with two episodes in which the quorum shrinks: leases must hold, and reads must go on.
 
-Every choice comes from one seed, which a failure prints; the checkers of :mod:`tests.raft.cluster` look on after
-each step. ``RAFTKV_FUZZ_SEEDS=FIRST:COUNT`` runs others than the usual ones.
+Every choice comes from one seed, which a failure prints; the checkers of :mod:`tests.raft.cluster` and
+:mod:`tests.raft.read_rule` look on after each step. ``RAFTKV_FUZZ_SEEDS=FIRST:COUNT`` runs other seeds.
 """
 
 from __future__ import annotations
@@ -16,9 +16,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import RaftKVError
 from raftkv.raft.configuration import Configuration
+from raftkv.raft.leadership import LeaderState
 from raftkv.raft.node import RaftNode
+from raftkv.raft.reads import ForwardedReads
 from raftkv.raft.ready import Role
-from tests.raft.cluster import Cluster, configuration
+from tests.raft.cluster import configuration
+from tests.raft.read_rule import ReadCheckedCluster
 
 SEEDS = (0, 60)
 STEPS = 3000
@@ -42,7 +45,7 @@ class Fuzz:
         self.random = random.Random(seed)
         names = "abcde"[: self.random.choice((3, 3, 4, 5))]
         started = 3 if len(names) == 4 else len(names)
-        self.cluster = Cluster(
+        self.cluster = ReadCheckedCluster(
             *names,
             members=configuration(*names[:started]),
             seed=seed,
@@ -62,7 +65,8 @@ class Fuzz:
         self.actions = [self.deliver] * 50 + [self.write] * 25 + [self.tick] * 12 + [self.propose] * 6
         self.actions += (
             [self.read_back] * 10
-            + [self.read] * 4
+            + [self.read] * 8
+            + [self.overlap_reads] * 4
             + [self.announce_commit] * 2
             + [self.snapshot, self.send_snapshot, self.send_snapshot, self.unreachable]
         )
@@ -122,6 +126,9 @@ class Fuzz:
 
     def read(self) -> None:
         self.cluster.read(self.any_running(), lease=self.random.random() < 0.5)
+
+    def overlap_reads(self) -> None:
+        self.cluster.do(self.any_running(), RaftNode.overlap_reads)
 
     def snapshot(self) -> None:
         self.cluster.take_snapshot(self.any_running(), keep=self.random.choice((0, 0, 3)))
@@ -308,8 +315,81 @@ class FuzzTests(SynchronousTestCase):
         def history() -> list[str]:
             lines: list[str] = []
             fuzz = Fuzz(7)
-            fuzz.cluster.on_ready = lambda name, ready: lines.append(f"{name} {ready}")
+            check = fuzz.cluster.on_ready
+            fuzz.cluster.on_ready = lambda name, ready: (lines.append(f"{name} {ready}"), check(name, ready))
             fuzz.run(300)
             return lines
 
         self.assertEqual(history(), history())
+
+
+class PlantedReadBugTests(SynchronousTestCase):
+    """The usual seeds find bugs in the confirmation of reads."""
+
+    def assert_found(self, owner: type, name: str, wrong: Any) -> None:
+        self.patch(owner, name, wrong)
+        with self.assertRaisesRegex(AssertionError, "unconfirmed read"):
+            for seed in range(SEEDS[0], sum(SEEDS)):
+                Fuzz(seed).run(STEPS)
+
+    def assert_shortcut_found(self, suffices: Any) -> None:
+        """Let a leader also answer at once if ``suffices(configuration, leader, sender)``."""
+        right = LeaderState._confirms_itself
+
+        def wrong(leader: Any, request: Any) -> bool:
+            is_short = suffices(leader._state.configuration, request.to, request.sender)
+            return right(leader, request) or (leader._may_start_round and is_short)
+
+        self.assert_found(LeaderState, "_confirms_itself", wrong)
+
+    def test_any_voter(self) -> None:
+        """Any voter confirms its own read, also one of five."""
+        self.assert_shortcut_found(lambda members, _, sender: sender in members.voters and not members.is_joint)
+
+    def test_learner(self) -> None:
+        """A learner confirms its own read."""
+        self.assert_shortcut_found(lambda members, _, sender: sender in members.learners)
+
+    def test_new_voters(self) -> None:
+        """The new voters of a joint configuration suffice."""
+        self.assert_shortcut_found(lambda members, *both: 2 * len(members.voters & {*both}) > len(members.voters))
+
+    def test_oldest_echo(self) -> None:
+        """The echo of the oldest round confirms all rounds."""
+
+        def wrong(leader: Any) -> None:
+            oldest = leader.reads.oldest
+            while leader.reads.under_way and leader.replication.echoed(oldest):
+                index, readers = leader.reads.confirmed()
+                for reader in readers:
+                    leader._answer_read(reader, index)
+
+        self.assert_found(LeaderState, "_confirm_reads", wrong)
+
+    def test_numbers_after_restart(self) -> None:
+        """The numbers of requests start at 0 after each restart."""
+        right = ForwardedReads.__init__
+        self.assert_found(
+            ForwardedReads, "__init__", lambda reads, **given: right(reads, **given | {"first_number": 0})
+        )
+
+    def test_later_requests(self) -> None:
+        """A response also answers later requests."""
+        right = ForwardedReads.answered
+
+        def wrong(reads: Any, number: int) -> list[int]:
+            return right(reads, reads.number if number in reads.under_way else number)
+
+        self.assert_found(ForwardedReads, "answered", wrong)
+
+    def test_repeated_request(self) -> None:
+        """New reads join a request that is repeated."""
+        right = ForwardedReads.request
+
+        def wrong(reads: Any) -> tuple[int, bool]:
+            if reads.under_way and reads._elapsed_ticks >= reads._retry_ticks:
+                reads.under_way[reads.number] += reads._waiting
+                reads._waiting = {}
+            return right(reads)
+
+        self.assert_found(ForwardedReads, "request", wrong)
