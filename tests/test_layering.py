@@ -79,7 +79,8 @@ class LayeringTests(SynchronousTestCase):
         "quick_imports": set(),
         "tls": set(),
         "private_files": set(),
-        "discovery": {"tls"},
+        "dialing": set(),
+        "discovery": {"tls", "dialing"},
         "config": {"errors", "discovery", "file_kinds"},
         "transport": {"errors", "config", "tls", "private_files"},
         "raft": {"errors"},
@@ -113,7 +114,7 @@ class LayeringTests(SynchronousTestCase):
         "server": {
             "alarms",
             "key_text",
-            *("discovery", "tls"),
+            *("dialing", "discovery", "tls"),
             *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),
             *("engine", "etcd", "offline", "protocols", "transport", "watches", "__version__"),
         },
@@ -130,6 +131,7 @@ class LayeringTests(SynchronousTestCase):
             *("alarms", "config", "transport", "access", "__version__"),
         },
         "client": {
+            "dialing",
             "key_text",
             "tls",
             "discovery",
@@ -142,8 +144,9 @@ class LayeringTests(SynchronousTestCase):
             "__version__",
         },
         "bench": {"tls", "errors", "protocols", "kvstore", "client"},
-        "mirror": {"tls", "etcd"},
+        "mirror": {"dialing", "discovery", "tls", "etcd"},
         "cli": {
+            "dialing",
             "file_kinds",
             "key_text",
             *("access", "discovery", "tls", "mirror", "node_urls", "reading"),

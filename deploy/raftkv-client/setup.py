@@ -15,7 +15,7 @@ from setuptools.command.sdist import sdist
 
 COPIED_SETTINGS = Path("raftkv.cfg")  # raftkv's setup.cfg in the source archive; under its own name it would apply
 ROOT, SETTINGS = (Path(), COPIED_SETTINGS) if COPIED_SETTINGS.exists() else (Path("../.."), Path("../../setup.cfg"))
-PACKAGES = ["raftkv", "raftkv.client*", "raftkv.discovery", "raftkv.testing"]
+PACKAGES = ["raftkv", "raftkv.client*", "raftkv.dialing", "raftkv.discovery", "raftkv.testing"]
 #: The client's modules in the packages that it shares with the server.
 MODULES = {
     "raftkv": {"__init__", "errors", "free_ports", "key_text", "node_urls", "tls"},

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +19,8 @@ from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, print_table
 from raftkv.config import Address, load_config
 from raftkv.config.node_config import DEFAULT_NODE_NAME
+from raftkv.dialing.host_names import Dialing
+from raftkv.dialing.socket_race import connect_socket
 from raftkv.errors import ConfigurationError
 from raftkv.tls import ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
@@ -210,7 +211,7 @@ def _certificate_of_port(text: str) -> x509.Certificate:
         raise click.UsageError(f"expected HOST:PORT, got {text!r}; give a folder with --dir") from None
     try:
         with (
-            socket.create_connection((host := address.host or "localhost", address.port), _CONNECT_SECONDS) as plain,
+            connect_socket(Dialing(host := address.host or "localhost", address.port), _CONNECT_SECONDS) as plain,
             unverified_context().wrap_socket(plain, server_hostname=host) as encrypted,
         ):
             found = encrypted.getpeercert(binary_form=True)

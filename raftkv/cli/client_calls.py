@@ -164,7 +164,9 @@ class ClusterCalls:
 
         self._compare_urls()
         try:
-            return connect(self.urls, self.settings, patience_seconds=self._patience_seconds)
+            return connect(
+                self.urls, self.settings, patience_seconds=self._patience_seconds, lookup_seconds=self.timeout_seconds
+            )
         except NoNodeAnswers as error:
             if self.has_default_urls and not error.is_tls_failure:
                 where = ", ".join(url.removeprefix("http://") for url in self.urls)

@@ -6,27 +6,26 @@ than to be printed is left to the library: the caller sends the request again wi
 
 from __future__ import annotations
 
-import errno
 import os
-import selectors
 import socket
-import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import refuse_on_windows
+from raftkv.dialing.host_names import NO_HANDSHAKE, PATIENCE_SECONDS, Dialing
+from raftkv.dialing.socket_race import SocketRace, first_writable, wait_for_lookup
 
 if TYPE_CHECKING:
     from http.client import HTTPConnection
 
-_NEXT_NODE_SECONDS = 0.25  # after which the next address is tried too, while the connection to the last is pending
 _CONNECT_SECONDS = 3.0  # to wait for connections that are neither accepted nor refused
 _TLS = "TLS: "  # begins the reason of a failed handshake
 _MAX_PATH_BYTES = 107
-_IN_PROGRESS = errno.EWOULDBLOCK if sys.platform == "win32" else errno.EINPROGRESS
 _READ_BYTES = 256 * 1024
 
 
@@ -55,19 +54,16 @@ class Node:
 
     def _complete(self) -> str:
         """Finish connecting, with the handshake of TLS; return why that failed, or nothing."""
-        if number := self._connected.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            return _error_text(number)
         if self.url.startswith("https:"):
             from raftkv.discovery.certificate_names import certificate_name
             from raftkv.tls import ssl_problem
 
-            tls, parts = self._settings.tls(), urlsplit(self.url)
-            name = certificate_name(parts.hostname or "", parts.port or 443)
+            tls, name = self._settings.tls(), certificate_name(*_host_and_port(self.url))
             self._connected.settimeout(_CONNECT_SECONDS)
             try:
                 self._connected = tls.context().wrap_socket(self._connected, server_hostname=name)
             except TimeoutError:
-                return "no response"
+                return NO_HANDSHAKE
             except OSError as error:
                 return _TLS + (tls.refusal(error) or ssl_problem(error))
         return ""
@@ -115,16 +111,19 @@ class Node:
         return _parse(b"".join(parts))
 
 
-def connect(urls: Sequence[str], settings: ConnectionSettings, *, patience_seconds: float) -> Node:
+def connect(
+    urls: Sequence[str], settings: ConnectionSettings, *, patience_seconds: float, lookup_seconds: float = 10.0
+) -> Node:
     """Connect to the first node that accepts a connection, in the order of the addresses.
 
     :param patience_seconds: how long to try again while all nodes refuse connections.
+    :param lookup_seconds: how long to wait for the lookups of host names.
     :raises NoNodeAnswers: there is none.
     """
-    deadline = time.monotonic() + patience_seconds
+    deadline, lookup_deadline = time.monotonic() + patience_seconds, time.monotonic() + lookup_seconds
     while True:
         reasons: dict[str, str] = {}
-        node = _connect_once(urls, settings, reasons, max(patience_seconds, _CONNECT_SECONDS))
+        node = _connect_once(urls, settings, reasons, max(patience_seconds, _CONNECT_SECONDS), lookup_deadline)
         if node is not None:
             return node
         if time.monotonic() > deadline:
@@ -133,77 +132,76 @@ def connect(urls: Sequence[str], settings: ConnectionSettings, *, patience_secon
 
 
 def _connect_once(
-    urls: Sequence[str], settings: ConnectionSettings, reasons: dict[str, str], limit_seconds: float
+    urls: Sequence[str],
+    settings: ConnectionSettings,
+    reasons: dict[str, str],
+    limit_seconds: float,
+    lookup_deadline: float,
 ) -> Node | None:
-    """Try each address once.
+    """Try each address once. The next URL begins while the lookup or the connection of the last one is pending.
 
     :param reasons: receives the reason of each failure, by URL.
     """
-    deadline = time.monotonic() + limit_seconds
-    endpoints = _endpoints(urls, reasons)
-    selector = selectors.DefaultSelector()
-    pending: dict[int, Node] = {}
-    endpoint = next(endpoints, None)
-    try:
-        while (endpoint is not None or pending) and time.monotonic() < deadline:
-            if endpoint is not None:
-                url, family, address = endpoint
-                connecting = socket.socket(family, socket.SOCK_STREAM)
-                connecting.setblocking(False)
-                error = connecting.connect_ex(address)
-                if error in (0, _IN_PROGRESS):
-                    selector.register(connecting, selectors.EVENT_WRITE)
-                    pending[connecting.fileno()] = Node(url, connecting, settings)
+    waiting = deque(dict.fromkeys(urls))
+    dialings: dict[str, Dialing] = {}
+    races: dict[str, SocketRace] = {}
+    with ExitStack() as attempts:
+        while waiting or races:
+            url = waiting.popleft() if waiting else ""
+            if url.startswith("unix:"):
+                if connected := _connect_unix(url, reasons):
+                    return Node(url, connected, settings)
+            elif url:
+                dialing = dialings.setdefault(url, Dialing(*_host_and_port(url)))
+                wait_for_lookup(dialing, PATIENCE_SECONDS)
+                if dialing.is_looking_up and not dialing.untried and time.monotonic() < lookup_deadline:
+                    waiting.append(url)
                 else:
-                    connecting.close()
-                    reasons[url] = _error_text(error)
-                endpoint = next(endpoints, None)
-            wait_seconds = deadline - time.monotonic() if endpoint is None else _NEXT_NODE_SECONDS
-            for ready, _ in selector.select(max(0.0, wait_seconds)) if pending else ():
-                selector.unregister(ready.fd)
-                node = pending.pop(ready.fd)
-                began = time.monotonic()
-                if not (reason := node._complete()):
-                    return node
-                node.close()
-                reasons[node.url] = reason
-                deadline += time.monotonic() - began  # a stalled handshake must leave time for the other nodes
-        reasons.update({node.url: "no response" for node in pending.values()})
-        return None
-    finally:
-        selector.close()
-        for node in pending.values():
-            node.close()
+                    races[url] = SocketRace(dialing, limit_seconds)
+                    attempts.callback(races[url].close)
+            if node := _next_node(races, settings, reasons):
+                return node
+    return None
 
 
-def _error_text(number: int) -> str:
-    """Return the text of a socket's error. On Windows, ``os.strerror`` knows none of them."""
-    if sys.platform == "win32":
-        from ctypes import FormatError
-
-        return FormatError(number)
-    return os.strerror(number)
-
-
-def _endpoints(urls: Sequence[str], reasons: dict[str, str]) -> Iterator[tuple[str, int, str | tuple[object, ...]]]:
-    """Yield the addresses of all nodes; a host name can have several."""
-    for url in urls:
-        if url.startswith("unix:"):
-            refuse_on_windows("a control socket")
-            if len(os.fsencode(path := url.removeprefix("unix:"))) > _MAX_PATH_BYTES:
-                reasons[url] = "the path is too long for a socket; use a relative one"
-            else:
-                yield url, socket.AF_UNIX, path
-            continue
-        parts = urlsplit(url)
-        port = parts.port or (443 if parts.scheme == "https" else 80)
+def _next_node(races: dict[str, SocketRace], settings: ConnectionSettings, reasons: dict[str, str]) -> Node | None:
+    """Wait a moment for a connection, and remove the races that have failed."""
+    for url, race in list(races.items()):
         try:
-            found = socket.getaddrinfo(parts.hostname, port, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError) as error:  # the latter for a name such as a..b
-            reasons[url] = getattr(error, "strerror", None) or str(error)
-            continue
-        for family, _, _, _, address in found:
-            yield url, family, address
+            if not (race.pending and first_writable(race.pending, 0)):  # or a stalled handshake would use up its time
+                race.advance()
+        except OSError as error:
+            reasons.setdefault(url, error.strerror or str(error))
+            del races[url]
+    urls = {each: url for url, race in races.items() for each in race.pending}
+    if not urls or not (writable := first_writable(urls, PATIENCE_SECONDS)):
+        return None
+    node = Node(urls[writable], writable, settings)
+    if races[node.url].finish(writable):
+        if not (reason := node._complete()):
+            return node
+        node.close()
+        reasons[node.url] = reason
+    return _next_node(races, settings, reasons)
+
+
+def _connect_unix(url: str, reasons: dict[str, str]) -> socket.socket | None:
+    refuse_on_windows("a control socket")
+    if len(os.fsencode(path := url.removeprefix("unix:"))) > _MAX_PATH_BYTES:
+        reasons[url] = "the path is too long for a socket; use a relative one"
+        return None
+    connecting = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connecting.setblocking(False)
+    if not (number := connecting.connect_ex(path)):
+        return connecting
+    connecting.close()
+    reasons[url] = os.strerror(number)
+    return None
+
+
+def _host_and_port(url: str) -> tuple[str, int]:
+    parts = urlsplit(url)
+    return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
 
 
 def _parse(response: bytes) -> tuple[int, bytes] | None:

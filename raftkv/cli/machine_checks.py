@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import resource
-import socket
 import statistics
 import tempfile
 import time
@@ -15,6 +14,8 @@ from typing import Final
 from raftkv.cli.cluster_checks import Finding, disk_space, ok, problem, warning
 from raftkv.cli.file_checks import all_warnings
 from raftkv.config import Address, NodeConfig
+from raftkv.dialing.host_names import Dialing
+from raftkv.dialing.socket_race import connect_socket
 from raftkv.private_files import sync_file
 from raftkv.transport.descriptors import descriptors_for
 
@@ -91,9 +92,9 @@ def _members(config: NodeConfig) -> Iterator[Finding]:
     for name, text in others.items():
         address = Address.parse(text)
         try:
-            socket.create_connection((address.host, address.port), timeout=_CONNECT_SECONDS).close()
+            connect_socket(Dialing(address.host, address.port), _CONNECT_SECONDS).close()
         except OSError as error:
-            reason = "no response" if isinstance(error, TimeoutError) else error.strerror
+            reason = "no response" if isinstance(error, TimeoutError) else error.strerror or error
             where = text if name == text else f"{name} ({text})"
             found.append(problem("connections", f"{where}: {reason}", "start the node, or open this port"))
     if others:

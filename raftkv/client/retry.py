@@ -19,6 +19,7 @@ from random import Random
 from typing import Final
 
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
+from raftkv.dialing.host_names import LOOKUP_PENDING
 from raftkv.errors import (
     AnswerNotKept,
     BadRequest,
@@ -490,6 +491,9 @@ class RetryState:
 
     def _back_off(self, now: float, error: RaftKVError) -> None:
         address = self._address
+        if str(error) == LOOKUP_PENDING:  # the attempt has waited already, and has cost no node anything
+            self._route.failed(address, now)
+            return
         self._failures[address] = failures = self._failures.get(address, 0) + 1
         wait = max(self._policy.backoff_seconds(failures, self._random), error.retry_after_seconds or 0.0)
         if isinstance(error, Overloaded):

@@ -13,6 +13,8 @@ from typing import Any, Final
 
 import h11
 
+from raftkv.dialing.host_names import Dialing
+from raftkv.dialing.socket_race import connect_socket
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName, join_address
 from raftkv.tls import ClientTls, pending_alert
 
@@ -96,9 +98,12 @@ def _tls_of(ca_file: str, cert_file: str = "", key_file: str = "") -> ClientTls:
 
 
 def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body: bytes) -> tuple[int, bytes]:
-    deadline = time.monotonic() + access.timeout_seconds
+    dialing = Dialing(*name.server)
+    if not name.is_https:
+        dialing.forget()  # only a certificate shows that the last known address is still that of the source
     with ExitStack() as stack:
-        connection = stack.enter_context(socket.create_connection(name.server, access.timeout_seconds))
+        connection = stack.enter_context(connect_socket(dialing, access.timeout_seconds))
+        deadline = time.monotonic() + access.timeout_seconds
         if not name.is_https:
             return _request(connection, request, body, deadline)
         presents = bool(access.cert_file) and (not access.is_cert_on_demand or name.server in _demanding)

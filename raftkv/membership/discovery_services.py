@@ -90,7 +90,7 @@ class NodeFinder:
                 self._listed, self._problem = await self._look_up(), ""
             except SourceFailed as error:
                 self._listed, self._problem = (), f"discovery.source {self._source}: {error}"
-        answers, silent = await ask_all({*self._listed, *more}, self._ask, self._clock)
+        answers, silent = await ask_all({*self._listed, *more}, self._ask)
         return NodeSurvey(listed=self._listed, problem=self._problem, answers=answers, silent=silent)
 
 

@@ -31,7 +31,6 @@ _UNSURE = "it is founding the cluster without this node, or waits for a node wit
 _STRANGER = "it has data, and does not know this node at this address"
 _ROUND_SECONDS = 0.2  #: first interval between two rounds of requests
 _LONGEST_ROUND_SECONDS = 2.0
-_ANSWER_SECONDS = 2.0  #: time for a response to count in its round
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,9 +147,12 @@ def _wait_for_operator(own: Identity, peers: Mapping[str, str], obstacles: Mappi
 
 
 async def ask_all(
-    names: Iterable[str], ask: Callable[[str], Deferred[Standing]], clock: IReactorTime
+    names: Iterable[str], ask: Callable[[str], Deferred[Standing]]
 ) -> tuple[dict[str, Standing], dict[str, str]]:
-    """Ask nodes at once; return their responses, and why the others have not responded."""
+    """Ask nodes at once; return their responses, and why the others have not responded.
+
+    :param ask: has its own time limits, since only it can tell a slow lookup from a silent node.
+    """
     answers: dict[str, Standing] = {}
     silent: dict[str, str] = {}
 
@@ -163,7 +165,7 @@ async def ask_all(
 
     questions = []
     for name in sorted(names):
-        question = defer.maybeDeferred(ask, name).addTimeout(_ANSWER_SECONDS, clock)
+        question = defer.maybeDeferred(ask, name)
         questions.append(question.addCallbacks(answered, not_answered, callbackArgs=(name,), errbackArgs=(name,)))
     for success, outcome in await DeferredList(questions, consumeErrors=True):
         if not success and isinstance(outcome, Failure):
@@ -335,7 +337,7 @@ class Founding(ClusterSearch):
         began = self._clock.seconds()
         pause_seconds = _ROUND_SECONDS
         while True:
-            answers, silent = await ask_all(self._peers.keys() - {node_id}, self._probe, self._clock)
+            answers, silent = await ask_all(self._peers.keys() - {node_id}, self._probe)
             patient = self._clock.seconds() - began < self._patience_seconds
             decision = decide(
                 self._own,

@@ -12,12 +12,16 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
 import orjson
 
+from raftkv.dialing.host_names import NEW_OWNER, Dialing
+from raftkv.dialing.socket_race import connect_socket
+from raftkv.discovery.source_model import join_address
 from raftkv.etcd.etcd_errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
@@ -113,18 +117,56 @@ class _NoGateway(EndpointError):
     """The response is not one of etcd's JSON gateway."""
 
 
+def _dialing(url: str) -> Dialing:
+    parts = urlsplit(url)
+    return Dialing(parts.hostname or "", parts.port or (443 if url.startswith("https:") else 80))
+
+
+def _cluster_of(decoded: Any, response: http.client.HTTPResponse) -> str:
+    return response.headers.get("X-Raft-History") or str(decoded.header.cluster_id)
+
+
+def _check_cluster(url: str, dialing: Dialing, cluster: str) -> None:
+    """Refuse the response of another cluster at a remembered address. The checkpoint has kept a write from its keys."""
+    if dialing.is_remembered and dialing.cluster not in ("", cluster):
+        raise EndpointError(UNAVAILABLE, f"{url}: {NEW_OWNER}")
+    dialing.found(cluster)
+
+
+class _Connection(http.client.HTTPConnection):
+    """An HTTP or HTTPS connection that :mod:`raftkv.dialing` opens."""
+
+    def __init__(self, url: str, tls: ClientTls, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
+        self.dialing = _dialing(url)
+        self.default_port = 443 if url.startswith("https:") else 80
+        super().__init__(urlsplit(url).netloc)
+        self._url, self._tls, self._timeout_seconds = url, tls, timeout_seconds
+
+    def connect(self) -> None:
+        dialing = self.dialing = _dialing(self._url)
+        while self.sock is None:
+            connected = connect_socket(dialing, self._timeout_seconds, TIMEOUT_SECONDS)
+            try:
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if self._url.startswith("https:"):
+                    connected = self._tls.context().wrap_socket(connected, server_hostname=dialing.name)
+                self.sock = connected
+            except OSError as error:
+                connected.close()
+                dialing.handshake_failed(error)
+
+
 class _GatewayChannel:
     """Calls to one node over HTTP/1.1 with JSON."""
 
     def __init__(self, url: str, tls: ClientTls) -> None:
         self._url = url
         self._tls = tls
-        self._connection = self._new_connection()
+        self._connection = _Connection(self._url, self._tls)
 
     def history(self) -> str:
         """Return the history of a raftkv node that is ready; empty for any other server, or none."""
-        with contextlib.closing(self._new_connection()) as connection:
-            connection.timeout = _PROBE_SECONDS
+        with contextlib.closing(_Connection(self._url, self._tls, _PROBE_SECONDS)) as connection:
             try:
                 connection.request("GET", "/health/ready")
                 with connection.getresponse() as response:
@@ -138,14 +180,16 @@ class _GatewayChannel:
             response = self._connection.getresponse()
             body = response.read()
         try:
-            return self._decode(method, body)
+            decoded = self._decode(method, body)
         except _NoGateway:
             if response.status == http.client.REQUEST_ENTITY_TOO_LARGE:  # a repeat would get the same answer
                 raise EndpointError(INVALID_ARGUMENT, f"{self._url}: the request is too large for a proxy") from None
             raise
+        _check_cluster(self._url, self.dialing, _cluster_of(decoded, response))
+        return decoded
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
-        connection = self._new_connection()
+        connection = _Connection(self._url, self._tls)
         with self._errors(connection):
             connection.connect()
             sock = connection.sock
@@ -160,7 +204,10 @@ class _GatewayChannel:
         def responses() -> Iterator[Any]:
             with contextlib.closing(connection), self._errors(connection):
                 # Only here, since a proxy that buffers also holds back the head of the response.
-                yield from (self._decode(method, line) for line in connection.getresponse() if line.strip())
+                response = connection.getresponse()
+                for decoded in (self._decode(method, line) for line in response if line.strip()):
+                    _check_cluster(self._url, connection.dialing, _cluster_of(decoded, response))
+                    yield decoded
 
         def cancel() -> None:
             with contextlib.suppress(OSError):  # it has ended already
@@ -171,11 +218,10 @@ class _GatewayChannel:
     def close(self) -> None:
         self._connection.close()
 
-    def _new_connection(self) -> http.client.HTTPConnection:
-        address = urlsplit(self._url).netloc
-        if not self._url.startswith("https:"):
-            return http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)
-        return http.client.HTTPSConnection(address, timeout=TIMEOUT_SECONDS, context=self._tls.context())
+    @property
+    def dialing(self) -> Dialing:
+        """The attempt that has opened the connection for calls."""
+        return self._connection.dialing
 
     def _post(
         self, connection: http.client.HTTPConnection, method: EtcdMethod, request: Mapping[str, Any], token: str
@@ -217,22 +263,28 @@ class _GrpcChannel:
 
         self._url = url
         self._error_class = grpc.RpcError
-        address = urlsplit(url).netloc
-        options = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0)]
+        self.dialing = _dialing(url)
+        self._channel: Any = None
+        options = [
+            ("grpc.max_receive_message_length", -1),
+            ("grpc.enable_http_proxy", 0),
+            ("grpc.default_authority", urlsplit(url).netloc),
+        ]
         if url.startswith("https:"):
             paths = (tls.files.get("ca"), tls.files.get("key") or tls.files.get("cert"), tls.files.get("cert"))
             try:  # grpcio has its own TLS
                 credentials = grpc.ssl_channel_credentials(*(path and Path(path).read_bytes() for path in paths))
             except OSError as error:
                 raise EndpointError(UNAVAILABLE, f"{error.filename}: {error.strerror}") from None
-            self._channel = grpc.secure_channel(address, credentials, options)
+            self._open = partial(grpc.secure_channel, credentials=credentials, options=options)
         else:
-            self._channel = grpc.insecure_channel(address, options)
+            self._open = partial(grpc.insecure_channel, options=options)
 
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
         responses = list(self._responses(self._start(method, request, token, TIMEOUT_SECONDS)))
         if not responses:
             raise EndpointError(UNAVAILABLE, f"{self._url}: the call has ended without a response")
+        _check_cluster(self._url, self.dialing, str(responses[0].header.cluster_id))
         return responses[0]
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
@@ -240,9 +292,17 @@ class _GrpcChannel:
         return _ThreadedResponses(self._responses(call), call.cancel)
 
     def close(self) -> None:
-        self._channel.close()
+        if self._channel is not None:
+            self._channel.close()
 
     def _start(self, method: EtcdMethod, request: Mapping[str, Any], token: str, timeout: float | None) -> Any:
+        if self._channel is None:  # grpcio gets an IP address, since its own resolver begins anew with each channel
+            dialing = self.dialing = _dialing(self._url)
+            try:
+                connect_socket(dialing, TIMEOUT_SECONDS, TIMEOUT_SECONDS).close()
+            except OSError as error:
+                raise EndpointError(UNAVAILABLE, f"{self._url}: {error.strerror or error}") from None
+            self._channel = self._open(join_address(dialing.address, dialing.port))
         start = self._channel.unary_stream(method.path, method.request.encode, method.response.decode)
         return start(request, timeout=timeout, metadata=[("hasleader", "true"), *([("token", token)] if token else [])])
 
@@ -283,6 +343,7 @@ class RemoteEndpoint:
                 if not error.is_temporary:
                     raise
                 failures.append(str(error))
+                self._channel.dialing.avoid()
                 self._urls.rotate(-1)
         raise EndpointError(UNAVAILABLE, "; ".join(failures))
 
@@ -292,6 +353,7 @@ class RemoteEndpoint:
             return self._call_logged_in(_BY_NAME[name], request)
         except EndpointError as error:
             if error.is_temporary:
+                self._channel.dialing.avoid()
                 self._urls.rotate(-1)
                 self._reopen(self._channel_class)
             raise

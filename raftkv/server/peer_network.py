@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import random
 import secrets
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
 from twisted.logger import Logger
 
 from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
+from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.interfaces import Identity, Standing
 from raftkv.protocols.address_check import AddressCheck, AdvertisedAddress
 from raftkv.protocols.framing import FrameLimits
@@ -23,7 +23,7 @@ from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.raft_port.peer_links import PeerSettings
 from raftkv.protocols.raft_port.peer_service import PeerService
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource, TransferSettings
-from raftkv.protocols.raft_port.state_probe import probe_state
+from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS, probe_state
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.protocols.rpc_port.rpc_limits import frame_limits
@@ -33,6 +33,7 @@ from raftkv.transport.dialing import DialingReactor
 _log = Logger()
 _DIAL_SECONDS = 1.0  # at least; a new attempt comes sooner than the kernel would repeat a lost SYN
 _SILENT_ELECTION_TIMEOUTS = 3
+_FIRST_LOOKUP_SECONDS = 15.0  # by which one name may delay a round of probes; enough for two silent name servers
 
 
 class PeerNetwork:
@@ -65,6 +66,7 @@ class PeerNetwork:
             max_connections=max_connections,
         )
         self._reactor = reactor
+        self._dialing_reactor = DialingReactor(reactor)
         self._endpoint = endpoint
         self._probe_warnings = RateLimitedLog(_log, clock=reactor)
         self._forwarder: RpcForwarder | None = None
@@ -84,6 +86,7 @@ class PeerNetwork:
             source=source,
             sink=sink,
             current_term=current_term,
+            forget=self._forget,
         )
 
     def make_forwarder(self, identity: Identity) -> RpcForwarder:
@@ -132,13 +135,20 @@ class PeerNetwork:
 
     def ask(self, identity: Identity, peer: str | None, address: str) -> Deferred[Standing]:
         """Ask a node whether it has data; ``peer`` is ``None`` if any node may respond."""
-        return probe_state(
-            self._connect(address),
-            peer=peer,
-            identity=identity,
-            clock=self._reactor,
-            limits=self.frame_limits,
-            warnings=self._probe_warnings,
+        plain = self._connect_socket(address)
+        prepared = succeed(None)
+        if isinstance(plain, HostEndpoint):
+            prepared = Deferred.fromCoroutine(plain.prepare(_FIRST_LOOKUP_SECONDS))
+        return prepared.addCallback(
+            lambda _: probe_state(
+                self._secure(plain),
+                peer=peer,
+                identity=identity,
+                clock=self._reactor,
+                limits=self.frame_limits,
+                warnings=self._probe_warnings,
+                timeout_seconds=ANSWER_SECONDS * self._dial_seconds / _DIAL_SECONDS,
+            )
         )
 
     def stop_forwarding(self) -> Deferred[None]:
@@ -153,9 +163,9 @@ class PeerNetwork:
         return self._secure(self._connect_socket(address))
 
     def _connect_socket(self, address: str) -> IStreamClientEndpoint:
-        target, reactor = Address.parse(address), DialingReactor(self._reactor)
-        # An IP address needs no resolver, which would use a thread.
-        for is_literal, endpoint in ((isIPAddress, TCP4ClientEndpoint), (isIPv6Address, TCP6ClientEndpoint)):
-            if is_literal(target.host):
-                return endpoint(reactor, target.host, target.port, timeout=self._dial_seconds)
-        return HostnameEndpoint(reactor, target.host, target.port, timeout=self._dial_seconds)
+        target = Address.parse(address)
+        return HostEndpoint(self._dialing_reactor, target.host, target.port, self._dial_seconds, math.inf)
+
+    def _forget(self, address: str) -> bool:
+        plain = self._connect_socket(address)
+        return isinstance(plain, HostEndpoint) and plain.dialing.forget()

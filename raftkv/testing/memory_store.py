@@ -138,7 +138,7 @@ class _Link:
         self._deadline = self._runtime.now() + timeout_seconds
         self._stop = stop
 
-    async def dial(self, origin: Origin) -> _Link:
+    async def dial(self, origin: Origin, progress: Progress) -> _Link:
         if await self._runtime.wait(self._stop, 0):  # lets other tasks run, as a real request does
             raise Stopped
         return self

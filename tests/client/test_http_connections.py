@@ -68,7 +68,7 @@ class WireTests(SynchronousTestCase):
         self.dialled: list[Origin] = []
         self.connections = Connections(self.dial, max_idle=1, max_answer_bytes=1000)
 
-    async def dial(self, origin: Origin) -> FakePipe:
+    async def dial(self, origin: Origin, progress: Progress) -> FakePipe:
         self.dialled.append(origin)
         if not self.pipes:
             raise ConnectionRefusedError("nobody listens")
@@ -215,7 +215,7 @@ class CheckConnectionTests(SynchronousTestCase):
         """Only checks use the connection from before a wait. It is replaced if it ends, and closed with the pool."""
         pipes: list[FakePipe] = []
 
-        async def dial(origin: Origin) -> FakePipe:
+        async def dial(origin: Origin, progress: Progress) -> FakePipe:
             pipes.append(FakePipe(*[OK] * 9))
             return pipes[-1]
 
@@ -236,7 +236,7 @@ class CheckConnectionTests(SynchronousTestCase):
         """Without an idle connection, the one for checks is opened before the wait, and not by the first check."""
         pipes = [FakePipe(OK), FakePipe(OK)]
 
-        async def dial(origin: Origin) -> FakePipe:
+        async def dial(origin: Origin, progress: Progress) -> FakePipe:
             return pipes.pop()
 
         connections = Connections(dial, max_idle=1)

@@ -273,4 +273,4 @@ class HandshakeTests(WireTestCase):
         call = transport.exchange("GET", "https://127.0.0.1:8080/", {}, None)
         self.accept()
         self.reactor.advance(1)
-        self.assertEqual(str(self.failureResultOf(call, ExchangeFailed).value), "no connection in time")
+        self.assertEqual(str(self.failureResultOf(call, ExchangeFailed).value), "no TLS handshake in time")

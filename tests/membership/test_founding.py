@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import NoLeader
 from raftkv.interfaces import Identity, Joined, Standing
 from raftkv.membership.founding import Found, Founding, Rejoin, Wait, decide
+from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS
 
 PEERS = {"a": "a:1", "b": "b:1", "c": "c:1"}
 
@@ -128,7 +129,7 @@ class FoundingTests(SynchronousTestCase):
             fired.callback(answer)
         elif peer != "c":
             fired.errback(NoLeader())
-        return fired  # and c never answers at all
+        return fired.addTimeout(ANSWER_SECONDS, self.clock)  # and c never answers at all
 
     def run_for(self, seconds: float) -> None:
         """Let time go by."""

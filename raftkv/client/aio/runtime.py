@@ -17,6 +17,8 @@ from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.process import this_process
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, monotonic_clock, set_tcp_options
+from raftkv.dialing.asyncio_race import race
+from raftkv.dialing.host_names import Dialing
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.tls import ClientTls
 
@@ -124,28 +126,34 @@ class AsyncioRuntime:
         finally:
             self._connections.close()
 
-    async def _dial(self, origin: Origin) -> _StreamPipe:
+    async def _dial(self, origin: Origin, progress: Progress) -> _StreamPipe:
         if self._until_loop_ends is None:
             self._until_loop_ends = self._close_with_loop()
             await anext(self._until_loop_ends)
-        tls = self._tls.context() if origin.scheme == "https" else None
-        try:
+        if origin.scheme == UNIX_SCHEME:
+            if sys.platform == "win32":
+                raise OSError("this system has no UNIX sockets")
             async with asyncio.timeout(self._connect_timeout_seconds):
-                if origin.scheme == UNIX_SCHEME:
-                    if sys.platform == "win32":
-                        raise OSError("this system has no UNIX sockets")
-                    return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
-                reader, writer = await asyncio.open_connection(
-                    origin.host,
-                    origin.port,
-                    ssl=tls,
-                    server_hostname=tls and certificate_name(origin.host, origin.port),
-                    limit=_READ_BYTES,
-                )
-        except TimeoutError:
-            raise OSError(f"no connection within {self._connect_timeout_seconds:g} s") from None
-        set_tcp_options(writer.get_extra_info("socket"))
-        return _StreamPipe(reader, writer)
+                return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
+        dialing = progress.dialing = Dialing(origin.host, origin.port)
+        resolved = Flag()
+        with dialing.look_up(resolved.set) as seconds:
+            if seconds:
+                await self.wait(resolved, seconds)
+        tls = self._tls.context() if origin.scheme == "https" else None
+        name = tls and certificate_name(origin.host, origin.port)
+        while True:
+            connected = await race(dialing, self._connect_timeout_seconds, this_process().owns)
+            set_tcp_options(connected)
+            try:
+                async with asyncio.timeout(tls and self._connect_timeout_seconds):
+                    ends = await asyncio.open_connection(
+                        sock=connected, ssl=tls, server_hostname=name, limit=_READ_BYTES
+                    )
+            except OSError as error:
+                dialing.handshake_failed(error)
+            else:
+                return _StreamPipe(*ends)
 
 
 class AsyncioStream:
@@ -218,7 +226,7 @@ async def _bounded(work: Coroutine[Any, Any, T], timeout_seconds: float, stop: F
         pass
     if stop.is_set:
         raise Stopped
-    raise ExchangeFailed("no response in time", maybe_received=progress.is_sent, timed_out=True)
+    raise ExchangeFailed(progress.step, maybe_received=progress.is_sent, timed_out=True)
 
 
 def _expire(scope: asyncio.Timeout) -> None:

@@ -6,16 +6,18 @@ from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.defer import TimeoutError as DeferredTimeout
-from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
+from twisted.internet.endpoints import UNIXClientEndpoint
 from twisted.internet.error import ConnectingCancelledError, ConnectionDone
+from twisted.internet.error import TimeoutError as ConnectTimeout
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from raftkv.client.addresses import UNIX_SCHEME
-from raftkv.client.http_connections import Origin, Pipe
+from raftkv.client.http_connections import Origin, Pipe, Progress
 from raftkv.client.reactors import expect_running
 from raftkv.client.runtime import set_tcp_options
 from raftkv.client.tls_pipe import TlsPipe
+from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.tls import ClientTls
 
@@ -25,7 +27,7 @@ _HELD_BYTES: Final = 256 * 1024  # unread, before a connection is paused
 class Dialer:
     """Opens connections.
 
-    :param timeout_seconds: for a connection, and again for its TLS handshake.
+    :param timeout_seconds: for each address, and again for its TLS handshake.
     :param tls: for ``https``.
     """
 
@@ -37,16 +39,16 @@ class Dialer:
         self._factory = Factory.forProtocol(lambda: _ProtocolPipe(self._closing))
         self._factory.noisy = False  # Twisted would log each connection in the log of the user's program
 
-    async def dial(self, origin: Origin) -> Pipe:
+    async def dial(self, origin: Origin, progress: Progress) -> Pipe:
         """Open a connection.
 
         :raises OSError: it failed, or was cancelled.
         """
         expect_running(self._reactor)
         try:
-            return await self._connect(origin)
-        except (CancelledError, ConnectingCancelledError, DeferredTimeout):
-            raise OSError("no connection in time") from None
+            return await self._connect(origin, progress)
+        except (CancelledError, ConnectingCancelledError, ConnectTimeout):
+            raise OSError(progress.step) from None
         except OSError:
             raise
         except Exception as error:  # Twisted's errors have no common base
@@ -56,22 +58,26 @@ class Dialer:
         """Fire once the reactor has finished closing connections."""
         return DeferredList(list(self._closing))
 
-    async def _connect(self, origin: Origin) -> Pipe:
-        endpoint: Any
+    async def _connect(self, origin: Origin, progress: Progress) -> Pipe:
+        pipe: _ProtocolPipe
         if origin.scheme == UNIX_SCHEME:
-            endpoint = UNIXClientEndpoint(self._reactor, origin.host, self._timeout_seconds)
-        else:
-            endpoint = HostnameEndpoint(self._reactor, origin.host, origin.port, timeout=self._timeout_seconds)
-        pipe: _ProtocolPipe = await endpoint.connect(self._factory)
-        if origin.scheme != "https":
+            pipe = await UNIXClientEndpoint(self._reactor, origin.host, self._timeout_seconds).connect(self._factory)
             return pipe
-        try:
-            encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
-            await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(self._timeout_seconds, self._reactor)
-        except Exception:
-            pipe.close()
-            raise
-        return encrypted
+        endpoint = HostEndpoint(self._reactor, origin.host, origin.port, self._timeout_seconds)
+        dialing = progress.dialing = endpoint.dialing
+        while True:
+            pipe = await endpoint.connect_next(dialing, self._factory)
+            if origin.scheme != "https":
+                return pipe
+            try:
+                encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
+                await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(self._timeout_seconds, self._reactor)
+                return encrypted
+            except Exception as error:
+                pipe.close()
+                if not isinstance(error, OSError | DeferredTimeout):
+                    raise
+                dialing.handshake_failed(error if isinstance(error, OSError) else TimeoutError())
 
 
 class _ProtocolPipe(Protocol):

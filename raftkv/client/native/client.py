@@ -10,7 +10,6 @@ from random import Random, SystemRandom
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 
@@ -51,6 +50,7 @@ from raftkv.client.retry import RetryPolicy, Route, time_limit
 from raftkv.client.runtime import Flag, Runtime, reactor_clock
 from raftkv.client.session import SESSION_WINDOW, ClientSession
 from raftkv.client.validation import Pair, Reading, checked_fence
+from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
@@ -299,11 +299,18 @@ def _make_pipeline(
     drawn = SystemRandom() if random is None else random
     now = reactor_clock(reactor)
 
+    hosts: dict[str, HostEndpoint] = {}
+
     def endpoint(address: str) -> IStreamClientEndpoint:
         expect_running(reactor)
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
-        plain = connect(address) if connect else HostnameEndpoint(reactor, host, int(port), connect_timeout_seconds)
+        if connect:
+            plain = connect(address)
+        else:
+            plain = own = HostEndpoint(reactor, host, int(port), connect_timeout_seconds)
+            if own.dialing.is_name:
+                hosts[address] = own
         if tls is None:
             return plain
         name = certificate_name(host, int(port)) if port.isdigit() else host
@@ -316,6 +323,7 @@ def _make_pipeline(
             route=route,
             policy=policy,
             connect=endpoint,
+            hosts=hosts,
             credentials=credentials,
             connect_timeout_seconds=connect_timeout_seconds,
             reactor=reactor,

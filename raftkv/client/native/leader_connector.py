@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from random import Random
 from typing import Any, Final
@@ -18,6 +18,8 @@ from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, NotReached
 from raftkv.client.retry import NOT_VERIFIED, Refusals, RetryPolicy, Route, worth_retrying
+from raftkv.dialing.host_endpoint import HostEndpoint
+from raftkv.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.connecting import ProtocolFactory
@@ -38,6 +40,7 @@ class LeaderConnector:
 
     :param route: the addresses. It is updated with the leader that nodes report.
     :param connect: makes an endpoint for a ``host:port``.
+    :param hosts: the latest endpoint for each address with a host name.
     :param ready: called with each connection that can be used.
     :param unreachable: called with ``NotReached`` when all addresses have failed; the connector keeps trying. Or with
         the error of a refused login or certificate; then it waits for the next :meth:`want`.
@@ -55,6 +58,7 @@ class LeaderConnector:
         route: Route,
         policy: RetryPolicy,
         connect: Callable[[str], IStreamClientEndpoint],
+        hosts: Mapping[str, HostEndpoint],
         credentials: ClientCredentials,
         connect_timeout_seconds: float,
         reactor: IReactorTime,
@@ -73,6 +77,7 @@ class LeaderConnector:
         self._route = route
         self._policy = policy
         self._connect = connect
+        self._hosts = hosts
         # The kernel of a suspended node still accepts connections; only the handshake shows that the node runs.
         self._limits = replace(RPC_LIMITS, hello_seconds=connect_timeout_seconds)
         self._reactor = reactor
@@ -93,6 +98,7 @@ class LeaderConnector:
         self._failures = 0  # consecutive ones
         self._refusals = Refusals(route)
         self._refusal = ""  # the latest one, which says more than the failure of another address
+        self._refused = 0  # certificates; each address of a name gets an attempt
         self._hops = 0
         self._stopped = False
 
@@ -103,7 +109,9 @@ class LeaderConnector:
 
     def leave(self, connection: RpcClientProtocol) -> None:
         """Replace a connection whose node cannot serve requests. Pending responses can still arrive."""
-        if connection is self.connection and len(self._route.candidates(self._now(), prefer_leader=True)) > 1:
+        if connection is self.connection and (
+            self._avoid(self.address) or len(self._route.candidates(self._now(), prefer_leader=True)) > 1
+        ):
             self._retire()
             self.want()
 
@@ -195,6 +203,7 @@ class LeaderConnector:
         if self._stopped:
             return
         self._route.failed(address, self._now())
+        self._avoid(address)
         self._hops = 0
         if self.connection is not None:
             return  # the current connection stays in use
@@ -203,7 +212,9 @@ class LeaderConnector:
             return
         if REFUSED in reason:
             refusal = self._refusal = f"{address}: {reason[reason.index(REFUSED) :]}"
-            if self._refusals.is_final(address, self._now()):
+            self._refused += 1
+            choices = host.dialing.address_count if (host := self._hosts.get(address)) else 1
+            if self._refused >= choices and self._refusals.is_final(address, self._now()):
                 self._forget_failures()
                 self._unreachable(CertificateRefused(refusal))
                 return
@@ -212,11 +223,18 @@ class LeaderConnector:
         if left:
             self._connect_next()
             return
-        self._timer = self._reactor.callLater(self._policy.backoff_seconds(rounds, self._random), self._connect_next)
+        delay_seconds = 0.0 if reason == LOOKUP_PENDING else self._policy.backoff_seconds(rounds, self._random)
+        self._timer = self._reactor.callLater(delay_seconds, self._connect_next)
         self._unreachable(NotReached(self._refusal or f"{address}: {reason}"))
 
+    def _avoid(self, address: str) -> bool:
+        """Prefer the other IP addresses of a host name to the last one; return whether there are any."""
+        if host := self._hosts.get(address):
+            host.dialing.avoid()
+        return host is not None and host.dialing.address_count > 1
+
     def _forget_failures(self) -> None:
-        self._failures, self._refusals, self._refusal = 0, Refusals(self._route), ""
+        self._failures, self._refused, self._refusals, self._refusal = 0, 0, Refusals(self._route), ""
 
     # -- a connection's life ---------------------------------------------------------------------------------------
 
@@ -225,6 +243,13 @@ class LeaderConnector:
             connection.refusal = NOT_VERIFIED
             connection.close()
             return
+        if host := self._hosts.get(address):
+            dialing, history = host.dialing, _history_of(connection)
+            if dialing.is_remembered and (dialing.cluster or self._route.history) not in ("", history):
+                connection.refusal = NEW_OWNER
+                connection.close()
+                return
+            dialing.found(history)
         if connection.peer_hello is not None:
             self.cluster_id = connection.peer_hello.identity.cluster_id
         if self._credentials == NO_CREDENTIALS:

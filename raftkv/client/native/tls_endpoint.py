@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.client.runtime import ExchangeFailed, set_tcp_options
+from raftkv.dialing.host_endpoint import HostEndpoint
+from raftkv.dialing.host_names import NO_HANDSHAKE
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 from raftkv.tls import ClientTls
 from raftkv.transport.tls_connection import TlsConnection
@@ -23,7 +24,7 @@ class TLSEndpoint:
     before the certificate was checked.
 
     :param host: the name or address that the certificate must have.
-    :param timeout_seconds: for the connection and the handshake.
+    :param timeout_seconds: for the handshake; with an endpoint of the user, also for the connection.
     """
 
     def __init__(
@@ -39,8 +40,12 @@ class TLSEndpoint:
         factory = Factory.forProtocol(lambda: _ClientConnection(protocolFactory, self._tls, self._host))
         factory.noisy = False
         connecting: Deferred[Any] = self._endpoint.connect(factory)
-        connecting.addCallback(lambda tls: tls.opened)
-        return connecting.addTimeout(self._timeout_seconds, self._clock)
+        if isinstance(self._endpoint, HostEndpoint):  # which has a limit for each of its steps
+            return connecting.addCallback(lambda tls: self._limited(tls.opened))
+        return self._limited(connecting.addCallback(lambda tls: tls.opened))
+
+    def _limited(self, opening: Deferred[IProtocol]) -> Deferred[IProtocol]:
+        return opening.addTimeout(self._timeout_seconds, self._clock)
 
 
 class _ClientConnection(TlsConnection):
@@ -78,5 +83,5 @@ class _ClientConnection(TlsConnection):
         self.tls_failed(str(reason.value))
 
     def _cancelled(self, opened: Deferred[IProtocol]) -> None:
-        opened.errback(ConnectingCancelledError(self.transport.getPeer()))
+        opened.errback(ExchangeFailed(NO_HANDSHAKE, maybe_received=False))
         self.abortConnection()

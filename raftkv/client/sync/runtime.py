@@ -5,17 +5,15 @@ The coroutines are interleaved only at their waits, as on any event loop. So any
 
 from __future__ import annotations
 
-import _socket
 import _thread
 import inspect
 import math
-import os
 import socket
 import sys
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from contextlib import closing, suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
@@ -29,6 +27,8 @@ from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
+from raftkv.dialing.host_names import Dialing
+from raftkv.dialing.socket_race import SocketRace
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
 from raftkv.tls import ClientTls
@@ -193,7 +193,7 @@ class BlockingRuntime:
             del self._limits[job]
         if stop.is_set:
             raise Stopped
-        raise ExchangeFailed("no response in time", maybe_received=progress.is_sent, timed_out=True) from reason
+        raise ExchangeFailed(progress.step, maybe_received=progress.is_sent, timed_out=True) from reason
 
     async def until(self, connected: socket.socket, event: int, deadline: float = math.inf) -> None:
         """Wait for an event of a socket, within the limit of the current exchange. It may not have happened.
@@ -214,79 +214,71 @@ class BlockingRuntime:
             finally:
                 worker.unwatch(descriptor, job)
         if limit.is_stopped or self.now() >= deadline:
-            raise OSError("the time is over")
+            raise TimeoutError("the time is over")
 
     # -- connections ---------------------------------------------------------------------------------------------------
 
-    async def _dial(self, origin: Origin) -> Pipe:
-        deadline = self.now() + self._connect_timeout_seconds
-        error = OSError(f"{origin.host}: no address")
-        for family, kind, protocol, _, address in await self._look_up(origin):
-            connecting = socket.socket(family, kind, protocol)
+    async def _dial(self, origin: Origin, progress: Progress) -> Pipe:
+        if origin.scheme == UNIX_SCHEME:
+            return self._dial_unix(origin.host)
+        dialing = progress.dialing = Dialing(origin.host, origin.port)
+        with dialing.look_up(self._job.wake) as seconds:
+            until = self.now() + seconds
+            while dialing.is_looking_up and self.now() < until:
+                await self._first_writable((), until)
+        while True:
+            pipe = _SocketPipe(self, await self._race(dialing))
+            if origin.scheme != "https":
+                return pipe
             try:
-                self._process.owns(connecting)
-                connecting.setblocking(False)
-                try:
-                    connecting.connect(address)
-                except BlockingIOError:
-                    if origin.scheme == UNIX_SCHEME:  # its backlog is full, and no attempt is in progress
-                        raise
-                    await self.until(connecting, WRITABLE, deadline)
-                    if code := connecting.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                        raise OSError(code, os.strerror(code)) from None
-                set_tcp_options(connecting)
-                pipe = _SocketPipe(self, connecting)
-                if origin.scheme != "https":
-                    return pipe
                 encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
-                pipe.deadline = deadline
+                pipe.deadline = self.now() + self._connect_timeout_seconds
                 await encrypted.handshake()
                 pipe.deadline = math.inf
                 return encrypted
-            except OSError as failed:
-                connecting.close()
-                if not self._tls.refusal(error):  # which says more than the errors of the host's other addresses
-                    error = failed
-            except BaseException:
-                connecting.close()
-                raise
-        raise error
+            except BaseException as error:
+                pipe.close()
+                if not isinstance(error, OSError):
+                    raise
+                dialing.handshake_failed(error)
 
-    async def _look_up(self, origin: Origin) -> list[Any]:
-        """Return the addresses of a host. A name is resolved in a thread of its own."""
-        if origin.scheme == UNIX_SCHEME:
-            if sys.platform == "win32":
-                raise OSError("this system has no UNIX sockets")
-            return [(socket.AF_UNIX, socket.SOCK_STREAM, 0, "", origin.host)]
-        with suppress(socket.gaierror):  # gevent's function would wait for its pool of threads
-            return _socket.getaddrinfo(origin.host, origin.port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
-        found: list[list[Any] | OSError] = []
-        done = Flag()
-
-        def run() -> None:
-            try:
-                found.append(socket.getaddrinfo(origin.host, origin.port, 0, socket.SOCK_STREAM))
-            except (OSError, UnicodeError) as error:
-                found.append(OSError(str(error)))
-            done.set()
-
+    def _dial_unix(self, path: str) -> Pipe:
+        if sys.platform == "win32":
+            raise OSError("this system has no UNIX sockets")
+        connecting = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            _thread.start_new_thread(run, ())
-        except RuntimeError:  # the interpreter is shutting down, or there are too many threads
-            run()
-        job = self._job
+            self._process.owns(connecting)
+            connecting.setblocking(False)
+            connecting.connect(path)  # never waits: with a full backlog, it fails
+        except BaseException:
+            connecting.close()
+            raise
+        return _SocketPipe(self, connecting)
+
+    async def _race(self, dialing: Dialing) -> socket.socket:
+        with closing(SocketRace(dialing, self._connect_timeout_seconds, self._process.owns)) as race:
+            while True:
+                until = self.now() + race.advance()
+                if (writable := await self._first_writable(race.pending, until)) and race.finish(writable):
+                    set_tcp_options(writable)
+                    return writable
+
+    async def _first_writable(self, sockets: Iterable[socket.socket], until: float) -> socket.socket | None:
+        """Like :meth:`until`, for any number of sockets; return the one that has ended the wait, if any."""
+        worker, job = self._worker, self._job
         limit = self._limits[job]
-        forget = done.on_set(job.wake)
-        try:
-            while not found:
-                if limit.is_stopped or self.now() >= limit.deadline:
-                    raise OSError(f"{origin.host}: the name was not resolved in time")
-                await pause(limit.deadline)
-        finally:
-            forget()
-        if isinstance(found[0], OSError):
-            raise found[0]
-        return found[0]
+        by_descriptor = {each.fileno(): each for each in sockets}
+        if not limit.is_stopped:
+            try:
+                for descriptor in by_descriptor:
+                    worker.watch(descriptor, WRITABLE, job)
+                await pause(min(until, limit.deadline))
+            finally:
+                for descriptor in by_descriptor:
+                    worker.unwatch(descriptor, job)
+        if limit.is_stopped or self.now() >= limit.deadline:
+            raise TimeoutError("the time is over")
+        return by_descriptor.get(worker.ready_descriptor)
 
 
 def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:

@@ -61,6 +61,7 @@ class Worker:
         self.now = monotonic_clock()
         self.current: Job[Any] | None = None
         self.paused: dict[Job[Any], float] = {}  #: until when
+        self.ready_descriptor = -1  #: whose event has resumed the current job, if any
         self.unfinished = 0  #: jobs
         self.defers_writes = False  #: while several posted functions are called, each of which may begin a call
         self.finished_callers: list[Mailbox] = []  #: to wake at the end of the turn
@@ -237,7 +238,9 @@ class Worker:
             return False
         for descriptor, _ in happened:
             if descriptor in self._sockets:
+                self.ready_descriptor = descriptor
                 self._sockets[descriptor][0].resume()
+                self.ready_descriptor = -1
             elif descriptor == self._alarm.fileno():
                 with suppress(BlockingIOError):  # a green poll can report an old event
                     self._alarm.recv(4096)

@@ -129,6 +129,7 @@ class OutgoingPeerProtocol(RaftConnection):
             warnings=links.warnings,
         )
         self._link = link
+        self._forget = links.forget
         self._met_another = False
 
     def check_peer(self, hello: Hello) -> None:
@@ -146,7 +147,8 @@ class OutgoingPeerProtocol(RaftConnection):
 
     def refused(self, reason: str) -> None:
         """Try the next address."""
-        self._link.endpoint.refused(reason, by_another_member=self._met_another)
+        was_outdated = self._forget(self._link.endpoint.address)
+        self._link.endpoint.refused(reason, by_another_member=self._met_another and not was_outdated)
 
     def handshake_done(self, hello: Hello) -> None:
         """Begin to send."""
@@ -270,6 +272,8 @@ class PeerLinks:
     """The links to all members, which follow the configuration.
 
     :param connect: creates an endpoint for a ``host:port``, or raises :exc:`ValueError`.
+    :param forget: called with a ``host:port`` whose server has refused the handshake. If that was only the last known
+        address of the name, it returns true, and that server is not disturbed again.
     :param unreachable: called with a peer when a connection breaks, or messages to it begin to be dropped.
     :param received: as for :class:`RaftConnection`; likewise ``history_changed``.
     :ivar by_peer: the link to each peer.
@@ -281,6 +285,7 @@ class PeerLinks:
         identity: Identity,
         known_peers: KnownPeers,
         connect: Callable[[str], IStreamClientEndpoint],
+        forget: Callable[[str], bool],
         settings: PeerSettings,
         clock: IReactorTime,
         random: Random,
@@ -293,6 +298,7 @@ class PeerLinks:
         self.by_peer: dict[str, PeerLink] = {}
         self.identity = identity
         self.known_peers = known_peers
+        self.forget = forget
         self.settings = settings
         self.clock = clock
         self.random = random

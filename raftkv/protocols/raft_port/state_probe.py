@@ -27,6 +27,7 @@ from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refuse
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised]), or (STANDING, holds, knows_address) of a member
+ANSWER_SECONDS: Final = 2.0  #: for which a silent node delays a round of probes
 _MAX_CONNECTIONS: Final = 256
 
 
@@ -121,6 +122,7 @@ def probe_state(
     clock: IReactorTime,
     limits: FrameLimits,
     warnings: RateLimitedLog,
+    timeout_seconds: float = ANSWER_SECONDS,
 ) -> Deferred[Standing]:
     """Ask a peer whether it has any Raft state.
 
@@ -147,9 +149,12 @@ def probe_state(
         connections.append(connection)
         return connection
 
+    def too_late(outcome: object, seconds: float) -> Standing:
+        raise Unreachable("no answer" if connections else "no connection or TLS handshake in time")
+
     attempt = endpoint.connect(ProtocolFactory(build))
     attempt.addErrback(lambda failure: done(Unreachable(failure.getErrorMessage())))
-    return result
+    return result.addTimeout(timeout_seconds, clock, too_late)
 
 
 class EmptyNodeProtocol(HandshakeProtocol):

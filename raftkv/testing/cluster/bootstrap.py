@@ -6,6 +6,7 @@ It runs :class:`raftkv.server.bootstrap.Bootstrap`; only the connections are sim
 from __future__ import annotations
 
 from raftkv.interfaces import Identity, Joined, Standing
+from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.server.bootstrap import SearchEnvironment, Services
 from raftkv.server.unavailable_node import UnavailableNode
@@ -42,7 +43,9 @@ def search_environment(
         disk=node.disk,
         client_ports=client_ports,
         raft_port=lambda report: (),  # the call "standing" answers in its place
-        ask=lambda peer, address: forwarder.call(peer, "standing", {"asker": identity}),
+        ask=lambda peer, address: forwarder.call(peer, "standing", {"asker": identity}).addTimeout(
+            ANSWER_SECONDS, process.clock
+        ),
         make_client=make_client,
         found=found,
     )

@@ -1,0 +1,4 @@
+"""Opens TCP connections by one rule, for the clients, the command, the mirror and the nodes.
+
+:mod:`~raftkv.dialing.host_names` has the rule. The other modules apply it with sockets, asyncio and Twisted.
+"""
