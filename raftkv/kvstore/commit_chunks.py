@@ -29,6 +29,7 @@ from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.overlay import EmptyBase, Overlay, OverlayLayer, RecordBase
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.revision_slots import (
+    RECORD_BYTES,
     Slot,
     blocks_of,
     is_on_disk,
@@ -282,7 +283,7 @@ class CommitRestorer(Restorer):
                 if record is None:
                     tombstones.add(key, revision)
                 else:
-                    size_bytes += value_bytes(record)
+                    size_bytes += RECORD_BYTES + len(key) + value_bytes(record)
                     if tombstones.size:
                         tombstones.remove(key)
             segment += stored_revision(changes)

@@ -18,18 +18,23 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
+from operator import add
 from typing import Any, Final
 
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.read_results import Change
 from raftkv.kvstore.revision_slots import (
+    RECORD_BYTES,
     Block,
     LargeRevision,
     Previous,
     Slot,
     blocks_of,
+    object_bytes,
+    put_count,
     replaced_bytes,
+    retained_bytes,
     slots_in,
     stored_revision,
     without_previous,
@@ -39,7 +44,7 @@ from raftkv.kvstore.version_index import INDEXED_VERSIONS, VersionIndex
 from raftkv.kvstore.work_steps import BYTES_AS_KEY, PORTION_KEYS, ShardedDict, Steps, WorkBudget, complete
 
 SEGMENT_REVISIONS: Final = 1024  #: size of a segment, so that freeing one is not a pause
-SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes of log entries, for the size of the history
+SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes, for the size of the history
 KEPT_PREVIOUS_BYTES: Final = 4 * 1024 * 1024  #: if the compact revision has replaced more, it loses these values
 _COMMAND_BYTES: Final = 50  # approximate size of a command without its value
 _STRIDE: Final = 3  # a segment is flat: three elements for each revision
@@ -63,8 +68,8 @@ class History:
     """
 
     __slots__ = (
-        *("_earlier", "_earlier_compaction", "_firsts", "_replaced", "_segments", "_shared", "_sizes"),
-        *("_tail", "_tail_bytes", "_tail_first", "forgotten_bytes", "note", "removed", "versions"),
+        *("_earlier", "_earlier_compaction", "_firsts", "_objects", "_replaced", "_segments", "_shared", "_sizes"),
+        *("_tail", "_tail_bytes", "_tail_counted", "_tail_first", "forgotten_bytes", "note", "removed", "versions"),
     )
 
     def __init__(self) -> None:
@@ -72,7 +77,9 @@ class History:
         self._firsts: list[int] = []  # the first revision of each segment
         self._sizes: deque[int] = deque()
         self._replaced: deque[int] = deque()  # the size of the previous values in each segment
+        self._objects: deque[int] = deque()  # likewise of their objects
         self._tail: list[Any] = []
+        self._tail_counted = 0  # the elements of the tail that _tail_bytes includes
         self._tail_first = 1
         self._tail_bytes = 0
         self.forgotten_bytes = 0  # the total by which replaced_bytes has fallen
@@ -95,7 +102,7 @@ class History:
 
     @property
     def size_bytes(self) -> int:
-        """Approximate size of the log entries that have made these changes."""
+        """Approximate memory of the records that these changes have written: their log entries, and their objects."""
         return sum(self._sizes) + self._tail_bytes
 
     @property
@@ -103,17 +110,22 @@ class History:
         """Size of the previous values, in memory or on disk."""
         return sum(self._replaced) + replaced_bytes(self._tail)
 
+    @property
+    def retained_bytes(self) -> int:
+        """The same with the objects of the previous records, and the tombstones."""
+        return sum(self._replaced) + sum(self._objects) + retained_bytes(self._tail)
+
     def last_replacing(self, size_bytes: int) -> int:
-        """Return the last revision from which on the previous values have more than ``size_bytes``; 0 for none."""
+        """Return the last revision from which on :attr:`retained_bytes` exceeds ``size_bytes``; 0 for none."""
         self._load_all()
-        segments = list(zip(self._firsts, self._segments, self._replaced, strict=True))
-        segments.append((self._tail_first, self._tail, replaced_bytes(self._tail)))
+        segments = list(zip(self._firsts, self._segments, map(add, self._replaced, self._objects), strict=True))
+        segments.append((self._tail_first, self._tail, retained_bytes(self._tail)))
         for first, segment, size in reversed(segments):
             if size <= size_bytes:
                 size_bytes -= size
                 continue
             for place in range(len(segment) - _STRIDE, -1, -_STRIDE):
-                size_bytes -= replaced_bytes(segment[place : place + _STRIDE])
+                size_bytes -= retained_bytes(segment[place : place + _STRIDE])
                 if size_bytes < 0:
                     revision: int = first + place // _STRIDE
                     return revision
@@ -132,7 +144,8 @@ class History:
 
     def grow(self, size_bytes: int) -> None:
         """Add the size of an applied entry; must be called after each entry."""
-        self._tail_bytes += size_bytes
+        self._tail_bytes += size_bytes + RECORD_BYTES * put_count(self._tail[self._tail_counted :])
+        self._tail_counted = len(self._tail)
         if len(self._tail) >= SEGMENT_REVISIONS * _STRIDE or self._tail_bytes >= SEGMENT_BYTES:
             if not self._tail:
                 return
@@ -140,6 +153,7 @@ class History:
             self._firsts.append(self._tail_first)
             self._sizes.append(self._tail_bytes)
             self._replaced.append(replaced_bytes(self._tail))
+            self._objects.append(object_bytes(self._tail))
             self._begin_tail(self.next_revision, [])
             self._index_versions()
 
@@ -151,6 +165,7 @@ class History:
         self._tail_first = first_revision
         self._tail = tail
         self._tail_bytes = 0
+        self._tail_counted = len(tail)
         self.note = tail.extend
 
     @classmethod
@@ -256,6 +271,7 @@ class History:
             self.removed.append((self._firsts.pop(0), self._segments.popleft()))
             self._sizes.popleft()
             self._replaced.popleft()
+            self._objects.popleft()
         if self._segments:
             first, segment = self._firsts[0], self._segments[0]
             cut = (revision - first) * _STRIDE
@@ -263,6 +279,7 @@ class History:
                 self.removed.append((first, segment[:cut]))
                 self._sizes[0] = self._sizes[0] * (len(segment) - cut) // len(segment)
                 self._replaced[0] -= replaced_bytes(segment[:cut])
+                self._objects[0] -= object_bytes(segment[:cut])
                 self._segments[0] = segment[cut:]
                 self._firsts[0] = revision
         elif revision > self._tail_first:
@@ -356,7 +373,7 @@ class History:
     def restored(cls, segments: deque[tuple[list[Any], int]], next_revision: int) -> History:
         """Return a history with the given segments.
 
-        :param segments: the oldest first, with the size of their values. They must not be used afterwards.
+        :param segments: the oldest first, with the memory of their new records. They must not be used afterwards.
         :param next_revision: the revision after the last one.
         """
         history = cls()
@@ -368,6 +385,7 @@ class History:
                 history._segments.appendleft(segment)
                 history._sizes.appendleft(size_bytes + revisions * _COMMAND_BYTES)
                 history._replaced.appendleft(replaced_bytes(segment))
+                history._objects.appendleft(object_bytes(segment))
                 history._firsts.append(first)
         history._firsts.reverse()
         history._begin_tail(next_revision, [])
@@ -402,6 +420,7 @@ class History:
         self._segments.extendleft(reversed(earlier._segments))
         self._sizes.extendleft(reversed(earlier._sizes))
         self._replaced.extendleft(reversed(earlier._replaced))
+        self._objects.extendleft(reversed(earlier._objects))
         self._firsts[:0] = earlier._firsts
         self.versions = earlier.versions  # the later changes are added to it again
         self.compact(self._earlier_compaction)

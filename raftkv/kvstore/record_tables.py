@@ -7,10 +7,11 @@ keys that it has in its first dictionary, and spreads new ones over small ones. 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, repeat
+from itertools import chain, cycle, repeat
 from typing import Final
 
 from raftkv.kvstore.digest import Record
+from raftkv.kvstore.work_steps import shrink
 
 FIRST_TABLE_KEYS: Final = 160_000  #: a dictionary grows at 87,382 keys, and again at 174,763
 # A key's hash selects a slot. The small dictionaries have 8 to 15 slots each, so that they grow at different times.
@@ -35,12 +36,13 @@ class ShardedRecordTable:
     The order of its keys differs between processes.
     """
 
-    __slots__ = ("_by_slot", "_first", "_tables")
+    __slots__ = ("_by_slot", "_first", "_tables", "_turns")
 
     def __init__(self, first: RecordTable) -> None:
         self._first = first
         self._tables = [first, *(RecordTable() for _ in _SLOT_COUNTS)]
         self._by_slot = [*chain.from_iterable(map(repeat, self._tables[1:], _SLOT_COUNTS))]
+        self._turns = cycle(self._tables[1:])
 
     def __len__(self) -> int:
         return sum(map(len, self._tables))
@@ -76,6 +78,10 @@ class ShardedRecordTable:
         by_slot = self._by_slot
         for key, record in items:
             by_slot[hash(key) % _SLOTS][key] = record
+
+    def shrink_one(self) -> None:
+        """Free the space of removed keys in the next one of the small dictionaries."""
+        shrink(next(self._turns))
 
     def popitem(self) -> tuple[bytes, Record]:
         """Remove any key, to free the table in steps. It must not be written afterwards."""

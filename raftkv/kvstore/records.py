@@ -48,13 +48,15 @@ from raftkv.kvstore.revision_slots import (
     stored_revision,
 )
 from raftkv.kvstore.version_index import INDEXED_VERSIONS
-from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget
+from raftkv.kvstore.work_steps import BYTES_AS_KEY, ShardedDict, Steps, WorkBudget, shrink
 
 _TOKEN_OFFSET = digest.TOKEN_OFFSET
 _MODIFIED = digest.MODIFIED
 _VERSION = digest.VERSION
 _CREATED_NOW = digest.CREATED + digest.MODIFIED  # of a new record, whose two revisions are equal
 _BULK_KEYS = 3  # fewer are deleted faster one by one
+_SHRINKING_KEYS = 64  # deleting fewer takes less time than shrinking a table
+_FEW_TOMBSTONES = 50_000  # their tables are shrunk within a few milliseconds
 
 
 class Records:
@@ -411,6 +413,8 @@ class Records:
                 self._preserve(key, old)
             if lease := old[4]:
                 self._leases.detach(lease, key)
+        if type(by_key) is ShardedRecordTable and len(keys) >= _SHRINKING_KEYS:
+            by_key.shrink_one()  # for the tombstones: a delete must work when the memory is full
         self._keys.remove_sorted(keys)
         self.tombstones.add_sorted(keys, self.revision + 1)
         self.weight -= digest.records_sum(keys, olds)
@@ -496,7 +500,12 @@ class Records:
 
     def tidy(self, limit: int) -> bool:
         """Free the memory of about ``limit`` compacted revisions; return whether more are left."""
-        return self.history.tidy(limit, self.tombstones.forget)
+        before = self.tombstones.size
+        is_more_left = self.history.tidy(limit, self.tombstones.forget)
+        if self.tombstones.size < _FEW_TOMBSTONES <= before:
+            for shard in self.tombstones.revisions.shards:
+                shrink(shard)
+        return is_more_left
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 
@@ -575,9 +584,13 @@ class Records:
         by_key = self._by_key
         for _ in range(min(limit, len(by_key))):
             by_key.popitem()
+        if not by_key:
+            self._by_key = RecordTable()  # an emptied one keeps its size
         return any([bool(by_key), self._keys.discard(limit), self._discard_past(limit)])
 
     def _discard_past(self, limit: int) -> bool:
+        self.open_slots.clear()
+        self._open_growth = (0, 0)
         if self._open_blocks.blocks:
             self.history.note((self._open_blocks, None, None))
             self._open_blocks = LargeRevision()

@@ -13,8 +13,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from itertools import chain, compress, count, islice, pairwise
-from operator import ge, itemgetter
-from typing import Any
+from operator import ge, itemgetter, not_
+from typing import Any, Final
 
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.work_steps import PORTION_KEYS
@@ -26,6 +26,9 @@ Previous = Record | int | None
 Slot = tuple[bytes, Record | None, Previous]
 
 Block = tuple[Any, ...]
+
+RECORD_BYTES: Final = 250  #: memory of the objects of a past record, without the bytes of its key and value
+_TOMBSTONE_BYTES: Final = 100
 
 
 def value_bytes(record: tuple[Any, ...]) -> int:
@@ -63,9 +66,39 @@ def replaced_bytes(parts: Sequence[Any]) -> int:
     except TypeError:  # a value is on disk, or a key was deleted before; this is three times slower
         size_bytes = sum([value_bytes(old) for old in parts[2::3] if type(old) is tuple])
     if not all(parts[1::3]):
-        for stored in [stored for stored in parts[::3] if type(stored) is not bytes]:
+        for stored in _nested(parts):
             size_bytes += stored.replaced_bytes if type(stored) is LargeRevision else replaced_bytes(stored)
     return size_bytes
+
+
+def put_count(parts: Sequence[Any]) -> int:
+    """Return the number of new records in a block, or in a segment of the history."""
+    records = parts[1::3]
+    if all(records):
+        return len(records)
+    nested = [each.put_count if type(each) is LargeRevision else put_count(each) for each in _nested(parts)]
+    return len(records) - records.count(None) + sum(nested)
+
+
+def object_bytes(parts: Sequence[Any]) -> int:
+    """Return the memory of their previous records and tombstones, without :func:`replaced_bytes`."""
+    size_bytes = RECORD_BYTES * [*map(type, parts[2::3])].count(tuple)
+    for stored in () if all(parts[1::3]) else compress(parts[::3], map(not_, parts[1::3])):
+        if type(stored) is bytes:
+            size_bytes += _TOMBSTONE_BYTES + len(stored)
+        else:
+            size_bytes += stored.object_bytes if type(stored) is LargeRevision else object_bytes(stored)
+    return size_bytes
+
+
+def retained_bytes(parts: Sequence[Any]) -> int:
+    """Return the memory that compacting them frees; values on disk count, too."""
+    return replaced_bytes(parts) + object_bytes(parts)
+
+
+def _nested(parts: Sequence[Any]) -> list[Any]:
+    """Return the blocks and large revisions that stand in place of keys."""
+    return [stored for stored in parts[::3] if type(stored) is not bytes]
 
 
 def slots_in(parts: Iterable[Any]) -> Iterator[Slot]:
@@ -88,14 +121,14 @@ class LargeRevision:
     Ranges and leases delete their keys in order, so the blocks form a few ascending runs, which are bisected.
 
     :ivar blocks: only for reading.
-    :ivar replaced_bytes: size of the previous values.
+    :ivar replaced_bytes: the result of that function for all blocks; likewise ``object_bytes`` and ``put_count``.
     """
 
-    __slots__ = ("_firsts", "_offsets", "_runs", "blocks", "replaced_bytes")
+    __slots__ = ("_firsts", "_offsets", "_runs", "blocks", "object_bytes", "put_count", "replaced_bytes")
 
     def __init__(self, blocks: Iterable[Block] = ()) -> None:
         self.blocks: list[Block] = []
-        self.replaced_bytes = 0
+        self.replaced_bytes = self.object_bytes = self.put_count = 0
         self._firsts: list[bytes] = []  # the first key of each block
         self._offsets = [0]  # number of slots before each block, and of all slots
         self._runs: list[range] = []  # of blocks, the longest first; empty until the next search
@@ -108,7 +141,7 @@ class LargeRevision:
         """Append blocks of :func:`sorted_blocks`."""
         for block in blocks:
             self.blocks.append(block)
-            self.replaced_bytes += replaced_bytes(block)
+            self._count(block, 1)
             self._firsts.append(block[0])
             self._offsets.append(self._offsets[-1] + len(block) // 3)
         self._runs = []
@@ -117,8 +150,13 @@ class LargeRevision:
         """Remove the last block, and return it."""
         del self._firsts[-1], self._offsets[-1]
         self._runs = []
-        self.replaced_bytes -= replaced_bytes(self.blocks[-1])
+        self._count(self.blocks[-1], -1)
         return self.blocks.pop()
+
+    def _count(self, block: Block, sign: int) -> None:
+        self.replaced_bytes += sign * replaced_bytes(block)
+        self.object_bytes += sign * object_bytes(block)
+        self.put_count += sign * put_count(block)
 
     def copy(self) -> LargeRevision:
         """Return a revision whose blocks can be replaced without an effect on this one."""

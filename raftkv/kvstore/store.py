@@ -24,6 +24,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.page_cache import EncodedPage, Encoding, PageCache
 from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, TicketView
 from raftkv.kvstore.records import Records
@@ -42,6 +43,15 @@ _T = TypeVar("_T")
 def _read_only(path: str) -> Any:
     """Return a property for an attribute of a part. It has no Python frame, since each request reads several."""
     return property(attrgetter(path))
+
+
+class StateDiscarded(BaseUnreadable):
+    """The records were freed, since a snapshot replaces them."""
+
+    code = NoLeader.code
+
+    def __str__(self) -> str:
+        return "this node is loading a snapshot; ask another node"
 
 
 class Store:
@@ -231,7 +241,7 @@ class Store:
         :raises Compacted: the revision was compacted.
         :raises FutureRevision: the revision does not exist yet.
         """
-        if not revision and self._state.remaining_steps is None:
+        if not revision and self._state.remaining_steps is None and not self._is_discarded:
             return self._records.get(key)
         return self._records.get_at(key, self._revision_to_read(revision) or self._records.revision)
 
@@ -348,6 +358,8 @@ class Store:
     def _revision_to_read(self, revision: int) -> int:
         """Check the revision of a read; return 0 if the records are in that state, and otherwise its number."""
         records = self._records
+        if self._is_discarded:
+            raise StateDiscarded()
         if revision > records.revision:
             raise FutureRevision(records.revision)
         if revision and revision < self._state.compact_revision:
@@ -358,6 +370,8 @@ class Store:
 
     def check_scans(self, command: Command, limits: CommandLimits | Limits) -> None:
         """Raise :exc:`BadRequest` if a valid command is a transaction that would delay other writes for too long."""
+        if self._is_discarded:
+            raise StateDiscarded()
         check_scans(self._records, command, limits)
 
     def read_transaction(self, command: Command) -> Steps[Result]:
@@ -370,7 +384,7 @@ class Store:
         :raises Compacted: a revision that it reads was compacted meanwhile.
         :raises NoLeader: a snapshot has replaced this store meanwhile.
         """
-        state, revision = self._state, self._records.revision
+        state, revision = self._state, self._revision_to_read(self._records.revision) or self._records.revision
         execution = TransactionExecution(
             self._records,
             self._leases_and_locks,
@@ -416,6 +430,8 @@ class Store:
         :param with_values: whether to read the values that are on disk; :meth:`with_values` can do that later.
         :raises Compacted: that revision was compacted.
         """
+        if self._is_discarded:
+            raise StateDiscarded()
         if revision < max(self._state.compact_revision, 1):
             raise Compacted(self._state.compact_revision)
         changes = self._records.history.changes(revision, start, limit)
@@ -454,7 +470,7 @@ class Store:
 
     @property
     def history_bytes(self) -> int:
-        """Approximate size of the log entries of these revisions."""
+        """Approximate memory of the records that these revisions have written."""
         return self._records.history.size_bytes
 
     @property
@@ -463,16 +479,21 @@ class Store:
         return self._records.history.replaced_bytes
 
     @property
+    def retained_bytes(self) -> int:
+        """The same with the objects around these values: the memory that a compaction can free."""
+        return self._records.history.retained_bytes
+
+    @property
     def forgotten_bytes(self) -> int:
         """Size of such values that compactions have removed from this object. It is not part of the state."""
         return self._records.history.forgotten_bytes
 
     def first_within(self, size_bytes: int) -> int:
-        """Return the oldest revision after which the log entries have a total size of about ``size_bytes`` or less."""
+        """Return the oldest revision after which :attr:`history_bytes` is about ``size_bytes`` or less."""
         return max(min(self._records.history.first_within(size_bytes), self._records.revision) - 1, 0)
 
     def last_replacing(self, size_bytes: int) -> int:
-        """Return the last revision from which on :attr:`replaced_bytes` exceeds ``size_bytes``; 0 for none."""
+        """Return the last revision from which on :attr:`retained_bytes` exceeds ``size_bytes``; 0 for none."""
         return self._records.history.last_replacing(size_bytes)
 
     # -- leases and locks ----------------------------------------------------------------------------------------
@@ -636,15 +657,21 @@ class Store:
         :param limit: about how many records to free.
         :return: whether more are left. After the first call, the store must not be used in any other way.
         """
-        self._is_discarded = True
-        self._state.abandon()
         left = [
-            self._records.discard(limit),
+            self.discard_records(limit),
             self._leases_and_locks.leases.discard(limit),
             self._leases_and_locks.locks.discard(limit),
-            self._sessions.discard(limit),
         ]
         return any(left)
+
+    def discard_records(self, limit: int) -> bool:
+        """Do the same only for records, history and sessions. Reads of keys then raise :exc:`StateDiscarded`.
+
+        The accounts and the position in the log stay, so the store can remain a node's state until another is loaded.
+        """
+        self._is_discarded = True
+        self._state.abandon()
+        return any([self._records.discard(limit), self._sessions.discard(limit)])
 
     @classmethod
     def restored(

@@ -23,6 +23,7 @@ from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.revision_slots import (
+    RECORD_BYTES,
     Block,
     LargeRevision,
     Previous,
@@ -56,6 +57,8 @@ POSTPONED_CHUNKS: Final = 128  #: the default history fits; more would be a long
 _HISTORY_START: Final = msgpack.packb((HISTORY, 0, ()))[:-1]
 # In msgpack, ``True`` and then the next change or the end. Keys, values and numbers can contain these bytes, too.
 _POSSIBLE_DELETION: Final = re.compile(rb"\xc3(?:[\x91\x94]|\Z)")
+
+_Changes = tuple[tuple[Any, ...], ...]
 
 
 class Restorer:
@@ -218,7 +221,7 @@ class StartRestorer(Restorer):
 
     def __init__(self) -> None:
         super().__init__()
-        self._postponed: deque[bytes] = deque()
+        self._postponed: deque[bytes | _Changes] = deque()
 
     def _unpack(self, chunk: bytes) -> Any:
         """Treat a history chunk without deletions as empty: only deletions are needed before the history is loaded."""
@@ -228,9 +231,9 @@ class StartRestorer(Restorer):
 
     def _feed_history(self, changes: tuple[tuple[Any, ...], ...], packed: bytes) -> None:
         self._history().add_tombstones(changes)
-        self._postponed.append(packed)
+        self._postponed.append(changes or packed)  # unpacked again, the keys of tombstones would be in memory twice
         if len(self._postponed) > POSTPONED_CHUNKS:
-            self._history().feed(_unpacked(self._postponed.popleft())[2], self._records.get)
+            self._history().feed(_changes_of(self._postponed.popleft()), self._records.get)
 
     def _finish_history(self) -> None:
         restorer = self._history()
@@ -238,16 +241,20 @@ class StartRestorer(Restorer):
         self._records.history.postpone(_load_history(restorer, self._postponed, self._records))
 
 
-def _load_history(restorer: HistoryRestorer, chunks: deque[bytes], records: Records) -> Steps[History]:
+def _load_history(restorer: HistoryRestorer, chunks: deque[bytes | _Changes], records: Records) -> Steps[History]:
     """Load one chunk in each step, while the records change."""
     try:
         while chunks:
-            restorer.feed(_unpacked(chunks.popleft())[2], partial(records.find_at, revision=restorer.revision))
+            restorer.feed(_changes_of(chunks.popleft()), partial(records.find_at, revision=restorer.revision))
             yield
         return restorer.finish()
     except Exception as error:
         # Malformed data can raise many kinds of exceptions. A ValueError must not pass for an invalid command.
         raise WrongHistory() from error
+
+
+def _changes_of(postponed: bytes | _Changes) -> _Changes:
+    return _unpacked(postponed)[2] if isinstance(postponed, bytes) else postponed
 
 
 def _unpacked(chunk: bytes) -> Any:
@@ -278,17 +285,18 @@ class HistoryRestorer:
         self._slots: list[Slot] = []  # of this revision, the last one first
         self._blocks: list[Block] = []  # with its later slots, if there are many; likewise
         self._segment: list[Block] = []  # the newest first
-        self._segment_bytes = 0  # of the values that it has written
+        self._segment_bytes = 0  # memory of the records that it has written
         self._segments: deque[tuple[list[Any], int]] = deque()
         self._expected: ShardedDict[Previous] = ShardedDict()  # the states of keys whose changes have yet to come
 
     def add_tombstones(self, changes: tuple[tuple[Any, ...], ...]) -> None:
         """Add the tombstones of further changes ahead of :meth:`feed`, since writes need them."""
-        records = self._records
+        records, shared = self._records, 0
         for revision, key, _, _ in compress(changes, map(is_, map(itemgetter(-1), changes), repeat(True))):
             if type(key) is bytes and records.get(key) is None and records.tombstones.revisions.get(key) is None:
-                records.tombstones.add(key, revision)
-                self._expected[key] = revision
+                shared = shared if revision == shared else revision  # one object for the keys of a large delete
+                records.tombstones.add(key, shared)
+                self._expected[key] = shared
 
     def feed(self, changes: Iterable[tuple[Any, ...]], get: Callable[[bytes], Record | None]) -> None:
         """Process further changes.
@@ -323,9 +331,9 @@ class HistoryRestorer:
             if record is None:
                 self._check_deletion(revision, key, since, deleted)
             elif type(value := record[0]) is bytes and len(value) < large_bytes:
-                self._segment_bytes += len(value)
+                self._segment_bytes += RECORD_BYTES + len(key) + len(value)
             else:
-                self._segment_bytes += value_bytes(record)
+                self._segment_bytes += RECORD_BYTES + len(key) + value_bytes(record)
                 record = without_value(record, large_bytes)
             if previous is not None or record is None or record[3] != 1:
                 if type(previous) is tuple and len(previous[0]) >= large_bytes:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain
+from sys import getsizeof
 from typing import Final, Generic, TypeVar
 
 _T = TypeVar("_T")
@@ -17,6 +18,8 @@ STEP_KEYS: Final = 1024  #: keys that are read or deleted in one step: a few mil
 PORTION_KEYS: Final = 256  #: keys that are handled together, between two checks of the budget
 BYTES_AS_KEY: Final = 4096  #: reading so many bytes, or computing their checksum, takes about as long as a key
 SHARDS: Final = 64  #: of a :class:`ShardedDict`
+_DICT_ITEM_BYTES: Final = 70  # more than a dictionary needs for an item if none was removed
+_SMALL_DICT_BYTES: Final = 4096
 
 
 class WorkBudget:
@@ -81,6 +84,14 @@ def complete(steps: Steps[_T]) -> _T:
         except StopIteration as finished:
             result: _T = finished.value
             return result
+
+
+def shrink(table: dict[bytes, _T]) -> None:
+    """Free the space of removed items, if there are many. By itself, a dictionary only does that when it grows."""
+    if getsizeof(table) > _SMALL_DICT_BYTES + _DICT_ITEM_BYTES * len(table):
+        items = dict(table)
+        table.clear()
+        table.update(items)
 
 
 class ShardedDict(Generic[_T]):

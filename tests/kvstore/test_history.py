@@ -244,7 +244,7 @@ class CompactionTests(SynchronousTestCase):
         whole = store.history_bytes
         apply(store, compact(half))
         self.assertLess(store.history_bytes, 0.6 * whole)
-        self.assertGreater(restore(snapshot(store)).history_bytes, 0.3 * whole)
+        self.assertApproximates(restore(snapshot(store)).history_bytes / store.history_bytes, 1, 0.2)
 
     def test_time_of_revisions(self) -> None:
         """The revision at a cluster time is known to the second, also after a restore."""

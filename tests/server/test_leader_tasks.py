@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Sequence
 from typing import Any
 
@@ -9,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader
 from raftkv.etcd.client_compaction import REGULAR_MS, remembered_compaction
-from raftkv.kvstore import Store
+from raftkv.kvstore import Restorer, Store
 from raftkv.kvstore.commands import (
     COMPACT,
     EXPIRE,
@@ -22,6 +23,7 @@ from raftkv.kvstore.commands import (
     lock,
     pack_batch,
     put,
+    transaction,
 )
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.state import leader_tasks as housekeeping
@@ -338,6 +340,35 @@ class CompactionTests(HousekeepingTestCase):
             self.look_and_carry_out(compaction)
         self.assertEqual((self.store.compact_revision, self.store.replaced_bytes), (9, 0))
         self.assertEqual(len(self.store.changes_of(9, 0, 100)), 8)
+
+    def test_memory_of_small_changes(self) -> None:
+        """The history of small puts in transactions takes at most twice its limit, and counts alike after a restore."""
+        limit_bytes = 2 * 1024 * 1024
+        compaction = self.compaction(size_bytes=limit_bytes)
+        command = transaction([], [put(b"key/%04d" % number, b"12345678") for number in range(100)])
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        for _ in range(300):
+            self.apply(command)
+            self.look_and_carry_out(compaction)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 2 * limit_bytes)
+        restorer = Restorer()
+        for chunk in self.store.capture():
+            restorer.feed(chunk)
+        self.assertApproximates(restorer.finish().history_bytes / self.store.history_bytes, 1, 0.1)
+
+    def test_large_delete_of_empty_values(self) -> None:
+        """Deleted keys count after five minutes even if they had no values, and then leave the history."""
+        compaction = self.compaction(size_bytes=1024 * 1024)
+        self.apply(*[put(b"%d" % number, b"") for number in range(5000)])
+        self.apply(delete_range(b"", b""))
+        self.apply(put(b"a", b""))
+        for _ in range(600):
+            self.look_and_carry_out(compaction)
+        self.assertEqual(self.store.count(b"", b"", 5000), 5000)
+        for _ in range(10):
+            self.look_and_carry_out(compaction)
+        self.assertEqual((self.store.compact_revision, self.store.records.tombstones.size), (5002, 0))
 
     def test_by_age(self) -> None:
         """Revisions that were over so long ago are compacted."""

@@ -197,7 +197,7 @@ class Compaction(LeaderTask):
     ceiling applies.
 
     :param max_revisions: number of past revisions that are kept; 0 for no limit, also in the others.
-    :param max_bytes: approximate size of the entries that created them, and likewise of the values that they have
+    :param max_bytes: approximate memory of the records that they have written, and likewise of those that they have
         replaced. These were in the state before, so they need no further space, and are kept for some minutes.
     :param max_age_seconds: how long they are kept, in cluster time.
     :param ceiling_bytes: replaces these three while a client compacts; 0 if they apply regardless.
@@ -304,9 +304,10 @@ class Compaction(LeaderTask):
     def _replaced_target(self, store: Store) -> int:
         """Return the oldest revision to keep because of the replaced values, which it loses itself; 0 to keep all."""
         is_known = len(self._seen) == self._seen.maxlen and self._seen[0] > store.compact_revision
-        if not (self._max_bytes and is_known) or store.replaced_bytes <= self._max_bytes + self._max_bytes // 4:
+        if not (self._max_bytes and is_known) or store.retained_bytes <= self._max_bytes + self._max_bytes // 4:
             return 0
-        return min(store.last_replacing(self._max_bytes), self._seen[0])
+        # The compact revision still has the keys that it has deleted.
+        return min(max(store.last_replacing(self._max_bytes), store.compact_revision + 1), self._seen[0])
 
     def _target(self, store: Store, factor: int) -> int:
         """Return the oldest revision to keep; 0 to keep all.
