@@ -1,9 +1,9 @@
-"""A comparison with other systems, and benchmarks of single parts.
+"""A comparison with etcd, and benchmarks of single parts.
 
-``python -m benchmarks`` (or ``make bench``) compares raftkv with etcd, PySyncObj and Redis. ``workloads`` defines what
+``python -m benchmarks`` (or ``make bench``) compares raftkv with etcd. ``workloads`` defines what
 is measured, ``peers`` starts the systems, ``load`` generates requests, ``runs`` measures one workload on one system,
 and ``results``, ``report`` and ``chart`` evaluate and show the results.
 
-All other modules are benchmarks of single parts with their own command, such as ``python -m benchmarks.log_append``.
-The design decisions in the manual cite their results.
+All other modules are benchmarks of single parts with their own command, such as ``python -m benchmarks.recovery``.
+The manual cites their results.
 """

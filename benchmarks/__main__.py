@@ -15,7 +15,7 @@ from random import Random
 import click
 from rich.console import Console
 
-from benchmarks import apiserver_load, chart, report
+from benchmarks import chart, kubernetes, report
 from benchmarks.load import wrk
 from benchmarks.peers import PEERS, Peer
 from benchmarks.peers.etcd import PROGRAM, Etcd
@@ -157,7 +157,7 @@ def list_all(console: Console, peers: Sequence[Peer]) -> None:
 
 def missing_tool(work: Workload) -> str:
     """Return what the load of a workload needs and is not installed."""
-    return apiserver_load.missing() if work.kind == "kubernetes" else ""
+    return kubernetes.missing() if work.kind == "kubernetes" else ""
 
 
 def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[tuple[Peer, Contestant]]:

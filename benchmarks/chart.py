@@ -6,10 +6,10 @@ import math
 from collections.abc import Mapping, Sequence
 from html import escape
 
-from benchmarks.report import BUSY, advantage, title
+from benchmarks.report import BUSY, advantage, ahead, title
 from benchmarks.results import HOME, Line, Session
 
-_COLOURS = {"raftkv": "#1a6fb5", "etcd": "#d9822b", "pysyncobj": "#7a7a7a", "redis": "#b23a48"}
+_COLOURS = {"raftkv": "#1a6fb5", "etcd": "#d9822b", "level": "#7a7a7a"}
 _WIDTH, _LEFT, _CHART_HEIGHT, _BAR = 860, 400, 260, 22
 
 
@@ -36,7 +36,7 @@ def bars(lines: Sequence[Line], top: float) -> tuple[list[str], float]:
     y = top + 30
     for line, value in shown:
         begin, end = sorted((x(1.0), x(value)))
-        colour = _COLOURS[HOME] if value >= 1 else "#b23a48"
+        colour = _COLOURS[ahead(line)]
         name = f"{title(line)} ({line.contestant.interface})" if line.contestant.interface else title(line)
         parts.append(_text(_LEFT - 8, y + 14, name.replace("`", "")[:70], "end", 11))
         parts.append(f'<rect x="{begin:.1f}" y="{y}" width="{max(end - begin, 1):.1f}" height="14" fill="{colour}"/>')

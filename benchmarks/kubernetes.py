@@ -18,6 +18,7 @@ from http.client import HTTPConnection
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
+from unittest import SkipTest
 
 import click
 
@@ -26,9 +27,10 @@ from benchmarks.peers.etcd import Etcd, EtcdCluster
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.processes import wait_until
 from raftkv.cli.printing import json_line, print_table
-from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, version_of
+from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, kubernetes_program, version_of
 
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/default/leases"
+_OBJECTS: Final = 150_000
 _CLIENTS: Final = 8
 _RENEWAL_SECONDS: Final = 10.0
 _LIMIT_SECONDS: Final = 1800.0
@@ -42,12 +44,18 @@ class Run:
 
     def __init__(self, cluster: Cluster, apiserver: Apiserver, scale: float, rounds: int) -> None:
         self._cluster, self._apiserver, self._rounds = cluster, apiserver, rounds
-        self._objects = [f"object-{number:06}" for number in range(max(1, round(150_000 * scale)))]
+        self._objects = [f"object-{number:06}" for number in range(max(1, round(_OBJECTS * scale)))]
         self._leases: list[Any] = [None] * max(1, round(5000 * scale))
         self.results: dict[str, dict[str, Any]] = {}
+        self.failed_renewals = 0
 
-    def measure(self) -> None:
-        """Run all steps.
+    @property
+    def writes(self) -> int:
+        """The number of writes in :meth:`measure_load`."""
+        return len(self._objects) + len(self._leases) * (1 + self._rounds)
+
+    def measure_load(self) -> None:
+        """Run the steps without a failure.
 
         :raises RuntimeError: a result is wrong.
         """
@@ -61,6 +69,9 @@ class Run:
             self._list()
         with self._step("renew and watch") as result:
             result["remark"] = self._renew_and_watch()
+
+    def measure_failures(self) -> None:
+        """Then restart the apiserver, and kill the leader."""
         self._apiserver.kill()
         with self._step("restart"):
             self._start()
@@ -147,7 +158,33 @@ class Run:
             self._apiserver.call("POST", _LEASES, {"metadata": {"generateName": "end-of-watch-"}})
             if missing := set(acknowledged) - watched.result():
                 raise RuntimeError(f"the watch has missed {len(missing)} of {len(acknowledged)} renewals")
+        self.failed_renewals += len(failures)
         return f"{rate:.0f}/s, slowest {max(durations):.2f} s, {len(failures)} failed"
+
+
+def missing() -> str:
+    """Return what has to be installed, and how; empty if nothing is missing."""
+    try:
+        kubernetes_program("kube-apiserver")
+    except SkipTest as error:
+        return str(error)
+    return ""
+
+
+def comparison_round(cluster: Cluster, folder: Path, *, objects: int, seconds: float) -> dict[str, float]:
+    """Create and list objects, and then renew Leases for some time; return the figures for ``make bench``.
+
+    The apiserver needs several times the CPU time of its store, so the result is the store's CPU time, not a rate.
+    """
+    with tempfile.TemporaryDirectory(dir=folder) as own:
+        apiserver = Apiserver(Path(own).resolve() / "apiserver")
+        run = Run(cluster, apiserver, objects / _OBJECTS, max(1, round(seconds / _RENEWAL_SECONDS)))
+        try:
+            run.measure_load()
+        finally:
+            apiserver.kill()
+    used = sum(result["cpu_seconds"] for step, result in run.results.items() if step != "start")
+    return {"server_cpu_seconds": used, "cpu_us": 1e6 * used / run.writes, "errors": run.failed_renewals}
 
 
 @click.command()
@@ -173,7 +210,8 @@ def main(scales: Sequence[float], rounds: int, engine: str, as_json: bool) -> No
                 with running(make(folder)) as cluster:
                     run = Run(cluster, apiserver, scale, rounds)
                     try:
-                        run.measure()
+                        run.measure_load()
+                        run.measure_failures()
                     finally:
                         apiserver.kill()
             results[name] = run.results

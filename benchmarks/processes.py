@@ -116,14 +116,14 @@ class Server:
         """Return the CPU time of its first thread."""
         return int(Path(f"/proc/{self.pid}/schedstat").read_text().split()[0]) / 1e9
 
-    def memory_bytes(self) -> int:
-        """Return its resident memory; 0 if it is not running."""
+    def memory_bytes(self, *, with_files: bool = True) -> int:
+        """Return its resident memory, by default with that of mapped files; 0 if it is not running."""
         try:
             status = Path(f"/proc/{self.pid}/status").read_text()
         except (OSError, RuntimeError):
             return 0
         for line in status.splitlines():
-            if line.startswith("VmRSS:"):
+            if line.startswith("VmRSS:" if with_files else "RssAnon:"):
                 return int(line.split()[1]) * 1024
         return 0
 

@@ -22,8 +22,12 @@ _UNITS = {"second": "/s", "seconds": "s", "ms": "ms", "us": "µs", "mib": "MiB",
 
 _DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "CPU µs", "MiB")
 _COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv is")
-_SUSTAINED = ("mix-500", "written", "kubernetes", "grpc-cas-64", "put-1000", "threads-50")
-_NAMES = {"pysyncobj": "PySyncObj", "redis": "Redis"}
+_HEADLINES = {
+    "http-put-64": "`POST /set`, beside etcd's JSON gateway",
+    "threads-50": "reads and writes from 50 Python threads",
+    "grpc-cas-64": "compare-and-swaps through etcd's own gRPC API",
+}
+_LEVEL: Final = 1.15  # smaller differences change from run to run
 
 
 def number(value: float | None) -> str:
@@ -107,7 +111,7 @@ def page(session: Session, chart: str) -> str:
     :param chart: file name of the chart.
     """
     facts, lines = session.machine, session.lines()
-    versions = ", ".join(f"{_NAMES.get(name, name)} {version}" for name, version in session.versions.items())
+    versions = ", ".join(f"{name} {version}" for name, version in session.versions.items())
     measured = {line.work.name for line in lines}
     absent = ", ".join(f"`{work.name}`" for work in BRIEF if work.name not in measured)
     sentences = (
@@ -119,28 +123,30 @@ def page(session: Session, chart: str) -> str:
         "Figures are medians. In parentheses are the CPU time of a request and the quartiles of the ratios.",
     )
     rivals = [*dict.fromkeys(line.contestant.rival for line in lines if line.contestant.peer != HOME)]
-    head = ("workload", HOME, *(_NAMES.get(name, name) for name in rivals), "raftkv : etcd")
+    head = ("workload", HOME, *rivals, "raftkv : etcd", "ahead")
     table = _markdown([head, *(_row(line, lines, rivals) for line in lines if line.contestant.peer == HOME)])
     introduction = textwrap.fill(" ".join(sentences), 120, break_on_hyphens=False)
     return f"{introduction}\n\n{table}\n\n![raftkv compared with etcd]({chart})\n"
 
 
 def summary(session: Session) -> str:
-    """Return the table for the README: the sustained loads, and every other row in which etcd is ahead."""
-    lines = [line for line in session.lines() if line.ratios.get("etcd", 0) > 0]
-    sustained = [line for line in lines if line.work.name in _SUSTAINED and line.measure == line.work.measures[0]]
-    behind = [line for line in lines if advantage(line, "etcd") < 1 and line not in sustained]
+    """Return the table for the README: three rates."""
+    lines = {line.work.name: line for line in reversed(session.lines()) if "etcd" in line.ratios}
     rows = [
-        (
-            title(line),
-            median_text(line).replace(" /", "/"),
-            number(line.ratios["etcd"]),
-            HOME if advantage(line, "etcd") >= 1 else "etcd",
-        )
-        for line in sorted((*sustained, *behind), key=lambda line: advantage(line, "etcd") < 1)
+        (text, median_text(lines[name]).replace(" /", "/"), f"{lines[name].ratios['etcd']:.1f}")
+        for name, text in _HEADLINES.items()
+        if name in lines
     ]
-    head = (f"three nodes on {session.machine['cores']} cores", HOME, f"ratio to etcd {session.versions.get('etcd')}")
-    return _markdown([(*head, "ahead"), *rows]) + "\n"
+    cores, version = session.machine["cores"], session.versions.get("etcd")
+    return _markdown([(f"three nodes on {cores} cores", HOME, f"times the rate of etcd {version}"), *rows]) + "\n"
+
+
+def ahead(line: Line) -> str:
+    """Return which of raftkv and etcd is better, or ``level`` within 15 %; a dash without a ratio."""
+    times = advantage(line, "etcd")
+    if times != times:
+        return "-"
+    return HOME if times > _LEVEL else "etcd" if times < 1 / _LEVEL else "level"
 
 
 def advantage(line: Line, peer: str) -> float:
@@ -167,7 +173,7 @@ def _row(ours: Line, lines: Sequence[Line], rivals: Sequence[str]) -> tuple[str,
     found = {line.contestant.rival: line for line in alike}
     is_ambiguous = sum(line.contestant.peer == HOME for line in alike) > 1
     name = f"{title(ours)} (`{ours.contestant.interface}`)" if is_ambiguous else title(ours)
-    return (name, _cell(ours), *(_cell(found.get(rival)) for rival in rivals), ratio_text(ours, "etcd"))
+    return (name, _cell(ours), *(_cell(found.get(rival)) for rival in rivals), ratio_text(ours, "etcd"), ahead(ours))
 
 
 def _cell(line: Line | None) -> str:

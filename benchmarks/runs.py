@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import apiserver_load, large_state, written_bytes
+from benchmarks import kubernetes, large_state, written_bytes
 from benchmarks.load import peaks, wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.generator import Generator
@@ -34,6 +34,7 @@ _LARGE_START_SECONDS: Final = 900.0
 _GRPC_CONNECTIONS: Final = 16
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
+_NEED_NEW_CLUSTER: Final = ("failover", "written", "kubernetes", "past_reads")  # for each round
 
 Figures = dict[str, float]
 
@@ -110,7 +111,7 @@ class Runs(ExitStack):
         self._states = states
         # The commits of a large state would continue during the run of another contestant, and the writes of an
         # idle cluster would be counted for the other.
-        self._keeps_clusters = keeps_clusters and work.kind not in ("failover", "written") and not work.is_large
+        self._keeps_clusters = keeps_clusters and work.kind not in _NEED_NEW_CLUSTER and not work.is_large
         self._kept: dict[Contestant, Callable[[], Figures]] = {}
         self.kept_servers: list[Server] = []
         self._launched: dict[Contestant, tuple[Cluster, ExitStack]] = {}
@@ -164,7 +165,7 @@ class Runs(ExitStack):
             wait_until("the start with all keys", lambda: cluster.is_ready(0), cluster.servers, _LARGE_START_SECONDS)
         cluster.wait_until_ready()
         if work.kind == "kubernetes":
-            return stack.enter_context(apiserver_load.rounds(cluster, work, self._folder))
+            return partial(kubernetes.comparison_round, cluster, self._folder, objects=work.keys, seconds=seconds)
         if work.preloaded and not work.is_large:
             _preload(peer, cluster, work, contestant)
         return partial(_KINDS[work.kind], peer, cluster, work, contestant, replace(self._lengths, seconds=seconds))
@@ -183,12 +184,11 @@ def _library(peer: Peer) -> str:
 
 def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths) -> Load:
     addresses = _leader_first(cluster, cluster.native_address)
-    is_library = not peer.protocol
     return Load(
-        generator="clients" if is_library else "closed",
-        protocol=peer.protocol or peer.name,
-        # All connections go to the leader, which is the fastest for all systems. PySyncObj's client needs all members.
-        addresses=addresses if is_library else addresses[:1],
+        generator="closed",
+        protocol=peer.protocol,
+        # All connections go to the leader, which is the fastest for all systems.
+        addresses=addresses[:1],
         operation=work.operation,
         outstanding=work.outstanding,
         connections=peer.connections(work),
@@ -301,8 +301,8 @@ def _peak(
     return measure(load, cluster.servers[cluster.leader()], cluster.servers)
 
 
-def _pages(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    return generate(replace(mix_load(cluster, work, lengths), generator="pages"), cluster)
+def _single_client(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return generate(replace(mix_load(cluster, work, lengths), generator=work.kind), cluster)
 
 
 def _written(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
@@ -348,8 +348,17 @@ def failover_seconds(killed: float, succeeded: Sequence[Sequence[float]]) -> flo
 
 
 def _footprint(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    """Measure the memory, and the restart of a follower (or of the only server)."""
+    """Measure the memory, and the restart of a follower (or of the only server).
+
+    First each server reads all keys, since only the used pages of etcd's mapped file are resident.
+    """
+    reads = _native_load(peer, cluster, replace(work, operation="get"), Lengths(warmup_seconds=0.0))
+    errors = sum(
+        generate(replace(reads, addresses=(address,), requests=work.keys), cluster)["errors"]
+        for address in _leader_first(cluster, cluster.native_address)
+    )
     memory = max(server.memory_bytes() for server in cluster.servers) / MIB
+    anonymous = max(server.memory_bytes(with_files=False) for server in cluster.servers) / MIB
     which = (cluster.leader() + 1) % len(cluster.servers)
     server = cluster.servers[which]
     server.stop()
@@ -359,10 +368,11 @@ def _footprint(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, leng
     elapsed = time.monotonic() - began
     return {
         "memory_mib": memory,
+        "anonymous_mib": anonymous,
         "restart_seconds": elapsed,
         "memory_after_restart_mib": server.memory_bytes() / MIB,
         "server_cpu_seconds": server.cpu_seconds(),
-        "errors": 0.0,
+        "errors": errors,
     }
 
 
@@ -404,7 +414,9 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "burst": partial(_peak, peaks.burst),
     "large-range": partial(_peak, peaks.large_range),
     "overload": partial(_peak, peaks.overload),
-    "pages": _pages,
+    "pages": _single_client,
+    "past_reads": _single_client,
+    "lock_cycles": _single_client,
     "written": _written,
     "watch": _watch,
     "failover": _failover,

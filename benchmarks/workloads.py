@@ -9,7 +9,7 @@ from typing import Final, Literal
 Better = Literal["higher", "lower"]
 Kind = Literal[
     "native", "threads", "http", "grpc", "watch", "failover", "footprint", "snapshot",
-    "mix", "written", "kubernetes", "pages", "burst", "large-range", "overload",
+    "mix", "written", "kubernetes", "pages", "past_reads", "lock_cycles", "burst", "large-range", "overload",
 ]  # fmt: skip
 Operation = Literal["put", "get", "mixed", "cas", "grant", "keepalive", "watch"]
 
@@ -116,7 +116,7 @@ _MIX: Final = Workload(name="", title="", kind="mix", tls=True, keys=2000, value
 def _mix_works() -> Iterator[Workload]:
     delays = [
         Measure(figure=f"{name}_p50_ms", better="lower", label=f"median delay of {label}")
-        for name, label in (("swap", "a swap"), ("get", "a get"), ("event", "an event"))
+        for name, label in (("swap", "a swap"), ("event", "an event"))
     ]
     for rate in (50, 500, 2000):
         measures = (_CPU, *delays) if rate == 500 else (_CPU,)
@@ -136,14 +136,17 @@ def _mix_works() -> Iterator[Workload]:
     )
     yield Workload(
         name="kubernetes",
-        title="kube-apiserver",
+        title="kube-apiserver with 15,000 objects",
         kind="kubernetes",
-        weight=_MAJOR,
-        keys=200,
-        value_bytes=2000,
-        outstanding=8,
-        measures=(_CPU,),
+        weight=_ONCE,
+        keys=15_000,
+        seconds=60.0,
+        measures=(replace(_CPU, label="CPU time of a write"),),
     )
+    small = replace(_MIX, keys=1000, value_bytes=100)
+    yield replace(small, name="past", title="read of 1,000 keys, 50 versions ago", kind="past_reads")
+    cycle = Measure(figure="cycle_p50_ms", better="lower")
+    yield replace(small, name="lock", title="take and release a lock", kind="lock_cycles", measures=(cycle,))
     yield replace(
         _MIX, name="pages", title="first read of a page of 500 keys", kind="pages", keys=20_000, weight=_MAJOR
     )
@@ -183,7 +186,8 @@ def _full_load_works() -> Iterator[Workload]:
     yield _native("one put at a time", "put", 1, _LATENCY)
     threads = _native("blocking Python client, 50 threads", "mixed", 50)
     yield _for_a_minute(replace(threads, name="threads-50", kind="threads"))
-    yield _with_protocol("http", "HTTP", _native("puts", "put", 64))
+    yield _with_protocol("http", "HTTP", _native("`POST /set`", "put", 64))
+    yield _with_protocol("http", "HTTP", _native("`GET /get`", "get", 64))
 
 
 def _node_works() -> Iterator[Workload]:
@@ -205,6 +209,7 @@ def _node_works() -> Iterator[Workload]:
         outstanding=512,
         measures=(
             Measure(figure="memory_mib", better="lower", label="memory of a node"),
+            Measure(figure="anonymous_mib", better="lower", label="memory without mapped files"),
             Measure(figure="restart_seconds", better="lower", label="restart"),
         ),
     )
@@ -251,15 +256,10 @@ def _growing_works() -> Iterator[Workload]:
             yield replace(at(place), name=name, title=f"puts, {place:,} {axis}", chart=(axis, place))
 
 
+_MAIN: Final = (*_mix_works(), *_peak_works(), *_full_load_works(), *_node_works())
 #: The rows of the manual's table.
-BRIEF: Final = (*_mix_works(), *_peak_works(), *_full_load_works(), *_node_works())
-WORKLOADS: Final = (
-    *BRIEF,
-    _WATCH,
-    _with_protocol("http", "HTTP", _native("reads", "get", 64)),
-    *_engine_works(),
-    *_growing_works(),
-)
+BRIEF: Final = tuple(work for work in _MAIN if work.kind not in ("pages", "burst", "snapshot"))
+WORKLOADS: Final = (*_MAIN, _WATCH, *_engine_works(), *_growing_works())
 
 
 def chosen(names: tuple[str, ...]) -> tuple[Workload, ...]:

@@ -60,6 +60,6 @@ def _run(load: Load, messages: Connection) -> None:
     signal.alarm(round(LIMIT_SECONDS + load.warmup_seconds + 2 * load.seconds + load.requests / 1000))
     module = importlib.import_module(f"benchmarks.load.{load.generator}")
     gc.freeze()
-    if load.generator not in ("clients", "visitors"):  # a closed client has two descriptors until it is collected
+    if load.generator != "visitors":  # a closed client has two descriptors until it is collected
         gc.disable()  # no cycles are created, and a collection here would look like a slow server
     messages.send(module.run(load, lambda: messages.send(None)))

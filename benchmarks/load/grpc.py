@@ -39,6 +39,8 @@ PATHS: Final = {
     "grant": b"/etcdserverpb.Lease/LeaseGrant",
     "keepalive": b"/etcdserverpb.Lease/LeaseKeepAlive",
     "watch": b"/etcdserverpb.Watch/Watch",
+    "lock": b"/v3lockpb.Lock/Lock",
+    "unlock": b"/v3lockpb.Lock/Unlock",
 }
 
 

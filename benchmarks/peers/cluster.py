@@ -86,7 +86,7 @@ class Peer(Protocol):
 
     :ivar name: the value of ``--peer``.
     :ivar remark: its guarantees, for ``--list``.
-    :ivar protocol: of its clients, as in a load; empty if only a library supports it.
+    :ivar protocol: of its clients, as in a load.
     """
 
     name: str

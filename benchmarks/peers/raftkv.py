@@ -48,7 +48,7 @@ class RaftKV:
 
     def interfaces(self, work: Workload) -> tuple[str, ...]:
         """Return the short and the long form of each route."""
-        return ("PUT /v1/kv/", "POST /set") if work.operation == "put" else ("GET /v1/kv/", "GET /get")
+        return ("POST /set", "PUT /v1/kv/") if work.operation == "put" else ("GET /get", "GET /v1/kv/")
 
     def connections(self, work: Workload) -> int:
         """One, as the native client has."""

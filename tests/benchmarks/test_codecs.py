@@ -88,23 +88,6 @@ class RpcTests(SynchronousTestCase):
         self.assertEqual(heard(codec, data), ([1], [0], b""))
 
 
-class RespTests(SynchronousTestCase):
-    """Redis' protocol."""
-
-    def test_put(self) -> None:
-        """Responses arrive in order; errors are recognised."""
-        codec = make_codec(load("resp"))
-        self.assertEqual(codec.encode([b"k"]), b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4\r\nvvvv\r\n")
-        codec.encode([b"k"])
-        self.assertEqual(heard(codec, b"+OK\r\n-ERR full\r\n"), ([0], [1], b""))
-
-    def test_get(self) -> None:
-        """Values may hold line ends; a missing key is an error."""
-        codec = make_codec(load("resp", "get"))
-        codec.encode([b"k"] * 3)
-        self.assertEqual(heard(codec, b"$4\r\na\r\nb\r\n$-1\r\n$0\r\n\r\n"), ([0, 2], [1], b""))
-
-
 class HttpTests(SynchronousTestCase):
     """HTTP without wrk."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import shutil
 from contextlib import redirect_stderr
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks import chart, report
 from benchmarks.__main__ import entrants, measure
-from benchmarks.peers import Etcd, RaftKV, Redis
+from benchmarks.peers import Etcd, RaftKV
 from benchmarks.results import Session, machine
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, failover_seconds
 from benchmarks.workloads import BRIEF, WORKLOADS, Measure, Workload, chosen, quick
@@ -55,8 +54,8 @@ class LineTests(SynchronousTestCase):
 
     def test_several_peers(self) -> None:
         """There is a ratio for each peer."""
-        ours, *_ = session({"raftkv": [60.0], "etcd": [10.0], "redis": [600.0]}).lines()
-        self.assertEqual(ours.ratios, {"etcd": 6.0, "redis": 0.1})
+        ours, *_ = session({"raftkv": [60.0], "etcd": [10.0], "baseline": [600.0]}).lines()
+        self.assertEqual(ours.ratios, {"etcd": 6.0, "baseline": 0.1})
 
     def test_better_door(self) -> None:
         """Of a peer's interfaces, the better one is compared with each of ours."""
@@ -107,19 +106,17 @@ class EntrantsTests(SynchronousTestCase):
 
     def test_refusal_is_named(self) -> None:
         """A peer that does not support a workload is reported with its reason."""
-        self.patch(shutil, "which", lambda name: f"/usr/bin/{name}")
         made = session({})
-        http = next(work for work in WORKLOADS if work.kind == "http")
-        with mock.patch.object(Redis, "missing", return_value=""):
-            entrants(made, [Redis()], http)
-        self.assertIn(f"redis in {http.name}: speaks no HTTP", made.missing)
+        with mock.patch.object(RaftKV, "refusal", return_value="no client"):
+            entrants(made, [RaftKV()], PUT)
+        self.assertIn(f"raftkv in {PUT.name}: no client", made.missing)
 
     def test_each_door_runs(self) -> None:
         """Over HTTP, each interface is a separate contestant."""
         http = next(work for work in WORKLOADS if work.name == "http-put-64")
         self.assertEqual(
             [contestant.interface for _, contestant in entrants(session({}), [RaftKV()], http)],
-            ["PUT /v1/kv/", "POST /set"],
+            ["POST /set", "PUT /v1/kv/"],
         )
 
 
@@ -173,7 +170,7 @@ class ShownTests(SynchronousTestCase):
         from xml.etree import ElementTree
 
         for work in WORKLOADS:
-            for names in (["raftkv"], ["raftkv", "etcd", "redis"]):
+            for names in (["raftkv"], ["raftkv", "etcd", "baseline"]):
                 for figure in (each.figure for each in work.measures):
                     made = session({name: [2.0, 3.0] for name in names}, work, figure)
                     ElementTree.fromstring(chart.draw(made))
@@ -185,23 +182,26 @@ class ShownTests(SynchronousTestCase):
 
     def test_page(self) -> None:
         """The page names revision, versions and failed requests, and has one table with a dash for a missing figure."""
-        made = session({"raftkv": [9.0, 10.0, 11.0], "etcd": [5.0], "redis": [float("nan")]})
+        made = session({"raftkv": [9.0, 10.0, 11.0], "etcd": [5.0], "baseline": [float("nan")]})
         made.machine, made.versions = machine() | {"revision": "abc"}, {"etcd": "3.5.1"}
-        made.missing.append("pysyncobj: not here")
+        made.missing.append("wrk: not here")
         introduction, table, _ = (" ".join(part.split()) for part in report.page(made, "a.svg").split("\n\n"))
         self.assertRegex(introduction, r"^Run of \d{4}-.*`abc` on \d+ cores.*etcd 3.5.1.*3 requests to raftkv failed")
         self.assertNotIn("not here", introduction)
         self.assertIn("| put | 10.0/s | 5.00/s | - | 1.80 (1.80-1.80) |", table)
 
     def test_summary(self) -> None:
-        """The README gets the sustained loads, and of the others those in which etcd is ahead."""
-        made = session({"raftkv": [3.0], "etcd": [1.0]})
+        """The README gets its rates with their ratios."""
+        made = session({"raftkv": [3.0], "etcd": [1.0]}, replace(PUT, name="threads-50"))
         made.machine = {"cores": 2}
-        made.works = [*(replace(PUT, name=name, title=name) for name in ("won", "lost")), PUT]
-        for work, rate in zip(made.works, (2.0, 0.5), strict=False):
-            made.samples += session({"raftkv": [rate], "etcd": [1.0]}, work).samples
-        rows = report.summary(made).splitlines()[2:]
-        self.assertEqual(rows, ["| put | 3.00/s | 3.00 | raftkv |", "| lost | 0.50/s | 0.50 | etcd |"])
+        self.assertEqual(
+            report.summary(made).splitlines()[2:], ["| reads and writes from 50 Python threads | 3.00/s | 3.0 |"]
+        )
+
+    def test_level(self) -> None:
+        """A difference within 15 % puts neither system ahead."""
+        lines = [session({"raftkv": [rate], "etcd": [1.0]}).lines()[0] for rate in (0.8, 0.9, 1.1, 1.2)]
+        self.assertEqual([*map(report.ahead, lines)], ["etcd", "level", "level", "raftkv"])
 
     def test_busy_machine_is_told(self) -> None:
         """The table and the chart show that other programs were running."""

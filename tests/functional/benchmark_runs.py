@@ -10,17 +10,9 @@ from tests.functional.processes import FunctionalTestCase, environment
 #: By module. ``make long`` runs these.
 SHORT_RUNS = {
     "__main__": ["--quick --peer raftkv --only put-1"],
-    "authorized_put": [""],
-    "bulk_work": ["--keys 1000 --nodes 1"],
-    "concurrent_logins": ["--users 2 --seconds 0.1"],
     "http_server": ["--connections 2 --seconds 0.05 --only set"],
-    "large_delete": ["--keys 10 --value-bytes 1000"],
-    "log_append": ["--directory . --seconds 0.01"],
-    "ordered_keys": ["--keys 50000"],
-    "put_bytecodes": ["--nodes 1 --rounds 1"],
     "reactor_pause": ["--keys 1000 --rounds 1 --seconds 0.1", "--keys 1000 --rounds 1 --delete range"],
     "recovery": ["--keys 1000 --entries 1000 --log-keys 100"],
-    "store_apply": ["--keys 10000"],
     "watchers": ["--watchers 10"],
 }
 #: ``make acceptance`` runs these: they take ten seconds or more.
@@ -35,7 +27,6 @@ LONG_RUNS = {
         "crash --keys 10000",
     ],
     "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 1"],  # a round includes its TLS handshakes
-    "keeping_pace": ["--keys 1000 --seconds 1"],
     "key_value": ["--keys 1000"],
     "kubernetes": ["--scale 0.001 --rounds 1"],
     "network": ["--only snapshot --only costs --scale 0.01"],
