@@ -12,7 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
 from raftkv.simulation.discovery_simulation import run_discovery_seed
-from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
+from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
@@ -77,11 +77,6 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
         options.start += FIRST_ENGINE_SEED
     if "encryption" in options.features and "backups" not in options.features:
         options.features.append("backups")  # so that backups and archives are encrypted too
-    try:
-        for seed in (options.start, options.start + options.seeds - 1):
-            features_of(seed, options.features)
-    except ValueError as error:
-        parser.error(str(error))
     return options
 
 

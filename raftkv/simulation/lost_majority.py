@@ -12,7 +12,7 @@ from raftkv.offline.archive_replay import StoredFile, read_snapshot
 from raftkv.offline.backup_restore import REVISION_MARGIN
 from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
 from raftkv.persistence.data_directory import REMOVED_FILE, SNAPSHOT_FOLDER, load_meta
-from raftkv.persistence.file_cipher import NO_KEYS, Keyring
+from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.simulation.checkers import Violation
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
@@ -33,7 +33,7 @@ def check_recovery(
     if old is None or disk.exists(REMOVED_FILE):
         return "survivors without data"
     engine = None if old.engine == "memory" else SimulatedEngine(disk)
-    settings = LogSettings(segment_bytes=8192, keyring=NO_KEYS if engine else Keyring(keyring.keys, rng.randbytes))
+    settings = LogSettings(segment_bytes=8192, keyring=Keyring(keyring.keys, rng.randbytes))
     try:
         survivor = first = read_survivor(disk, node_id=old.node_id, settings=settings)
         disk.lose_power_after(rng.randrange(40))

@@ -87,7 +87,8 @@ class LoadTestCase(CommandTestCase, ClusterTestCase):
 
         self.call(f"keys {command} {path}")
         for node in self.nodes:
-            node.configure(encryption={"keyFile": str(path)})
+            of_engine = {"readableKeyNames": True} if "engine" in node.settings["raft"] else {}
+            node.configure(encryption={"keyFile": str(path), **of_engine})
             await self.control(node, "POST", "/v1/reload")
         for node in self.nodes if in_use else ():
             await self.step(self.wait_until, partial(has_rotated, node), "the end of the rotation")

@@ -2,34 +2,47 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
 from pathlib import Path
-
-import zstandard
 
 from tests.functional.load_test_case import LoadTestCase, check_transcript
 from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, STEADY, Node
+from tests.functional.sealed_test_case import SMALL, SealedTestCase, texts_in
 
 CANARIES = {f"canary/{random.Random(n).randbytes(8).hex()}": random.Random(-n).randbytes(16).hex() for n in (1, 2, 3)}
-SMALL = {"logSegmentBytes": 1 << 20, "diskReserve": 0}
 
 
 def readable_kinds(folder: Path) -> set[str]:
     """Return the suffixes of the files with a key or value of the canaries, also in compressed form."""
-    kinds = set()
-    for path in filter(Path.is_file, folder.rglob("*")):
-        with contextlib.suppress(FileNotFoundError):  # the node has renamed it
-            texts = [data := path.read_bytes()]
-            for frame in data.split(zstandard.FRAME_HEADER)[1:]:
-                with contextlib.suppress(zstandard.ZstdError):  # these four bytes occur by chance
-                    texts.append(
-                        zstandard.ZstdDecompressor().decompressobj().decompress(zstandard.FRAME_HEADER + frame)
-                    )
-            if any(word.encode() in text for text in texts for pair in CANARIES.items() for word in pair):
-                kinds.add(path.suffix)
-    return kinds
+    words = [word.encode() for pair in CANARIES.items() for word in pair]
+    return {path.suffix for path, text in texts_in(folder) if any(word in text for word in words)}
+
+
+class EngineTests(SealedTestCase):
+    def test_turn_on(self) -> None:
+        """Once a node with RocksDB reports only its key, no file has a value, a password hash or a token."""
+        node = self.make_node(engine="rocksdb", **SMALL)
+        node.start()
+        self.wait_ready(node)
+        self.plant(node)
+        node.control("POST", "/v1/snapshots")
+        self.assertEqual(self.readable(node.data_dir), self.secrets.keys())
+        self.call(f"keys create {self.keys}")
+        for engine in ("memory", "rocksdb"):  # a reload does not change the engine
+            node.configure(encryption={"keyFile": str(self.keys)}, raft={**node.settings["raft"], "engine": engine})
+            self.assertIn("names of keys stay readable", self.call(f"reload -a {node.url}", status=1))
+        node.configure(encryption=self.encryption)
+        self.call(f"reload -a {node.url}")
+
+        def has_finished() -> bool:
+            node.control("POST", "/v1/snapshots")
+            return node.status()["encryption"]["in_use"] == ["k1"]
+
+        self.wait_until(has_finished, "the end of the encryption")
+        self.assertEqual(self.readable(node.data_dir), set())
+        self.assert_has_values(node)
+        self.assertIn("names of keys stay readable", node.log().rpartition("not reloaded")[2].partition("\n")[2])
 
 
 class EncryptionTests(LoadTestCase):

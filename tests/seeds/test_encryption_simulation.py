@@ -21,6 +21,12 @@ class EncryptionSimulationTests(SynchronousTestCase):
             self.assertTrue(any({**outcome.faults, **outcome.disks}.get(what) for outcome in outcomes), what)
         self.assertEqual(outcomes[0].digest, run_seed(outcomes[0].seed, features=["encryption", "backups"]).digest)
 
+    def test_engines(self) -> None:
+        """Nodes with storage engines complete their rotations, too."""
+        outcome = run_seed(1, features=["engines", "encryption", "backups"])
+        self.assertEqual(outcome.details, "")
+        self.assertGreater(outcome.faults["rotations of engines"], 0)
+
     def test_wrong_key_taken_for_damage(self) -> None:
         """Without the check value in its label, a file with a wrong key looks damaged, and the run fails."""
         self.patch(file_cipher, "_LABEL", struct.Struct("32s16s0s16x"))

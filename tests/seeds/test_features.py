@@ -24,19 +24,18 @@ class DrawTests(SynchronousTestCase):
         self.assertEqual([features_of(7), features_of(FIRST_ENGINE_SEED, ["backups"])], [[], ["engines", "backups"]])
 
     def test_all_pairs(self) -> None:
-        """The mixed seeds have every pair of features that is possible."""
+        """The mixed seeds have every pair of features."""
         drawn = {pair for seed in MIXED for pair in combinations(features_of(seed), 2)}
-        self.assertEqual({*combinations(FEATURES, 2)} - drawn, {("engines", "encryption")})
+        self.assertEqual({*combinations(FEATURES, 2)} - drawn, set())
 
     def test_added(self) -> None:
-        """An added feature replaces a drawn one that it excludes."""
+        """An added feature joins the drawn ones."""
         seed = next(seed for seed in MIXED if "engines" in features_of(seed))
-        self.assertEqual({*features_of(seed, ["encryption"])}, {*features_of(seed), "encryption"} - {"engines"})
+        self.assertEqual({*features_of(seed, ["encryption"])}, {*features_of(seed), "encryption"})
 
     def test_refused(self) -> None:
-        """Unknown features and impossible pairs are errors."""
-        for seed, added in ((0, ["engines", "encryption"]), (FIRST_ENGINE_SEED, ["encryption"]), (0, ["engine"])):
-            self.assertRaises(ValueError, features_of, seed, added)
+        """An unknown feature is an error."""
+        self.assertRaises(ValueError, features_of, 0, ["engine"])
 
 
 class RunTests(SynchronousTestCase):

@@ -63,8 +63,7 @@ class CommandLineTests(SynchronousTestCase):
 
     def test_impossible_features(self) -> None:
         """Flags that exclude each other are refused."""
-        for flags in (("--encryption", "--engines"), ("--discovery", "--accounts")):
-            self.assertEqual(self.assertRaises(SystemExit, self.run_main, *flags).code, 2)
+        self.assertEqual(self.assertRaises(SystemExit, self.run_main, "--discovery", "--accounts").code, 2)
 
     def test_trace(self) -> None:
         """Every event of a run can be printed."""

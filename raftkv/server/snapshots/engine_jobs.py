@@ -251,13 +251,18 @@ class EngineJobs:
                 job.check()
                 raise CorruptData(f"{COMMIT_FOLDER}/{commit.info.name}", 0, "the commit is missing or damaged")
             pinned.close()
-            self._is_exporting = True
-            try:
+
+            async def write() -> SnapshotInfo:
                 await self._hold_key(job)
-                info = await self._run(job, self._export_calls, partial(commit_files.export_snapshot, job.name, commit))
-            finally:
+                return await self._run(job, self._export_calls, partial(commit_files.export_snapshot, job.name, commit))
+
+            def ended(result: T) -> T:  # a finally clause would also run when a crashed simulated node is collected
                 self._is_exporting = False
                 self._calls.run(partial(commits.unpin, pinned)).addErrback(self._disk_failed)
+                return result
+
+            self._is_exporting = True
+            info = await Deferred.fromCoroutine(write()).addBoth(ended)
             temporary = temporary_file(SNAPSHOT_FOLDER, job.name)
             return await self._calls.run(partial(self._saved.snapshots.install, temporary, info))
 

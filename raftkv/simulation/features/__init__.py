@@ -42,24 +42,18 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "wrong-snapshots": WrongSnapshots,
     "priorities": Priorities,
 }
-_IMPOSSIBLE: Final = {frozenset(("encryption", "engines")): "a node with a storage engine cannot encrypt its files"}
 
 
 def features_of(seed: int, added: Collection[str] = ()) -> list[str]:
-    """Return the features of a seed with some added ones, which replace the drawn ones that they exclude.
+    """Return the features of a seed with some added ones.
 
-    :raises ValueError: a name is unknown, or two features exclude each other.
+    :raises ValueError: a name is unknown.
     """
     names = {*added, *(("engines",) if FIRST_ENGINE_SEED <= seed < FIRST_MIXED_SEED else ())}
     if unknown := names - FEATURES.keys():
         raise ValueError(f"unknown feature {min(unknown)!r}; expected some of {', '.join(FEATURES)}")
-    for pair, reason in _IMPOSSIBLE.items():
-        if pair <= names:
-            raise ValueError(f"{' and '.join(sorted(pair))} cannot be combined: {reason}")
     if seed >= FIRST_MIXED_SEED:
         # A generator for each feature, so that a new feature does not change what a seed has drawn of the others.
-        draws = sorted((random.Random(f"raftkv {name} of {seed}").random(), name) for name in FEATURES)
-        for draw, name in draws:
-            if draw < FEATURES[name].SHARE and not any(pair <= {*names, name} for pair in _IMPOSSIBLE):
-                names.add(name)
+        draws = {name: random.Random(f"raftkv {name} of {seed}").random() for name in FEATURES}
+        names |= {name for name, draw in draws.items() if draw < FEATURES[name].SHARE}
     return [name for name in FEATURES if name in names]

@@ -11,9 +11,15 @@ from dataclasses import replace
 from functools import partial
 from typing import ClassVar, Final
 
+from raftkv.engine.sealed_engine import table_key_id
 from raftkv.errors import ConfigurationError, KeyUnavailable, RaftKVError
-from raftkv.persistence.data_directory import ENCRYPTED_FORMAT_VERSION, FORMAT_VERSION, load_existing_meta
-from raftkv.persistence.file_cipher import Keyring
+from raftkv.persistence.data_directory import (
+    COMMIT_FOLDER,
+    ENGINE_FOLDER,
+    SNAPSHOT_FOLDER,
+    load_existing_meta,
+)
+from raftkv.persistence.file_cipher import Keyring, key_id_of
 from raftkv.persistence.key_file import KEY_BYTES, NO_KEY, MasterKeys
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
@@ -21,6 +27,8 @@ from raftkv.simulation.fault_schedule import WeightedFaultSchedule
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.liveness import Liveness
 from raftkv.simulation.program_changes import run_in
+from raftkv.snapshot.snapshot_directory import PARTIAL_SUFFIX
+from raftkv.snapshot.snapshot_file import read_label
 
 _IDS: Final = ("k1", "k2", "k3")
 _WEIGHTS: Final = {"use_key": 4.0, "remove_key": 3.0, "finish_rotation": 2.0, "start_with_wrong_keys": 1.0}
@@ -103,7 +111,7 @@ class KeyChanges(WeightedFaultSchedule):
 
         :raises Violation: other keys remain in use.
         """
-        cluster, is_encrypted = self._cluster, self._last_id != NO_KEY
+        cluster = self._cluster
         names = sorted(cluster.committed_configuration().members.keys() - cluster.allowed_failures.damaged)
         for name in names:
             node = cluster.nodes[name]
@@ -114,14 +122,27 @@ class KeyChanges(WeightedFaultSchedule):
             if self._is_rotating(name):
                 raise Violation("rotation", f"{name} keeps files with other keys than {self._last_id}")
             cluster.crash(name, power_loss=True)
-            version = load_existing_meta(node.disk).format_version
-            if version != (ENCRYPTED_FORMAT_VERSION if is_encrypted else FORMAT_VERSION):
-                raise Violation("rotation", f"{name} has format version {version} with the key {self._last_id}")
+            self._check_files(name)
             node.keys = _only_active(node.keys)
             cluster.start(name)
             node.reload_keys(replace(self.keys, active=self._last_id))
             liveness.require(liveness.is_in_sync, f"{name} takes part after its rotation")
             self._count("rotations completed")
+
+    def _check_files(self, name: str) -> None:
+        """Compare the disk of a stopped node with its report, that only the last key is in use."""
+        disk = self._cluster.nodes[name].disk.copy()
+        meta = load_existing_meta(disk)
+        if meta.is_encrypted != (self._last_id != NO_KEY):
+            raise Violation("rotation", f"{name} has format version {meta.format_version} with the key {self._last_id}")
+        key_ids = {table: table_key_id(table) for table in disk.names(ENGINE_FOLDER)}
+        for file in (f"{folder}/{each}" for folder in (COMMIT_FOLDER, SNAPSHOT_FOLDER) for each in disk.names(folder)):
+            if not file.endswith(PARTIAL_SUFFIX) and (label := read_label(disk, file)) is not None:
+                key_ids[file] = key_id_of(label)
+        if others := [file for file, key_id in key_ids.items() if key_id != self._last_id]:
+            raise Violation("rotation", f"{name} reports only the key {self._last_id}, but has {others}")
+        if meta.engine != "memory":
+            self._count("rotations of engines")
 
     def _is_rotating(self, name: str) -> bool:
         life = self._cluster.nodes[name].life
@@ -148,6 +169,7 @@ class Encryption(Feature):
         self.simulation.is_downgraded = False
         self.simulation.corruption.end()  # a snapshot may have the past of a corrupted state, and would not load
         self.cluster.allowed_failures.copies_may_vanish = True  # a rotation removes the segments with earlier keys
+        self.simulation.logged.expected_alarms.add("unencrypted_member")
         self._changes.start()
 
     def recover(self) -> None:
