@@ -1,4 +1,5 @@
-"""The condition of a server's own disk: how much space is left for the log, and whether writes stall.
+"""The condition of a server's own disk: how much space is left for the log, and whether writes stall. A full
+memory counts as a full disk.
 
 The driver measures the free space, and this module subtracts the space that the log has used since. ``election``,
 ``leadership`` and ``replication`` handle a full or stalled disk.
@@ -30,6 +31,14 @@ class Room(IntEnum):
     AMPLE = 0
     SCARCE = 1  #: the next segment of the log would not fit
     NONE = 2  #: only the reserve is left
+
+
+class Memory(IntEnum):
+    """How much memory a server has. The values are part of the protocol, too."""
+
+    AMPLE = 0
+    FULL = 1  #: it counts as ``Room.NONE``, but the server still follows the log
+    EXHAUSTED = 2  #: the server must not grow any more, and gets only the entries that need it
 
 
 @dataclass(frozen=True, slots=True)

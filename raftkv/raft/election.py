@@ -83,7 +83,7 @@ class ElectionState:
         low priority adds nothing, since the preferred voters may have failed together with the leader.
         """
         state = self._state
-        return state.settings.election_ticks * 2 * (state.room.level + state.is_replaying)
+        return state.settings.election_ticks * 2 * (state.least_room + state.is_replaying)
 
     # -- after the leader's process has ended------------------------------------------------------------------------
 
@@ -113,7 +113,7 @@ class ElectionState:
         """Whether this server may campaign before its election timeout."""
         state = self._state
         is_early = self._may_be_first and self._early_election_ticks > 0
-        return is_early and state.room.level is Room.AMPLE and not state.is_replaying
+        return is_early and state.least_room is Room.AMPLE and not state.is_replaying
 
     # -- promises to a leader with a lease -------------------------------------------------------------------------
 

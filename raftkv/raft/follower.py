@@ -25,7 +25,8 @@ def accept_entries(state: ServerState, message: AppendEntries) -> None:
     if not _matches(state, message.prev_log_index, message.prev_log_term):
         _reject(state, message)
         return
-    last_verified = message.prev_log_index + _append_new(state, message.entries)
+    entries = _within_memory(state, message)
+    last_verified = message.prev_log_index + _append_new(state, entries)
     # Later entries in our log may be a former leader's; this message does not commit them (B16).
     state.commit_to(min(message.leader_commit, last_verified))
     position, announced_index = state.last_append
@@ -59,6 +60,7 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
             sent_at=message.sent_at,
             promised_seconds=promised_seconds,
             room=state.room.level,
+            memory=state.memory,
             priority=state.preference.priority,
             is_fit=state.preference.is_fit and not (state.disk.stalled or state.may_lack_entries),
         )
@@ -66,10 +68,16 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
 
 
 def report_room(state: ServerState) -> None:
-    """Tell the leader our disk space now: until its next heartbeat, it could accept more than we can store."""
+    """Tell the leader our space now: until its next heartbeat, it could accept more than we can store."""
     if state.leader is not None:
         state.send(
-            HeartbeatResponse(term=state.current_term, sender=state.node_id, to=state.leader, room=state.room.level)
+            HeartbeatResponse(
+                term=state.current_term,
+                sender=state.node_id,
+                to=state.leader,
+                room=state.room.level,
+                memory=state.memory,
+            )
         )
 
 
@@ -118,6 +126,19 @@ def _matches(state: ServerState, prev_log_index: int, prev_log_term: int) -> boo
     if term not in (None, prev_log_term):
         raise InvariantViolation(f"a leader's term {prev_log_term} at {prev_log_index}; ours, committed, is {term}")
     return True  # committed, perhaps compacted: the leader has the same (section 5.4.3)
+
+
+def _within_memory(state: ServerState, message: AppendEntries) -> tuple[Entry, ...]:
+    """Return the entries before the first missed one that does not fit into our memory.
+
+    Uncommitted ones are always accepted: the leader has admitted them, and a delete may have to wait for them.
+    """
+    for position, entry in enumerate(message.entries):
+        if entry.index > message.leader_commit:
+            break
+        if entry.index > state.log.last_index and not state.admits_missed(entry):
+            return message.entries[:position]
+    return message.entries
 
 
 def _append_new(state: ServerState, entries: tuple[Entry, ...]) -> int:

@@ -31,6 +31,8 @@ from raftkv.raft.replication import Replication
 from raftkv.raft.state import ServerState
 from raftkv.raft.succession import best_successor, rank
 
+_YIELD_AGAIN_TIMEOUTS = 5
+
 
 class LeaderState:
     """The leader of one term.
@@ -52,6 +54,7 @@ class LeaderState:
         self._timeout_now_sent = False
         self._yielded_on_stall = False
         self._yielded_at = Room.AMPLE
+        self._full_memory_ticks = 0
         self._asked_another_to_lead = False
         self.transferring_to: str | None = None
         self._uncommitted_bytes = state.log.size_between(state.commit_index + 1, state.log.last_index + 1)
@@ -64,11 +67,11 @@ class LeaderState:
 
     @property
     def lacks_room(self) -> bool:
-        """Whether writes that need space are refused: our disk is full, or those of too many voters (B50).
+        """Whether writes that need space are refused: we are full, or too many voters are (B50).
 
         While leadership can move to a server with more space, such writes are retried instead.
         """
-        if self._state.room.level is Room.NONE:
+        if self._state.least_room is Room.NONE:
             can_transfer = self.transferring_to is not None or self._roomier_successor() is not None
             if not can_transfer:
                 return True
@@ -76,7 +79,7 @@ class LeaderState:
 
     def propose(self, payload: bytes, *, needs_room: bool) -> Entry:
         """Append an entry for the state machine; it is sent with the next ``Ready``."""
-        if needs_room and self._state.room.level is Room.NONE:
+        if needs_room and self._state.least_room is Room.NONE:
             self._yield_on_full_disk()
         self._refuse_while_transferring()
         if not self._state.configuration.is_voter(self._state.node_id):
@@ -301,7 +304,7 @@ class LeaderState:
         state = self._state
         if self.transferring_to is not None or state.configurations.current_index > state.commit_index:
             return
-        successor = self._best_successor(partial(state.preference.should_lead, room=state.room.level))
+        successor = self._best_successor(partial(state.preference.should_lead, room=state.least_room))
         if successor is not None:
             state.preference.attempted(successor, self.replication.peers[successor])
             state.events.append(f"transferring leadership to {successor}, which has a higher raft.leaderPriority")
@@ -341,12 +344,13 @@ class LeaderState:
         """
         successor = self._roomier_successor() if self.transferring_to is None else None
         if successor is not None:
-            self._yielded_at = self._state.room.level
-            self._state.events.append(f"transferring leadership to {successor}, which has more disk space")
+            self._yielded_at = self._state.least_room
+            what = "memory" if self._state.memory else "disk space"
+            self._state.events.append(f"transferring leadership to {successor}, which has more {what}")
             self.transfer(successor)
 
     def _roomier_successor(self) -> str | None:
-        level = self._state.room.level
+        level = self._state.least_room
 
         def is_roomier(peer: str, progress: PeerProgress) -> bool:
             theirs = rank(progress, self._state.settings.election_ticks)
@@ -406,6 +410,10 @@ class LeaderState:
         self._tick_transfer()
         if self._yield_on_disk_stall():
             return
+        self._full_memory_ticks += bool(self._state.memory)
+        if self._full_memory_ticks >= _YIELD_AGAIN_TIMEOUTS * settings.election_ticks:
+            # The burst that has filled our memory may also have made the transfer time out.
+            self._full_memory_ticks, self._yielded_at = 0, Room.AMPLE
         self._yield_on_full_disk()
         self._quorum_elapsed_ticks += 1
         if self._quorum_elapsed_ticks >= settings.election_ticks:

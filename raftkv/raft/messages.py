@@ -175,6 +175,7 @@ class HeartbeatResponse(Message):
     :ivar promised_seconds: for how long after this response, on its own clock, the sender votes for no server except a
         successor chosen by the leader; 0 for no promise.
     :ivar room: how much space the sender's disk has, as a value of :class:`~raftkv.raft.disk_condition.Room`.
+    :ivar memory: likewise a value of :class:`~raftkv.raft.disk_condition.Memory`.
     :ivar priority: the sender's priority as leader; ``None`` if unknown.
     :ivar is_fit: whether the sender could serve as leader now.
     """
@@ -185,6 +186,7 @@ class HeartbeatResponse(Message):
     room: int = 0
     priority: int | None = None
     is_fit: bool = True
+    memory: int = 0
 
 
 @quick_value

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from raftkv.raft.disk_condition import Room
+from raftkv.raft.disk_condition import Memory, Room
 from raftkv.raft.ready import EntriesWanted
 
 # A probe is repeated after each heartbeat, and heartbeats overtake entries. A larger one is repeated without its
@@ -47,6 +47,7 @@ class ProgressView:
     room: Room | None = None
     priority: int | None = None
     round_trip_seconds: float | None = None
+    memory: Memory = Memory.AMPLE
 
     def answers_within(self, ticks: int) -> bool:
         """Return whether the peer has acknowledged entries in this term, and has been silent for fewer ticks."""
@@ -101,7 +102,7 @@ class PeerProgress:
     :ivar reading: the entries that are being read from the disk for it; ``None`` for none.
     :ivar departing: whether it was removed from the configuration, and only has to learn that.
     :ivar room: how much space its disk has, according to its last report in this term; ``None`` before the first one.
-    :ivar priority: from its last response to a heartbeat, like ``is_fit``.
+    :ivar priority: from its last response to a heartbeat, like ``is_fit`` and ``memory``.
     :ivar turn: for its next heartbeat.
     :ivar is_reachable: see :meth:`~raftkv.raft.node.RaftNode.note_successor`, like ``is_approved``.
     :ivar healthy_ticks: for how long it has been healthy without interruption.
@@ -122,6 +123,7 @@ class PeerProgress:
         self.reading: EntriesWanted | None = None
         self.departing = False
         self.room: Room | None = None
+        self.memory = Memory.AMPLE
         self.priority: int | None = None
         self.is_fit = True
         self.turn: int | None = None
@@ -134,6 +136,16 @@ class PeerProgress:
         self._large_probe_pending = False  # without a response
         self._sent_before_tick = 0  # the last entry that had been sent at the last tick
         self._window = Window(max_messages=max_messages, max_bytes=max_bytes)
+
+    @property
+    def least_room(self) -> Room:
+        """How much space it has for writes, on its disk and in memory."""
+        return Room.NONE if self.memory else self.room or Room.AMPLE
+
+    @property
+    def must_not_grow(self) -> bool:
+        """Whether its last space has to be kept for the entries that cannot be committed without it."""
+        return self.room is Room.NONE or self.memory is Memory.EXHAUSTED
 
     @property
     def may_send_entries(self) -> bool:
@@ -273,6 +285,7 @@ class PeerProgress:
             recent_active=self.recent_active,
             ticks_since_contact=self.ticks_since_contact,
             room=self.room,
+            memory=self.memory,
             priority=self.priority,
             round_trip_seconds=self._round_trip_seconds,
         )

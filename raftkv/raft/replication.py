@@ -14,7 +14,7 @@ from operator import attrgetter
 from raftkv.errors import InvariantViolation
 from raftkv.raft import quorum
 from raftkv.raft.configuration import Configuration
-from raftkv.raft.disk_condition import Room
+from raftkv.raft.disk_condition import Memory, Room
 from raftkv.raft.link_sharing import LinkSharing
 from raftkv.raft.log import entry_size
 from raftkv.raft.messages import AppendEntries, AppendEntriesResponse, Entry, Heartbeat, HeartbeatResponse
@@ -24,7 +24,7 @@ from raftkv.raft.ready import EntriesWanted
 from raftkv.raft.state import ServerState
 from raftkv.raft.succession import assign_turns
 
-_room_of = attrgetter("room")
+_room_of = attrgetter("least_room")
 
 
 class Replication:
@@ -117,7 +117,7 @@ class Replication:
                 progress.promised_until = max(progress.promised_until, until)
             if message.sent_at and self._state.now is not None and message.sent_at <= self._state.now:
                 progress.note_round_trip(self._state.now - message.sent_at)
-            progress.room = Room(message.room)
+            progress.room, progress.memory = Room(message.room), Memory(message.memory)
             progress.priority, progress.is_fit = message.priority, message.is_fit
             progress.heartbeat_answered(self._state.log.last_index)
             self.wanted = self.wanted or progress.contact_wanted
@@ -199,15 +199,15 @@ class Replication:
 
     @property
     def lacks_room(self) -> bool:
-        """Whether disks are full and the remaining active voters cannot commit.
+        """Whether disks or memories are full and the remaining active voters cannot commit.
 
-        ``False`` if no voter's disk is full: an inactive voter may return at any moment.
+        ``False`` if no voter is full: an inactive voter may return at any moment.
         """
         state, configuration = self._state, self._configuration
-        if state.room.level is not Room.NONE and Room.NONE not in map(_room_of, self.peers.values()):
+        if state.least_room is not Room.NONE and Room.NONE not in map(_room_of, self.peers.values()):
             return False
-        full = {peer for peer, progress in self.peers.items() if progress.room is Room.NONE}
-        if state.room.level is Room.NONE:
+        full = {peer for peer, progress in self.peers.items() if progress.least_room is Room.NONE}
+        if state.least_room is Room.NONE:
             full.add(state.node_id)
         voters = configuration.voters | configuration.outgoing_voters
         if not full & voters:
@@ -217,28 +217,30 @@ class Replication:
         return not quorum.has_quorum(configuration.voters, configuration.outgoing_voters, able)
 
     def _is_spared(self, progress: PeerProgress) -> bool:
-        """Return whether a peer gets no entries, since its disk is full and the others can commit without it.
+        """Return whether a peer gets no entries, since it is full and the others can commit without it.
 
         Otherwise it gets the few entries that are still written, and accepts as many as fit.
         """
-        return progress.room is Room.NONE and not self.lacks_room
+        return progress.must_not_grow and not self.lacks_room
 
     def spared_peers(self) -> list[str]:
-        """Return the active peers that lag, get no entries, and are not receiving a snapshot."""
+        """Return the active peers that lag, get or accept no entries, and are not receiving a snapshot."""
         return [
             peer
             for peer, progress in self.peers.items()
-            if self._is_spared(progress)
+            if (self._is_spared(progress) or progress.memory is Memory.EXHAUSTED)
             and progress.recent_active
             and progress.match_index < self._state.commit_index
             and progress.state is not ProgressState.SNAPSHOT
         ]
 
-    def offer_snapshot_to_spared(self) -> None:
+    def offer_snapshot_to_spared(self, *, to_full_disks: bool) -> None:
         """Send our newest snapshot to the spared peers that lack it. It may take less space than what they have."""
         for peer in self.spared_peers():
-            if self.peers[peer].match_index < self._state.log.snapshot_index:
-                self._send_snapshot(peer, "has a full disk")
+            progress = self.peers[peer]
+            has_full_disk = progress.room is Room.NONE
+            if progress.match_index < self._state.log.snapshot_index and (to_full_disks or not has_full_disk):
+                self._send_snapshot(peer, "has a full disk" if has_full_disk else "lacks memory")
 
     # -- sending -----------------------------------------------------------------------------------------------------
 
@@ -392,8 +394,8 @@ class Replication:
             self._append_to(wanted.peer, progress, prev_log_term, known, read_round)
 
     def _offer_snapshot(self, peer: str, progress: PeerProgress) -> None:
-        # Not to a peer that is down or has a full disk.
-        if progress.recent_active and progress.room is not Room.NONE:
+        # Not to a peer that is down or full.
+        if progress.recent_active and not progress.must_not_grow:
             self._send_snapshot(peer, f"needs entry {progress.next_index}, which was compacted")
 
     def _send_snapshot(self, peer: str, reason: str) -> None:

@@ -5,11 +5,11 @@ The parts of a node share one :class:`ServerState`. Only ``node`` changes the ro
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from raftkv.errors import InvariantViolation
 from raftkv.raft.configuration import Configuration, ConfigurationHistory
-from raftkv.raft.disk_condition import DiskRoom, StallDetector
+from raftkv.raft.disk_condition import DiskRoom, Memory, Room, StallDetector
 from raftkv.raft.durability import Durability
 from raftkv.raft.log import Log, OnDisk
 from raftkv.raft.messages import Entry, EntryKind, HardState, Message, SnapshotMeta
@@ -33,6 +33,7 @@ class ServerState:
     :ivar last_append: of the last AppendEntries that matched: its term and last index, and how far it committed.
     :ivar now: the driver's monotonic clock in seconds. ``None`` if the driver does not set it; then there are neither
         leases nor promises.
+    :ivar admits_missed: returns whether we have the memory for an entry that was committed without us.
     :ivar may_apply: whether the state machine accepts entries now.
     :ivar messages: to be returned by the next ``Ready``, like ``reads``, ``snapshot_peers``, ``entries_wanted`` and
         ``events``.
@@ -78,6 +79,8 @@ class ServerState:
         self.current_term, self.voted_for = hard_state.term, hard_state.voted_for
         self.disk = StallDetector(patience_ticks=settings.election_ticks)
         self.room = DiskRoom()
+        self.memory = Memory.AMPLE
+        self.admits_missed: Callable[[Entry], bool] = lambda entry: True
         self.preference = Preference(priority=settings.leader_priority, election_ticks=settings.election_ticks)
         self.role = Role.FOLLOWER
         self.leader: str | None = None
@@ -95,6 +98,11 @@ class ServerState:
         self.reads: list[ReadState] = []
         self.snapshot_peers: list[str] = []
         self.events: list[str] = []
+
+    @property
+    def least_room(self) -> Room:
+        """How much space we have for writes, on the disk and in memory."""
+        return Room.NONE if self.memory else self.room.level
 
     # -- term and vote ---------------------------------------------------------------------------------------------
 

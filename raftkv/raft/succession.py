@@ -37,7 +37,7 @@ def rank(progress: PeerProgress, election_ticks: int) -> Rank:
     return Rank(
         is_silent=progress.ticks_since_contact >= election_ticks,
         is_unreachable=not progress.is_reachable,
-        room=progress.room or Room.AMPLE,
+        room=progress.least_room,
         reluctance=-priority if progress.is_healthy(election_ticks) else 1,
     )
 
@@ -92,9 +92,9 @@ class Preference:
     def should_lead(self, peer: str, progress: PeerProgress, room: Room) -> bool:
         """Return whether a peer should lead in our place, and has been healthy for long enough.
 
-        :param room: of our own disk. A peer with less would pass leadership back.
+        :param room: our own. A peer with less would pass leadership back.
         """
-        if progress.priority is None or progress.priority <= self.priority or (progress.room or Room.AMPLE) > room:
+        if progress.priority is None or progress.priority <= self.priority or progress.least_room > room:
             return False
         timeouts = _PROBATION_TIMEOUTS[min(self._earlier_attempts(peer, progress), len(_PROBATION_TIMEOUTS) - 1)]
         return progress.is_approved and progress.healthy_ticks >= timeouts * self._election_ticks

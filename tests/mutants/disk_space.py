@@ -40,7 +40,7 @@ MUTANTS = (
         name="leadership-alternates",
         rule="A leader with little space tries only once per level to transfer leadership.",
         reference="B50",
-        edits=(Edit(LEADERSHIP, "            self._yielded_at = self._state.room.level\n", ""),),
+        edits=(Edit(LEADERSHIP, "            self._yielded_at = self._state.least_room\n", ""),),
         hints=CORE,
     ),
     Mutant(
@@ -61,7 +61,7 @@ MUTANTS = (
         name="full-server-campaigns-first",
         rule="A server with less free space than the others campaigns after them.",
         reference="B50",
-        edits=(Edit(ELECTION, "(state.room.level + state.is_replaying)", "0"),),
+        edits=(Edit(ELECTION, "(state.least_room + state.is_replaying)", "0"),),
         hints=CORE,
     ),
     Mutant(
@@ -134,7 +134,7 @@ MUTANTS = (
         name="full-follower-always-spared",
         rule="A follower with a full disk gets the entries that cannot be committed without it.",
         reference="B50",
-        edits=(Edit(REPLICATION, "progress.room is Room.NONE and not self.lacks_room", "progress.room is Room.NONE"),),
+        edits=(Edit(REPLICATION, "progress.must_not_grow and not self.lacks_room", "progress.must_not_grow"),),
         hints=CORE,
     ),
     Mutant(
@@ -144,7 +144,7 @@ MUTANTS = (
         edits=(
             Edit(
                 REPLICATION,
-                "if progress.recent_active and progress.room is not Room.NONE:",
+                "if progress.recent_active and not progress.must_not_grow:",
                 "if progress.recent_active:",
             ),
         ),
@@ -157,8 +157,8 @@ MUTANTS = (
         edits=(
             Edit(
                 FOLLOWER,
-                "    last_verified = message.prev_log_index + _append_new(state, message.entries)\n",
-                "    _append_new(state, message.entries)\n"
+                "    last_verified = message.prev_log_index + _append_new(state, entries)\n",
+                "    _append_new(state, entries)\n"
                 "    last_verified = min(message.prev_log_index + len(message.entries), state.log.last_index + 1)\n",
             ),
         ),
@@ -425,7 +425,11 @@ MUTANTS = (
         name="full-follower-left-behind",
         rule="A follower with a full disk gets the state after a delete.",
         reference="B50",
-        edits=(Edit(REPLICATION, 'self._send_snapshot(peer, "has a full disk")', "pass"),),
+        edits=(
+            Edit(
+                REPLICATION, 'self._send_snapshot(peer, "has a full disk" if has_full_disk else "lacks memory")', "pass"
+            ),
+        ),
         hints=REMEDY,
     ),
 )

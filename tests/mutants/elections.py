@@ -249,10 +249,10 @@ MUTANTS = (
         edits=(
             Edit(
                 ELECTION,
-                "is_early and state.room.level is Room.AMPLE and not state.is_replaying",
-                "state.room.level is Room.AMPLE",
+                "is_early and state.least_room is Room.AMPLE and not state.is_replaying",
+                "state.least_room is Room.AMPLE",
             ),
-            Edit(ELECTION, "(state.room.level + state.is_replaying)", "state.room.level"),
+            Edit(ELECTION, "(state.least_room + state.is_replaying)", "state.least_room"),
         ),
         hints=("tests.raft.test_replay",),
     ),

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from raftkv.errors import InvariantViolation, ProtocolViolation
 from raftkv.raft.configuration import Configuration, Member
-from raftkv.raft.disk_condition import Room
+from raftkv.raft.disk_condition import Memory, Room
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -50,6 +50,7 @@ TIMEOUT_NOW: Final = 19  # (19, term)
 # From version 2 of the protocol on:
 RANKED_HEARTBEAT: Final = 50  # (50, the elements of 14, turn, is_outranked)
 RANKED_HEARTBEAT_RESPONSE: Final = 51  # (51, the elements of 15, priority, is_fit)
+_MEMORY_FACTOR: Final = 16  # from version 3 on, room includes the level of the memory, times this
 
 # Entries are grouped by term and kind: (term, kind, payload, payload, ...). Their indexes follow from prev_log_index.
 # A message with more entries than this is sent as several messages (see split), since the limit on the length of arrays
@@ -173,7 +174,7 @@ def _encode_heartbeat_response(message: HeartbeatResponse) -> Wire:
         message.read_round,
         message.sent_at,
         message.promised_seconds,
-        message.room,
+        message.room + _MEMORY_FACTOR * message.memory,
     )
 
 
@@ -383,8 +384,9 @@ def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
     priority, is_fit = value[6:] or (None, True)
     if not (math.isfinite(sent_at) and 0 <= promised_seconds < math.inf):
         raise ProtocolViolation("a HeartbeatResponse with an invalid time or promise")
-    if room > max(Room):
-        raise ProtocolViolation("a HeartbeatResponse with an unknown state of the disk")
+    memory, room = divmod(room, _MEMORY_FACTOR)
+    if room > max(Room) or memory > max(Memory):
+        raise ProtocolViolation("a HeartbeatResponse with an unknown state of the disk or the memory")
     return HeartbeatResponse(
         term=term,
         sender=sender,
@@ -393,6 +395,7 @@ def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
         sent_at=sent_at,
         promised_seconds=promised_seconds,
         room=room,
+        memory=memory,
         priority=priority,
         is_fit=is_fit,
     )
