@@ -274,6 +274,7 @@ class Recovered:
     :ivar is_new: whether the directory was never used.
     :ivar lost_term: acknowledged entries of terms up to this one may be missing, unless the log has an entry of a later
         term; 0 for none.
+    :ivar changes_users: whether an entry, possibly a truncated one, changes a user or closes the cluster.
     :ivar last_by_head: the last index by the first two bytes of a payload, which show its format. The entry may have
         been truncated.
     """
@@ -285,6 +286,7 @@ class Recovered:
     is_new: bool
     on_disk: OnDisk | None = None
     lost_term: int = 0
+    changes_users: bool = field(default=False, compare=False)
     last_by_head: Mapping[bytes, int] = field(default_factory=dict, compare=False)
 
     @property
@@ -558,6 +560,27 @@ class Leadership:
     leaderless_seconds: float = float("inf")
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestReport:
+    """What a port knows about a slow request. Only the key is text that the client has chosen.
+
+    :ivar user: ``None`` if the client has not been identified.
+    :ivar client: its IP address.
+    :ivar size_bytes: of the request and the response together.
+    :ivar result: the HTTP status, ``ok`` or the code of an error of the RPC port, or ``cancelled``.
+    :ivar sending_seconds: the part of ``seconds`` after a response in pieces had begun.
+    """
+
+    operation: str
+    user: str | None
+    client: str
+    key: bytes | None
+    size_bytes: int
+    seconds: float
+    result: int | str
+    sending_seconds: float = 0.0
+
+
 class INode(Interface):
     """A node, for operators."""
 
@@ -580,6 +603,9 @@ class INode(Interface):
 
     def namespace_documents(name: str | None = None) -> list[dict[str, Any]]:
         """Return the JSON objects of all namespaces by name, or of one if it exists, from the state of this node."""
+
+    def report_slow(request: RequestReport) -> None:
+        """Log a request that ends now, and has taken longer than ``limits.slowRequest``."""
 
     def open_watches(limit: int) -> dict[str, Any]:
         """Return the JSON object of ``GET /v1/watches``, with at most ``limit`` watches of this node."""

@@ -40,6 +40,10 @@ MAX_PUBLIC_BODY_BYTES: Final = 32 * 1024
 
 _TICK_SECONDS: Final = 1.0
 _NO_USERS_SECONDS: Final = 0.1  # not 0: a proxy in front of an open cluster may add its credentials to all requests
+_USE_CONTROL_SOCKET: Final = (
+    "this node cannot check rights until it has caught up with a leader; on its machine, use its control socket: "
+    "raftkv doctor -a unix:DATA_DIR/control.sock"
+)
 _DEFAULTS: Final = NodeConfig(node_id="-", data_dir="-")
 
 
@@ -279,7 +283,7 @@ class Authorizer(Service):
         """Return an error if this node's accounts may be too old to decide the request."""
         error, local = request.barrier_error, self._local
         if error is not None and refusal is not None:
-            return NoLeader()  # the original message may name members and their addresses
+            return NoLeader(_USE_CONTROL_SOCKET if request.is_local else "")  # the original may name members
         if request.right == "keys":
             return error
         if not request.is_local and not (request.right == "operate" and isinstance(error, DigestTie)):
@@ -287,7 +291,7 @@ class Authorizer(Service):
         if request.peer.is_control:
             return None
         if local.are_loading or (request.right not in ("monitor", "login") and local.are_outdated):
-            return NoLeader()
+            return NoLeader(_USE_CONTROL_SOCKET)
         return None
 
     def _finish(self, request: _Admission, rights: CallerRights, refusal: RaftKVError | None) -> None:

@@ -12,8 +12,9 @@ from raftkv.access.guarded_requests import GuardedWait, GuardedWatch
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.overload import Cohort
 from raftkv.access.permitted_state import PermittedState
+from raftkv.access.request_keys import first_key
 from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
-from raftkv.interfaces import Command, Consistency, Position, Result
+from raftkv.interfaces import Command, Consistency, Position, RequestReport, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
@@ -98,6 +99,22 @@ class Access:
     def checks_rights(self) -> bool:
         """Whether it matters which rights a write needs: there are accounts, or the audit file records them."""
         return self._key_value.state().feature_level >= ACCOUNTS_LEVEL or self._journal.records_writes
+
+    def report_slow(self, operation: str, subject: object, result: int | str, size_bytes: int, seconds: float) -> None:
+        """Have a slow request of this client logged; see :class:`~raftkv.interfaces.RequestReport`.
+
+        :param subject: its key, command or message.
+        """
+        report = RequestReport(
+            operation=operation,
+            user=self.rights.tally.user,
+            client=self.rights.caller.address,
+            key=first_key(subject),
+            size_bytes=size_bytes,
+            seconds=seconds,
+            result=result,
+        )
+        self._local.node.report_slow(report)
 
     def count_requests(self, count: int = 1) -> None:
         """Add to the list of recent callers."""

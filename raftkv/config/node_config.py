@@ -102,6 +102,7 @@ class Limits:
     max_header_bytes: int = 32 * KIB
     request_timeout_seconds: float = 5.0
     max_queue_delay_seconds: float = 0.5
+    slow_request_seconds: float = 1.0
     leader_wait_seconds: float = 3.0
     header_timeout_seconds: float = 10.0
     body_timeout_seconds: float = 30.0

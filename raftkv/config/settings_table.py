@@ -586,6 +586,13 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         "`429 overloaded`. With 0, it lets them wait.",
     ),
     Setting(
+        key="limits.slowRequest",
+        field="slow_request_seconds",
+        kind=Seconds(0.001, 3600),
+        unit="seconds",
+        doc="A request that takes longer is [logged with its cause](monitoring.md#slow-requests).",
+    ),
+    Setting(
         key="limits.leaderWait",
         field="leader_wait_seconds",
         kind=Seconds(0, 3600),

@@ -12,6 +12,7 @@ from typing import Final
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer, RouteRight
+from raftkv.access.caller_access import Access
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.config import Limits
 from raftkv.errors import TooLarge
@@ -176,6 +177,10 @@ class EtcdApi:
         if not awaits_leader and self._batches.add(method, request, context, done):
             return _let_complete
         return self._start_call(method, request, context, done)
+
+    def caller_of(self, context: CallContext) -> Access:
+        """Identify the sender of a call without admitting it, for the log."""
+        return self._authorizer.access_of(context.peer, _credentials(context))
 
     def admit_large(
         self, method: str, size_bytes: int, context: CallContext, done: Callable[[EtcdError | None], None]

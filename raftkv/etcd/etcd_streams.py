@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice, repeat
 from typing import Final, cast
 
@@ -232,9 +233,20 @@ class _Renewals:
             self._written(impossible, LeaseNotFound(impossible[0][0]))
             renewals = [each for each in renewals if each[0] > 0]
         size = min(_RENEWED_TOGETHER, self._member.limits.max_combined_commands)
+        written = partial(self._written_after, self._member.clock.seconds())
         for start in range(0, len(renewals), size):
             part = renewals[start : start + size]
-            self._stream.call.store.write_each(part, [commands.keepalive(lease) for lease, _ in part], self._written)
+            self._stream.call.store.write_each(part, [commands.keepalive(lease) for lease, _ in part], written)
+
+    def _written_after(
+        self, started: float, renewals: Sequence[_Renewal], outcome: Sequence[Result] | RaftKVError
+    ) -> None:
+        seconds = self._member.clock.seconds() - started
+        if seconds > self._member.limits.slow_request_seconds:
+            result = outcome.code if isinstance(outcome, RaftKVError) else "ok"
+            for _ in renewals:
+                self._stream.call.store.report_slow("/etcdserverpb.Lease/LeaseKeepAlive", None, result, 0, seconds)
+        self._written(renewals, outcome)
 
     def _written(self, renewals: Sequence[_Renewal], outcome: Sequence[Result] | RaftKVError) -> None:
         answers: list[tuple[int, int]] = []  # leases and their TTL

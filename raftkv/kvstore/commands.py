@@ -447,6 +447,16 @@ def unpack_batch(payload: bytes) -> tuple[int, tuple[Command, ...]]:
     return cluster_time_ms, commands
 
 
+def may_change_users(payload: bytes) -> bool:
+    """Return whether a payload has a command without which a cluster stays open and has no users."""
+    if not payload.startswith(AUTHORS_HEAD):
+        return False
+    try:
+        return any(innermost(command)[0] in (SET_USER, SET_OPEN) for command in unpack_batch(payload)[1])
+    except (ValueError, TypeError, LookupError):
+        return True  # the state machine reports the malformed entry
+
+
 def unpack_payload(payload: bytes) -> tuple[int, int, tuple[Command, ...], AuthorRuns]:
     """Return the arguments of :func:`pack_batch`.
 

@@ -16,7 +16,7 @@ import threading
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -143,13 +143,17 @@ class LoadedLog:
     :ivar sizes: of all entries.
     """
 
-    def __init__(self, cache_bytes: int, *, extent_bytes: int = EXTENT_BYTES) -> None:
+    def __init__(
+        self, cache_bytes: int, *, extent_bytes: int = EXTENT_BYTES, may_change_users: Callable[[bytes], bool] = bool
+    ) -> None:
         # Tuples, because most entries of a long log are discarded again.
         self._loaded: deque[tuple[int, int, EntryKind, bytes]] = deque()
         self.configurations: list[Entry] = []
         self.sizes = LogSizes(0, extent_bytes=extent_bytes)
         self._cache_bytes = cache_bytes
         self._bytes = 0
+        self._may_change_users = may_change_users
+        self.changes_users = False
         self.last_by_head: dict[bytes, int] = {}
 
     @property
@@ -164,6 +168,7 @@ class LoadedLog:
         self.sizes.follow(index, len(payload))
         if kind is EntryKind.CONFIGURATION:
             self.configurations.append(Entry(index=index, term=term, kind=kind, payload=payload))
+        self.changes_users = self.changes_users or self._may_change_users(payload)
         self.last_by_head[payload[:2]] = index
         self._loaded.append((index, term, kind, payload))
         self._bytes += len(payload) + ENTRY_OVERHEAD_BYTES

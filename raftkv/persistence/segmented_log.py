@@ -190,7 +190,9 @@ class SegmentedLog:
 
     # -- recovery ----------------------------------------------------------------------------------------------------
 
-    def recover(self, progress: Progress, *, durable_batch: int = 0) -> LoadedLog:
+    def recover(
+        self, progress: Progress, *, durable_batch: int = 0, may_change_users: Callable[[bytes], bool] = bool
+    ) -> LoadedLog:
         """Read the segments, and open the newest one for appending.
 
         An interrupted batch at the end is removed. All returned entries are on disk.
@@ -207,7 +209,9 @@ class SegmentedLog:
             raise DamagedLog(folder, 0, "the log is missing: its folder contains no segment")
         names = names[self._void_segments(names) :]
         loaded = LoadedLog(
-            self._settings.cache_bytes, extent_bytes=min(EXTENT_BYTES, self._settings.segment_bytes // 64)
+            self._settings.cache_bytes,
+            extent_bytes=min(EXTENT_BYTES, self._settings.segment_bytes // 64),
+            may_change_users=may_change_users,
         )
         sizes = [self._size_of(name) for name in names]
         end: SegmentEnd | None = None

@@ -81,6 +81,7 @@ class Storage:
     :param settings: of the log.
     :param progress: called during recovery with bytes read and total bytes.
     :param release_reserve: see :class:`~raftkv.persistence.segmented_log.SegmentedLog`; likewise ``charge_reserve``.
+    :param may_change_users: examines payloads during recovery, for ``Recovered.changes_users``.
     """
 
     def __init__(
@@ -95,6 +96,7 @@ class Storage:
         progress: Progress,
         release_reserve: Callable[[int], bool] = lambda log_bytes: False,
         charge_reserve: Callable[[int], object] = bool,
+        may_change_users: Callable[[bytes], bool] = bool,
     ) -> None:
         self._disk = disk
         self._release_reserve = release_reserve
@@ -107,6 +109,7 @@ class Storage:
         self._newest_snapshot = newest_snapshot
         self._settings = settings
         self._progress = progress
+        self._may_change_users = may_change_users
         self._hard_state: HardStateFile | None = None
         self._log: SegmentedLog | None = None
         self._sizes = LogSizes(0)
@@ -136,7 +139,9 @@ class Storage:
             release_reserve=self._release_reserve,
             charge_reserve=self._charge_reserve,
         )
-        loaded = log.recover(self._progress, durable_batch=self._hard_state.newest.log_batch)
+        loaded = log.recover(
+            self._progress, durable_batch=self._hard_state.newest.log_batch, may_change_users=self._may_change_users
+        )
         self._check_hard_state(self._hard_state, log)
         snapshot = self._newest_snapshot()
         if snapshot is None:
@@ -152,6 +157,7 @@ class Storage:
         self._sizes = loaded.sizes
         self._sizes.snapshot_index = 0 if snapshot is None else snapshot.index
         return Recovered(
+            changes_users=loaded.changes_users,
             last_by_head=loaded.last_by_head,
             hard_state=self._hard_state.newest.hard_state,
             snapshot=snapshot,

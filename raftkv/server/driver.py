@@ -90,6 +90,7 @@ class Driver(Service):
     :param tick_interval_seconds: length of a tick.
     :param steady_seconds: the clock of leases; monotonic, and continues while the machine sleeps.
     :param fatal: called once, with an error after which the process must stop.
+    :ivar disk_seconds: for how long writes of the log have blocked the reactor, in total.
     :ivar leaders_gone: how often a leader has closed its connections.
     """
 
@@ -143,6 +144,7 @@ class Driver(Service):
         self.messages_received = 0
         self.messages_sent = 0
         self.leaders_gone = 0
+        self.disk_seconds = 0.0
         self._leader_changes = 0
         self._announced_leader: str | None = None
 
@@ -433,7 +435,9 @@ class Driver(Service):
             # A follower may wait for its disk, since no other node depends on it alone. A leader continues with the
             # other nodes, if any, while its own disk hangs.
             is_only_member = len(self._reached) == 1
+            began = self._clock.seconds()
             self._storage.write(ready.write, may_wait=self.node.role is Role.FOLLOWER or is_only_member)
+            self.disk_seconds += self._clock.seconds() - began
             if self.failure is not None:
                 return
             if ready.write.snapshot is not None:

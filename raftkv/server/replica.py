@@ -35,6 +35,7 @@ from raftkv.interfaces import (
     Leadership,
     Position,
     Record,
+    RequestReport,
     Result,
 )
 from raftkv.kvstore import Store
@@ -57,6 +58,7 @@ from raftkv.server.readiness import CatchUpCheck, Reachability
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.server.requests.proposals import Proposals
 from raftkv.server.requests.read_barriers import Reads
+from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.server.state.initial_accounts import InitialAccounts
@@ -126,6 +128,8 @@ class NodeParts:
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
     accounts_index: int  # the last entry of feature level 2 at the start, in the log or the snapshot; 0 for none
+    log_changes_users: bool  # at the start
+    slow_requests: SlowRequests
     machine: Callable[[], dict[str, Any]]
     tls_status: Callable[[], dict[str, Any]]
 
@@ -169,6 +173,7 @@ class Replica(Service):
         self._parts = parts
         self._node = parts.raft
         self._accounts_index = parts.accounts_index
+        self._may_get_users = parts.log_changes_users  # from the entries up to that index
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
         parts.driver.on_failure(self._give_up)
@@ -278,6 +283,7 @@ class Replica(Service):
         if store.accounts.in_use():
             # The state may be replaced by an older one, in which the cluster is open or users have more rights.
             self._accounts_index = max(self._accounts_index, store.applied_index)
+            self._may_get_users = True
         self._parts.proposals.interrupt(reason)
         self._parts.reads.interrupt(reason)
         self._parts.lock_waiters.interrupt("the node had to stop serving")
@@ -329,8 +335,12 @@ class Replica(Service):
 
     def is_replaying_accounts(self) -> bool:
         # A new leader may have replaced the end of the log by fewer entries.
-        applied_index = self.state_machine.store.applied_index
-        return applied_index < self._accounts_index and applied_index < self._node.last_index
+        store = self.state_machine.store
+        if store.applied_index >= self._accounts_index or store.applied_index >= self._node.last_index:
+            return False
+        # Other features raise the level too, such as the labels of locks. Only a loaded snapshot shows its users.
+        is_loading = store.applied_index < self._node.snapshot_index
+        return self._may_get_users or is_loading or store.accounts.has_users or not store.accounts.is_open
 
     def report_token_uses(self, last_uses: Callable[[], Mapping[str, float]]) -> None:
         self._parts.tokens.local_uses = last_uses
@@ -433,6 +443,7 @@ class Replica(Service):
             "unreachable": [*self._parts.reachability.problems(), *self._parts.successors.problems().values()],
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             **self.snapshotter.status(),
+            "slow_requests": self._parts.slow_requests.listed(),
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }
@@ -494,6 +505,9 @@ class Replica(Service):
         store, watches = self.state(), self._parts.watches
         found = store.accounts.namespaces() if name is None else filter(None, [store.accounts.namespace(name)])
         return [namespace_document(store, each, watches.count_in(each.number)) for each in found]
+
+    def report_slow(self, request: RequestReport) -> None:
+        self._parts.slow_requests.report(request)
 
     def open_watches(self, limit: int) -> dict[str, Any]:
         return self._parts.watches.listed(limit)

@@ -10,7 +10,18 @@ from zope.interface import implementer
 
 from raftkv import __version__
 from raftkv.errors import NoLeader, RaftKVError
-from raftkv.interfaces import Command, Consistency, Identity, IKeyValue, INode, Leadership, Position, Record, Result
+from raftkv.interfaces import (
+    Command,
+    Consistency,
+    Identity,
+    IKeyValue,
+    INode,
+    Leadership,
+    Position,
+    Record,
+    RequestReport,
+    Result,
+)
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.membership.successor_check import UNREACHED
@@ -210,6 +221,9 @@ class UnavailableNode:
 
     def namespace_documents(self, name: str | None = None) -> list[dict[str, Any]]:
         return []
+
+    def report_slow(self, request: RequestReport) -> None:
+        """Nothing to do: this node refuses requests, and its log already has the reason."""
 
     def open_watches(self, limit: int) -> dict[str, Any]:
         return {"watches": [], "count": 0, "revision": 0}

@@ -109,14 +109,7 @@ class EtcdGateway:
         if not passes_overload(method.path, exchange.body) and self._refuses(passes):
             exchange.answer(gateway_error(etcd_error(overload_error())))
             return
-        headers = exchange.headers
-        context = CallContext(
-            headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
-            headers.get(b"grpc-metadata-hasleader") == b"true",
-            exchange.peer,
-            False,
-            headers.get(b"host", b""),
-        )
+        context = context_of(exchange)
         if len(exchange.body) <= SMALL_REQUEST_BYTES:
             self._serve(method, exchange, context)
             return
@@ -149,6 +142,7 @@ class EtcdGateway:
             waiting.begin(partial(self._api.call, method.path, requests[0], context))
             exchange.when_abandoned(waiting.abandon)
         else:
+            exchange.subject = requests[0]
             respond = partial(self._respond, exchange, method)
             exchange.when_abandoned(self._api.call(method.path, requests[0], context, respond))
 
@@ -196,6 +190,18 @@ class EtcdGateway:
         turn: Deferred[None] = Deferred()
         self._turns.later(partial(turn.callback, None))
         return turn.addCallback(lambda _: next(pieces, None))
+
+
+def context_of(exchange: Exchange) -> CallContext:
+    """Return the metadata of a request."""
+    headers = exchange.headers
+    return CallContext(
+        headers.get(b"authorization") or headers.get(b"grpc-metadata-token", b""),
+        headers.get(b"grpc-metadata-hasleader") == b"true",
+        exchange.peer,
+        False,
+        headers.get(b"host", b""),
+    )
 
 
 def gateway_error(error: EtcdError) -> HttpResponse:

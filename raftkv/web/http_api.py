@@ -46,6 +46,7 @@ from raftkv.web.openapi import OpenApiRoute
 from raftkv.web.prometheus_metrics import OverloadMetric, RequestMetrics, make_registry
 from raftkv.web.range_routes import EmptyKeyRoutes, RangeRoutes
 from raftkv.web.request_credentials import NAMESPACE_PATH, cookie_header, credentials_of, split_namespace
+from raftkv.web.request_observer import RequestObserver
 from raftkv.web.request_parameters import check_origin, query_parameters
 from raftkv.web.routes import HttpRoute, RouteMethod
 from raftkv.web.snapshot_routes import SnapshotRoutes
@@ -102,7 +103,8 @@ class Api:
         self.limits = limits
         self.access_log = access_log
         self.seconds = clock.seconds
-        self.metrics = RequestMetrics(clock.seconds)
+        self.metrics = RequestMetrics()
+        self.observer = RequestObserver(node, etcd, self.metrics, limits, clock.seconds)
         self.common_headers = CommonHeaders(node, wall_seconds)
         self.open_bodies = OpenBodies()
         store = StoreAccess(limits)
@@ -152,7 +154,7 @@ class Api:
     def serve(self, route: HttpRoute, exchange: Exchange) -> None:
         """Answer a request, now or later, after the checks that apply to all requests."""
         exchange.route = route.template
-        exchange.observed_by(self.metrics.observe)
+        exchange.observed_by(self.observer)
         try:
             headers = exchange.headers
             if b"origin" in headers:
@@ -208,7 +210,7 @@ class Api:
 
     def refuse(self, exchange: Exchange, error: Exception) -> None:
         """Answer a request without a route."""
-        exchange.observed_by(self.metrics.observe)
+        exchange.observed_by(self.observer)
         try:
             check_origin(exchange.headers)
         except Exception as forbidden:

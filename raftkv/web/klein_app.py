@@ -163,9 +163,9 @@ class ApiKlein(Klein):
                     return None  # Klein renders the error
         return self._matches.get(path)
 
-    def prefix_of(self, endpoint: str) -> bytes | None:
-        """Return the beginning of a direct endpoint's paths; ``None`` if other paths begin in the same way."""
-        return next((prefix for prefix, found in self._prefix_matches.items() if found == endpoint), None)
+    def prefix_of(self, endpoint: str) -> bytes:
+        """Return the beginning of a direct endpoint's paths; empty if other paths begin in the same way."""
+        return next((prefix for prefix, found in self._prefix_matches.items() if found == endpoint), b"")
 
     def resource(self) -> ApiResource:
         return ApiResource(self)

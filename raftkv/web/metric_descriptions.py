@@ -75,6 +75,12 @@ _TABLE: Final = (
         "if it grows without restarts: look for a device that resets connections between the nodes",
     ),
     Metric(
+        "raftkv_slow_requests_total",
+        "counter",
+        "Requests that took longer than limits.slowRequest.",
+        "if it grows: raftkv doctor and the log have the causes",
+    ),
+    Metric(
         "raftkv_certificate_expires_seconds",
         "gauge",
         "Unix time at which a certificate of the node or its CA expires; only with TLS.",

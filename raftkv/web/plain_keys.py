@@ -53,7 +53,8 @@ _RAW_HEAD: Final = _OK + header_lines((*RAW_HEADERS, (b"ETag", b'"%d-raw"'), *RE
 _WRITTEN_HEAD: Final = _OK + header_lines(JSON) + _LENGTH
 
 
-_Request = tuple["PlainKeys", bytes, str, float]  # its connection, the key as bytes and as text, the time of arrival
+#: Its connection, the key as bytes and as text, the time of arrival, the caller, the size of the body.
+_Request = tuple["PlainKeys", bytes, str, float, Access, int]
 
 
 class PlainPuts:
@@ -97,13 +98,16 @@ class PlainPuts:
             return
         api = self._api
         now, lines, record = api.seconds(), api.common_headers.lines(200), api.metrics.record
+        slow_before = now - api.limits.slow_request_seconds
         for (request, command), result in zip(puts, outcome, strict=True):
-            connection, _, text, started = request
+            connection, key, text, started, access, size_bytes = request
             try:
                 if result[0] != OK:
                     raise_refusal(command, result)
                 body = orjson.dumps({"key": text, "revision": result[1]}, None, LINE)
                 record(KEY_ROUTE, b"PUT", 200, now - started)
+                if started < slow_before:
+                    access.report_slow(f"PUT {KEY_ROUTE}", key, 200, size_bytes + len(body), now - started)
                 if request is connection.pending:
                     connection.pending = None
                     connection.send_success(_WRITTEN_HEAD % (lines, len(body)), body)
@@ -168,13 +172,13 @@ class PlainKeys:
         access = api.authorizer.readmit(self._peer, self._credentials, DEFAULT_NAMESPACE)
         if access is None:
             return False
-        request = self.pending = self, key, text, api.seconds()
+        request = self.pending = self, key, text, api.seconds(), access, len(body)
         try:
             if api.refuses():
                 self.fail(request, method, overload_error())
             elif is_read:
                 consistency = _QUERIES[query]
-                access.read(consistency, partial(self._readable, request, access, consistency))
+                access.read(consistency, partial(self._readable, request, consistency))
             else:
                 command = plain_put(key, body)
                 self._puts.add(access, request, in_session(*session, command) if session else command, len(body))
@@ -186,8 +190,8 @@ class PlainKeys:
         """Send no response, since the client has disconnected."""
         self.pending = None
 
-    def _readable(self, request: _Request, access: Access, consistency: Consistency, error: RaftKVError | None) -> None:
-        api, (_, key, _, started) = self._api, request
+    def _readable(self, request: _Request, consistency: Consistency, error: RaftKVError | None) -> None:
+        api, (_, key, _, started, access, _) = self._api, request
         staleness: Headers = ()
         try:
             if error is not None:
@@ -199,7 +203,10 @@ class PlainKeys:
                 raise KeyNotFound(key)
             is_raw = self._is_raw
             body = record[0] if is_raw else orjson.dumps(record_document(key, record), None, LINE)
-            api.metrics.record(KEY_ROUTE, b"GET", 200, api.seconds() - started)
+            seconds = api.seconds() - started
+            api.metrics.record(KEY_ROUTE, b"GET", 200, seconds)
+            if seconds > api.limits.slow_request_seconds:
+                access.report_slow(f"GET {KEY_ROUTE}", key, 200, len(body), seconds)
             if request is self.pending:
                 self.pending = None
                 age = b"%b: %b\r\n" % staleness[0] if staleness else b""
@@ -210,9 +217,10 @@ class PlainKeys:
 
     def fail(self, request: _Request, method: bytes, error: Exception, headers: Headers = ()) -> None:
         """Respond to a request with an error."""
-        exchange = Exchange(method, b"", b"", {}, b"", request[3], self._respond, self._peer)
-        exchange.route = KEY_ROUTE
-        exchange.observed_by(self._api.metrics.observe)
+        _, key, _, started, access, size_bytes = request
+        exchange = Exchange(method, b"", b"", {}, b"", started, self._respond, self._peer)
+        exchange.route, exchange.subject, exchange.access, exchange.size_bytes = KEY_ROUTE, key, access, size_bytes
+        exchange.observed_by(self._api.observer)
         if request is self.pending:
             self.pending = None
         else:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Any, Final
 
@@ -24,7 +24,6 @@ from raftkv.etcd.etcd_messages import METHODS
 from raftkv.interfaces import INode
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.namespaces import USAGE_FIELDS
-from raftkv.web.http.exchange import Exchange
 from raftkv.web.metric_descriptions import ETCD_NAMES, METRICS
 
 BUCKETS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -32,7 +31,7 @@ BUCKETS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 
 _FAMILIES: Final = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily, "untyped": UntypedMetricFamily}
 
 #: Other methods are counted as ``other``: clients can send any word, and each label takes memory.
-_METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"OPTIONS"})
+KNOWN_METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"OPTIONS"})
 
 #: The labels of etcd's unary calls by route. Locks and elections are left out, since they wait on purpose.
 _GRPC_LABELS: Final = {
@@ -98,20 +97,11 @@ class RequestMetrics(Collector):
     :ivar connections: how many are open at the moment.
     """
 
-    def __init__(self, seconds: Callable[[], float]) -> None:
-        """
-        :param seconds: the reactor's clock.
-        """
-        self._seconds = seconds
+    def __init__(self) -> None:
         # By route, method and status.
         self._timed: dict[tuple[str, bytes, int], _Durations] = defaultdict(_Durations)
         self._untimed: Counter[tuple[str, bytes, int]] = Counter()
         self.connections = 0
-
-    def observe(self, exchange: Exchange, status: int) -> None:
-        """Count a response and the duration of its request."""
-        method = exchange.method if exchange.method in _METHODS else b"other"
-        self.record(exchange.route, method, status, self._seconds() - exchange.started)
 
     def record(self, route: str, method: bytes, status: int, seconds: float) -> None:
         """Count a response and its duration, with labels that a client cannot choose freely."""
@@ -119,7 +109,7 @@ class RequestMetrics(Collector):
 
     def count(self, route: str, method: bytes, status: int) -> None:
         """Count a response without a duration, to a request that was refused before it was complete."""
-        self._untimed[route, method if method in _METHODS else b"other", status] += 1
+        self._untimed[route, method if method in KNOWN_METHODS else b"other", status] += 1
 
     def describe(self) -> Iterator[Metric]:
         """Yield the families, so that the registry can detect duplicate names."""

@@ -128,6 +128,7 @@ class StoreAccess:
         session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
         if session is not None:
             command = commands.in_session(session[0], session[1], command)
+        exchange.subject = command
         exchange.body = b""  # free the memory: the command has its own copy
         return command
 

@@ -20,6 +20,7 @@ from raftkv.access.overload import overload_error
 from raftkv.config import NodeConfig
 from raftkv.errors import InvariantViolation, RaftKVError
 from raftkv.interfaces import Consistency, Result
+from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.command_table import passes_overload
 from raftkv.kvstore.commands import OK, error_of_result
 from raftkv.web.http.error_responses import fail
@@ -92,7 +93,7 @@ class LinkToWorker(TunnelLink):
         method = kind.method
         for tunnel in offered:
             tunnel.connection.begin_request(method)
-        batch = _KeyBatch(self, first.site, access, kind)
+        batch = _KeyBatch(self, first.site, access, kind, offered)
         passes = kind.consistency is None and passes_overload([*offered.values()])
         if not passes and api.overload.refuses(None, len(offered), waited_seconds):
             batch.refuse([*offered], overload_error())
@@ -105,7 +106,10 @@ class LinkToWorker(TunnelLink):
 class _KeyBatch:
     """Accepted requests of one kind."""
 
-    def __init__(self, link: LinkToWorker, site: ApiSite, access: Access, kind: BatchKind) -> None:
+    def __init__(
+        self, link: LinkToWorker, site: ApiSite, access: Access, kind: BatchKind, operations: _ByTunnel
+    ) -> None:
+        self._operations = operations
         self._link = link
         self._site = site
         self._access = access
@@ -170,10 +174,20 @@ class _KeyBatch:
     def _finish(self, outcomes: _ByTunnel, status: int) -> None:
         api, route, method = self._site.api, self._kind.route, self._kind.method
         seconds, record = api.seconds() - self._started, api.metrics.record
+        if seconds > api.limits.slow_request_seconds:
+            for tunnel, outcome in outcomes.items():
+                subject = self._subject_of(tunnel)
+                size_bytes = size_of((subject, outcome))
+                self._access.report_slow(f"{method.decode('ascii')} {route}", subject, status, size_bytes, seconds)
         for tunnel in outcomes:
             record(route, method, status, seconds)
             if not tunnel.disconnecting:
                 tunnel.connection.end_request()
+
+    def _subject_of(self, tunnel: Tunnel) -> object:
+        """Return the command of a write, or the key of a read."""
+        operation = self._operations[tunnel]
+        return operation if self._kind.consistency is None else operation[0]
 
     def refuse(self, tunnels: Sequence[Tunnel], error: RaftKVError) -> None:
         for tunnel in tunnels:
@@ -186,6 +200,7 @@ class _KeyBatch:
                 tunnel.send("answered")
 
         exchange = Exchange(self._kind.method, b"", b"", {}, b"", self._started, send, tunnel.connection_facts)
-        exchange.route = self._kind.route
-        exchange.observed_by(self._site.api.metrics.observe)
+        exchange.route, exchange.access, exchange.subject = self._kind.route, self._access, self._subject_of(tunnel)
+        exchange.size_bytes = size_of(exchange.subject)
+        exchange.observed_by(self._site.api.observer)
         fail(exchange, error, self._staleness)

@@ -34,5 +34,5 @@ class MetricTests(ServedClusterTestCase):
 
     def test_without_api(self) -> None:
         """A node without etcd's API has none of them."""
-        registry = make_registry(self.node.replica, RequestMetrics(float), has_etcd_api=False)
+        registry = make_registry(self.node.replica, RequestMetrics(), has_etcd_api=False)
         self.assertNotRegex(generate_latest(registry), rb"etcd_|grpc_")

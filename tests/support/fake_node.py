@@ -206,6 +206,9 @@ class FakeNode:
     def awaits_accounts(self) -> bool:
         return False
 
+    def report_slow(self, request) -> None:
+        """Ignore it; tests of slow requests use real nodes."""
+
     def is_replaying_accounts(self) -> bool:
         return False
 

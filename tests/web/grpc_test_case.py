@@ -16,7 +16,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.etcd.etcd_messages import METHODS
-from raftkv.etcd.response_memory import ResponseMemory
 from raftkv.http2.http2_frames import FRAME_BYTES, GOAWAY, Http2Code
 from tests.web.api_test_case import ApiServer
 
@@ -65,8 +64,8 @@ class RecordedCall:
 class RecordingApi:
     """Records the calls of etcd's API."""
 
-    def __init__(self, memory: ResponseMemory) -> None:
-        self.memory = memory
+    def __init__(self, real: Any) -> None:
+        self.memory, self.caller_of = real.memory, real.caller_of
         self.calls: list[RecordedCall] = []
         self.on_request: Callable[[RecordedCall], object] = lambda call: None
 
@@ -203,7 +202,7 @@ class GrpcTestCase(SynchronousTestCase):
         """Start a server with these limits, and connect ``self.client``."""
         server = self.server = ApiServer(uses_direct_path=True, limits=Limits(**limits), access_log=access_log)
         server.hang_up()
-        self.api = server.api.etcd = RecordingApi(server.api.etcd.memory)
+        self.api = server.api.etcd = RecordingApi(server.api.etcd)
         self.calls = self.api.calls
         self.addCleanup(self._check_that_nothing_is_left, server)
         self.client = self.connect()

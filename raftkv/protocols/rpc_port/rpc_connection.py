@@ -39,6 +39,7 @@ from raftkv.errors import (
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.command_table import only_renews, passes_overload
+from raftkv.kvstore.commands import error_of_result
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
@@ -294,7 +295,32 @@ class RpcServerProtocol(HandshakeProtocol):
         if not self._write_flags and self._is_refused(len(commands)):
             self._written(ids, overload_error())
         else:
-            self._login.access.write_each(ids, commands, self._written, _count_of)
+            written = partial(self._client_written, self._clock.seconds(), ids, commands)
+            self._login.access.write_each(ids, commands, written, _count_of)
+
+    def _client_written(
+        self,
+        started: float,
+        group: list[tuple[int, int]],
+        commands: list[Command],
+        ids: Sequence[tuple[int, int]],
+        outcome: Sequence[Result] | RaftKVError,
+    ) -> None:
+        """Respond to all requests of a group, or to one that was repeated alone."""
+        if seconds := self._slow_seconds(started):
+            offset, start = sum(map(_count_of, group[: group.index(ids[0])])), 0
+            for _, count in ids:
+                sent = commands[offset + start : offset + start + count]
+                results = () if isinstance(outcome, RaftKVError) else outcome[start : start + count]
+                error = error_of_result(sent[0], results[0]) if results else outcome
+                self._login.access.report_slow("RPC write", sent[0], _code(error), size_of((*sent, *results)), seconds)
+                start += count
+        self._written(ids, outcome)
+
+    def _slow_seconds(self, started: float) -> float:
+        """Return the duration of a client's request if it is slow, and otherwise 0. A node logs its own clients."""
+        seconds = self._clock.seconds() - started
+        return seconds if seconds > self._settings.limits.slow_request_seconds and not self._from_node else 0.0
 
     def _is_refused(self, count: int) -> bool:
         """Return whether an overload refuses commands or reads. Those from a node have been admitted there."""
@@ -375,7 +401,7 @@ class RpcServerProtocol(HandshakeProtocol):
                     self._wait_for_barrier(mode, gets)
 
     def _wait_for_barrier(self, mode: tuple[int | None, ...], waiting: list[_Get]) -> None:
-        totals, size_bytes = self._totals, _key_bytes(waiting)
+        totals, size_bytes, started = self._totals, _key_bytes(waiting), self._clock.seconds()
         try:
             totals.add_waiting(size_bytes)
         except Overloaded as error:
@@ -385,6 +411,9 @@ class RpcServerProtocol(HandshakeProtocol):
 
         def passed(gets: Sequence[_Get], error: RaftKVError | None) -> None:
             totals.waiting_bytes -= size_bytes if gets is waiting else _key_bytes(gets)
+            if seconds := self._slow_seconds(started):
+                for _, keys, _ in gets:
+                    self._login.access.report_slow("RPC get", keys[0], _code(error), size_of(keys), seconds)
             if error is not None:
                 self._refuse_gets(gets, error)
             elif not self.closing:
@@ -491,7 +520,9 @@ class RpcServerProtocol(HandshakeProtocol):
 
     def _start_call(self, request_id: int, name: str, call: Callable[[], object]) -> None:
         self._outstanding += 1
-        result: Deferred[None] = maybeDeferred(call).addCallback(self._called, request_id)
+        started = self._clock.seconds()
+        called = maybeDeferred(call).addCallback(self._called, request_id)
+        result: Deferred[None] = called.addBoth(self._call_ended, name, {}, started)
         result.addErrback(self._call_failed, request_id, name)
         result.addCallback(lambda _: self._answered(1))
 
@@ -504,19 +535,38 @@ class RpcServerProtocol(HandshakeProtocol):
         while queued and len(running) < self._settings.max_reads and not self.output_paused and not self.closing:
             request_id, name, arguments, size_bytes = queued.popleft()
             self._queued_read_bytes -= size_bytes
-            started = maybeDeferred(self._reads[name], self._login.access, arguments, self._expects_text_keys)
-            read: Deferred[None] = started.addCallback(self._read, request_id)
+            started = self._clock.seconds()
+            found = maybeDeferred(self._reads[name], self._login.access, arguments, self._expects_text_keys)
+            read: Deferred[None] = found.addCallback(self._read, request_id).addBoth(
+                self._call_ended, name, arguments, started
+            )
             read.addErrback(self._call_failed, request_id, name, outcome="not_applied")
             running[read] = None
             read.addCallback(self._read_ended, read)
         self._is_starting_reads = False
 
-    def _read(self, value: object, request_id: int) -> None:
+    def _read(self, value: object, request_id: int) -> int:
+        """Send the response, and return its size."""
         frame = value.frame(request_id) if isinstance(value, PackedRange) else pack((RESULT, request_id, value))
         if len(frame) > self._limits.max_message_bytes:
             raise TooLarge(f"the response has {len(frame)} bytes, more than a message can hold; request less")
         if not self.closing:
             self.queue_packed([frame], self._authorizer.at_turn_end)
+        return len(frame)
+
+    def _call_ended(
+        self, outcome: int | Failure | None, name: str, arguments: Mapping[str, Any], started: float
+    ) -> Any:
+        """Report a call if it was slow, and pass its failure on.
+
+        :param outcome: for a successful read, the size of its response.
+        """
+        failure = outcome if isinstance(outcome, Failure) else None
+        if (seconds := self._slow_seconds(started)) and name != "join":
+            key = next((each for each in map(arguments.get, ("key", "prefix", "start")) if type(each) is bytes), None)
+            size_bytes = outcome if isinstance(outcome, int) else 0
+            self._login.access.report_slow(f"RPC {name}", key, _code(failure and failure.value), size_bytes, seconds)
+        return failure
 
     def _read_ended(self, _: None, read: Deferred[None]) -> None:
         del self._running_reads[read]
@@ -708,6 +758,13 @@ class RpcServerProtocol(HandshakeProtocol):
         super()._stop()
         self._stop_unread_timer()  # the timer of close() replaces it
         self._totals.partial.update(self, 0)
+
+
+def _code(error: object) -> str:
+    """Return the result of a request for the log."""
+    if isinstance(error, RaftKVError):
+        return error.code
+    return "ok" if error is None else "cancelled" if isinstance(error, CancelledError) else "internal"
 
 
 def _key_bytes(gets: Sequence[_Get]) -> int:

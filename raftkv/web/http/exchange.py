@@ -51,6 +51,23 @@ def json_response(document: object, status: int = 200) -> HttpResponse:
     return HttpResponse(status, JSON, orjson.dumps(document, None, LINE))
 
 
+class ExchangeObserver:
+    """Is notified of the end of a request; this base class ignores it."""
+
+    def answered(self, exchange: Exchange, response: HttpResponse) -> None:
+        """The response is about to be sent, unless the client has disconnected."""
+
+    def streaming(self, exchange: Exchange, response: StreamedResponse) -> StreamedResponse:
+        """Likewise; return the response to send."""
+        return response
+
+    def abandoned(self, exchange: Exchange) -> None:
+        """The client has disconnected before the response."""
+
+
+_UNOBSERVED: Final = ExchangeObserver()
+
+
 class Exchange:
     """One request, which gets exactly one response: by :meth:`answer` or :meth:`stream`, now or later.
 
@@ -61,11 +78,14 @@ class Exchange:
     :ivar access: the store as the client may use it; set when the request is admitted.
     :ivar route: template of the route, for the metrics.
     :ivar started: when the request had arrived, on the reactor's clock.
+    :ivar size_bytes: of the body, which may be freed before the response.
+    :ivar subject: its key, command or message of etcd's API, for the log of slow requests; ``None`` if it is not set.
+    :ivar is_reported: whether it is in that log.
     """
 
     __slots__ = (
-        *("_abandoned", "_observe", "_send", "access", "body", "headers", "method", "path", "peer", "query"),
-        *("route", "started"),
+        *("_abandoned", "_observer", "_send", "access", "body", "headers", "method", "path", "peer", "query"),
+        *("is_reported", "route", "size_bytes", "started", "subject"),
     )
 
     access: Access
@@ -91,8 +111,11 @@ class Exchange:
         self.started = started
         self.peer = peer
         self.route = "other"
+        self.size_bytes = len(body)
+        self.subject: object = None
+        self.is_reported = False
         self._send: Callable[[HttpResponse | StreamedResponse], None] | None = send
-        self._observe: Callable[[Exchange, int], object] | None = _unobserved  # None: answered
+        self._observer: ExchangeObserver | None = _UNOBSERVED  # None: answered
         self._abandoned: Callable[[], object] | None = None
 
     @property
@@ -103,11 +126,11 @@ class Exchange:
     @property
     def is_answered(self) -> bool:
         """Whether there was a response, even if the client had disconnected before."""
-        return self._observe is None
+        return self._observer is None
 
-    def observed_by(self, observe: Callable[[Exchange, int], object]) -> None:
-        """Have ``observe`` called with this exchange and the status, just before the response is sent."""
-        self._observe = observe
+    def observed_by(self, observer: ExchangeObserver) -> None:
+        """Have an observer notified of the end of this request."""
+        self._observer = observer
 
     def answer(self, response: HttpResponse) -> None:
         """Send the response, unless the client has disconnected.
@@ -115,11 +138,11 @@ class Exchange:
         A second response is an internal error. It is logged and dropped: the client would take it for the response to
         its next request.
         """
-        observe, self._observe = self._observe, None
-        if observe is None:
+        observer, self._observer = self._observer, None
+        if observer is None:
             self._log.error("{route} was answered twice; the second answer is dropped", route=self.route)
             return
-        observe(self, response.status)
+        observer.answered(self, response)
         send, self._send, self._abandoned = self._send, None, None
         if send is not None:
             send(response)
@@ -129,12 +152,12 @@ class Exchange:
 
         The source is notified at once if the client has disconnected or the request was already answered.
         """
-        observe, self._observe = self._observe, None
+        observer, self._observer = self._observer, None
         send, self._send, self._abandoned = self._send, None, None
-        if observe is None:
+        if observer is None:
             self._log.error("{route} was answered twice; the second answer is dropped", route=self.route)
         else:
-            observe(self, streamed.status)
+            streamed = observer.streaming(self, streamed)
             if send is not None:
                 send(streamed)
                 return
@@ -142,7 +165,7 @@ class Exchange:
 
     def when_abandoned(self, call: Callable[[], object]) -> None:
         """Have ``call`` called if the client disconnects before the response; at once if it already has."""
-        if self._observe is None:
+        if self._observer is None:
             return
         if self._send is None:
             call()
@@ -153,12 +176,10 @@ class Exchange:
         """Handle the disconnection of the client."""
         self._send = None
         abandoned, self._abandoned = self._abandoned, None
-        if abandoned is not None and self._observe is not None:
-            abandoned()
-
-
-def _unobserved(exchange: Exchange, status: int) -> None:
-    """Do nothing; the default observer."""
+        if self._observer is not None:
+            self._observer.abandoned(self)
+            if abandoned is not None:
+                abandoned()
 
 
 def header_lines(headers: Headers) -> bytes:

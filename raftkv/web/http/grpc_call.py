@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final, Protocol, cast
 from urllib.parse import quote
 
@@ -32,6 +33,7 @@ from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
 from raftkv.web.http_api import Api
+from raftkv.web.request_observer import LONG_ROUTES
 
 CALL_BYTES: Final = 1024  #: what a call that waits for its message counts as, in addition to the received part
 MAX_TOKEN_BYTES: Final = 2048  #: a call keeps no more of a token; valid ones are much shorter
@@ -116,7 +118,7 @@ class CallHost(Protocol):
 
     def count_unread(self) -> None: ...
 
-    def report(self, route: str, status: int, started: float | None, size_bytes: int) -> None: ...
+    def report(self, route: str, status: int, started: float, size_bytes: int, is_stream: bool) -> float: ...
 
 
 class GrpcCall(Http2Stream):
@@ -130,7 +132,7 @@ class GrpcCall(Http2Stream):
     __slots__ = (
         *("_abandon", "_connection", "_context", "_counted_bytes", "_encoded_bytes", "_input", "_is_full", "_is_over"),
         *("_method", "_requests", "_sent_bytes", "_started", "_timeout", "incomplete_since", "is_silent", "route"),
-        *("_progress", "_refusal", "_reserved_bytes", "_skipped_bytes"),
+        *("_arrived", "_progress", "_refusal", "_request", "_request_bytes", "_reserved_bytes", "_skipped_bytes"),
     )
 
     _log = Logger()
@@ -146,6 +148,8 @@ class GrpcCall(Http2Stream):
         self.is_silent = self._is_over = self._is_full = False
         self._sent_bytes = self._counted_bytes = self._encoded_bytes = self._reserved_bytes = 0
         self._skipped_bytes = 0  # that remain of a refused request
+        self._arrived = inf  # when the only request was complete
+        self._request: object = None
         self._timeout = b""
         self._progress: tuple[float, int] | None = None  # when the queue last moved, and its total at that time
         self._input: bytearray | None = None
@@ -364,6 +368,7 @@ class GrpcCall(Http2Stream):
         """Serve the only request."""
         self._input = self.incomplete_since = None
         connection = self._connection
+        self._arrived, self._request_bytes = connection.received_seconds, len(message)
         connection.incomplete_bytes -= self._counted_bytes
         self._counted_bytes = 0
         refuses, passes = connection.api.overload.refuses, partial(self._is_release, message)
@@ -388,6 +393,7 @@ class GrpcCall(Http2Stream):
         elif self._method.streams_responses:
             self._open().receive(request)
         else:
+            self._request = request
             abandon = self._connection.etcd.call(self.route, request, self._context, self._answer)
             if not self._is_over:
                 self._abandon = abandon
@@ -554,27 +560,37 @@ class GrpcCall(Http2Stream):
     def cancel(self) -> None:
         abandon, connection = self._abandon, self._connection
         if not self._is_over and self.has_responded:
-            connection.report(self.route, 200, None, self._sent_bytes)
+            connection.report(self.route, 200, self._started, self._sent_bytes, True)
         elif not self._is_over:
             is_late = self.is_late(connection.api.seconds(), _NEARLY)
             status = HTTP_STATUSES[codes.DEADLINE_EXCEEDED] if is_late else _CANCELLED_STATUS
-            connection.report(self.route, status, None if self._requests else self._started, 0)
+            self._report_slow(
+                "cancelled", connection.report(self.route, status, self._started, 0, bool(self._requests))
+            )
         self._release()
         if abandon is not None:
             abandon()
 
     def _finish(self, trailers: bytes, status: int) -> None:
         connection = self._connection
-        # The lifetime of a stream is no latency.
-        connection.report(self.route, status, None if self._requests else self._started, self._sent_bytes)
+        now_seconds = connection.report(self.route, status, self._started, self._sent_bytes, self._requests is not None)
+        if now_seconds - self._started > connection.limits.slow_request_seconds:
+            self._report_slow(status, now_seconds)
         self._release()
         connection.session.end(self, trailers)
         connection.flush_soon()
 
+    def _report_slow(self, result: int | str, now_seconds: float) -> None:
+        """Report the call if it was slow after its request had arrived."""
+        connection, seconds = self._connection, now_seconds - self._arrived
+        if seconds > connection.limits.slow_request_seconds and self.route not in LONG_ROUTES:
+            caller, size_bytes = connection.etcd.caller_of(self._context), self._request_bytes + self._sent_bytes
+            caller.report_slow(f"gRPC {self.route}", self._request, result, size_bytes, seconds)
+
     def _release(self) -> None:
         """Drop the input, and the references that form a cycle with the API."""
         self._is_over = True
-        self._abandon = self._requests = self._input = self.incomplete_since = None
+        self._abandon = self._request = self._requests = self._input = self.incomplete_since = None
         if self._reserved_bytes:
             self._reserve(0)
         if self._counted_bytes or self._encoded_bytes:

@@ -225,22 +225,27 @@ class GrpcConnection(Protocol):
         if self.is_choked or self._unread_since is not None:
             self.count_unread()
 
-    def report(self, route: str, status: int, started: float | None, size_bytes: int) -> None:
-        """Count a finished call like a request to the gateway, with the HTTP status for its gRPC status."""
+    def report(self, route: str, status: int, started: float, size_bytes: int, is_stream: bool) -> float:
+        """Count a finished call like a request to the gateway, with the HTTP status for its gRPC status.
+
+        :return: the present time.
+        """
         api = self.api
         now_seconds = self._active_seconds = self._seconds()
-        if started is None:
+        if is_stream:  # its lifetime is no latency
             api.metrics.count(route, b"POST", status)
         else:
             api.metrics.record(route, b"POST", status, now_seconds - started)
         if api.access_log:
             self._log.info(
-                "{peer} {route} {status} {size_bytes}",
+                "{peer} {route} {status} {size_bytes} {duration_seconds:.6f}",
                 peer=self.last_context.peer.host,
                 route=f"POST {route}",
                 status=status,
                 size_bytes=size_bytes,
+                duration_seconds=now_seconds - started,
             )
+        return now_seconds
 
     # -- limits -------------------------------------------------------------------------------------------------------
 

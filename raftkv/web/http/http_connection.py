@@ -55,10 +55,10 @@ from raftkv.web.http.request_parser import (
 from raftkv.web.http.response_body import ResponseBody, StreamedResponse
 from raftkv.web.http.twisted_request import RequestChannel
 from raftkv.web.http_api import Api
-from raftkv.web.key_routes import KEY_ROUTE
+from raftkv.web.key_routes import KEY_PREFIX, KEY_ROUTE
 from raftkv.web.klein_app import ApiResource
 from raftkv.web.plain_keys import PlainKeys, PlainPuts
-from raftkv.web.request_credentials import NAMESPACE_PATH, without_secrets
+from raftkv.web.request_credentials import without_secrets
 
 MAX_PIPELINED_BYTES: Final = 64 * 1024  #: read ahead while a request is served
 MAX_UNSENT_BYTES: Final = 64 * 1024  #: of responses, gathered for one write; the transport buffers as much
@@ -181,7 +181,7 @@ class HttpConnection(Protocol):
         *("_expired", "_has_dropped", "_head", "_http2", "_is_advancing", "_is_choked", "_is_chunked", "_is_closing"),
         *("_is_first_request", "_is_reading", "_keeps_open", "_klein_requests", "_limits", "_method", "_minor"),
         *("_next_turn", "_out", "_out_bytes", "_outgoing", "_peer", "_position", "_read", "_refusal", "_site"),
-        *("_plain_keys", "_target", "_tcp", "deadline", "spared_until"),
+        *("_plain_keys", "_started", "_target", "_tcp", "deadline", "spared_until"),
     )
 
     _log = Logger()
@@ -212,6 +212,7 @@ class HttpConnection(Protocol):
         self._block = b""
         self._head: HeaderBlock = _NO_HEADERS
         self._body: IncomingBody | None = None
+        self._started: float | None = None  # only for the access log
         self._keeps_open = False
         self._refusal: RaftKVError | None = None  # of the first request, if there are too many connections
         # who serves it: at most one of the first four
@@ -535,6 +536,8 @@ class HttpConnection(Protocol):
         self._read = self._await_response
         self.deadline = None
         site = self._site
+        if self._access_log:
+            self._started = site.api.seconds()
         target = self._target
         plain = self._plain_keys
         if plain and self._block is not _FORGOTTEN and plain.serve(self._method, target, self._head.headers, body):
@@ -544,12 +547,7 @@ class HttpConnection(Protocol):
         endpoint = app.direct_endpoint(self._method, path) if site.uses_direct_path else None
         if endpoint is not None:
             peer = self._peer = self._peer or facts_of(self.transport)
-            if (
-                plain is None
-                and endpoint == KEY_ROUTE
-                and not path.startswith(NAMESPACE_PATH)
-                and app.prefix_of(endpoint)
-            ):
+            if plain is None and endpoint == KEY_ROUTE and app.prefix_of(endpoint) and path.startswith(KEY_PREFIX):
                 self._plain_keys = PlainKeys(site.api, site.puts, peer, self._send_success, self._respond)
             exchange = self._exchange = Exchange(
                 self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer
@@ -660,13 +658,15 @@ class HttpConnection(Protocol):
             self._refuse(BadRequest("this port serves HTTP without TLS: use http:// instead of https://"))
 
     def _log_access(self, status: int, size_bytes: int) -> None:
+        started, self._started = self._started, None
         self._log.info(
-            "{peer} {route} {status} {size_bytes}",
+            "{peer} {route} {status} {size_bytes} {duration_seconds:.6f}",
             peer=getattr(self._tcp.getPeer(), "host", "-"),
             # Not as UTF-8, which has characters that end lines and control terminals.
             route=(self._method + b" " + without_secrets(self._target)).decode("ascii", "backslashreplace"),
             status=status,
             size_bytes=size_bytes,
+            duration_seconds=0.0 if started is None else self._site.api.seconds() - started,
         )
 
     # -- streamed responses: see raftkv.web.http.response_body.BodyTransport -------------------------------------------

@@ -50,6 +50,7 @@ class StreamedResponse(NamedTuple):
     :ivar headers: like those of :class:`~raftkv.web.http.exchange.HttpResponse`.
     :ivar length: of the body, if it is known; the source must write exactly as many bytes.
     :ivar buffer_bytes: how much may be unsent before the body is not writable; ``None`` for the transport's default.
+    :ivar ended: called at the end of the body, with its size and whether it is complete.
     """
 
     status: int
@@ -57,6 +58,7 @@ class StreamedResponse(NamedTuple):
     source: BodySource
     length: int | None = None
     buffer_bytes: int | None = None
+    ended: Callable[[int, bool], None] | None = None
 
 
 class BodyTransport(Protocol):
@@ -82,7 +84,7 @@ class ResponseBody:
     """
 
     __slots__ = (
-        *("_open", "_remaining_bytes", "_source", "_transport"),
+        *("_ended", "_open", "_remaining_bytes", "_source", "_transport"),
         *("buffer_bytes", "is_over", "is_writable", "size_bytes", "status"),
     )
 
@@ -90,6 +92,7 @@ class ResponseBody:
 
     def __init__(self, streamed: StreamedResponse, transport: BodyTransport, open_bodies: OpenBodies) -> None:
         self._source = streamed.source
+        self._ended = streamed.ended
         self._transport = transport
         self._open = open_bodies
         self._remaining_bytes = streamed.length
@@ -123,7 +126,7 @@ class ResponseBody:
             self._log.error("a body ended {count} bytes before its end", count=self._remaining_bytes)
             self.break_off()
             return
-        self._end()
+        self._end(is_complete=True)
         self._transport.body_finished()
 
     def break_off(self, reason: Exception | None = None) -> None:
@@ -172,10 +175,12 @@ class ResponseBody:
         if not self.is_over:
             self._guard(self._source.stopping)
 
-    def _end(self) -> None:
+    def _end(self, *, is_complete: bool = False) -> None:
         self.is_over = True
         del self._source  # it may refer to this body
         self._open.discard(self)
+        if self._ended is not None:
+            self._ended(self.size_bytes, is_complete)
 
     def _guard(self, call: Callable[[], None]) -> None:
         try:

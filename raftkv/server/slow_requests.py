@@ -1,0 +1,111 @@
+"""Logs the slow requests that the ports report, with their causes, and keeps the latest ones for the status."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from raftkv.interfaces import RequestReport
+from raftkv.raft.ready import SoftState
+from raftkv.server.wait_history import Cause, WaitHistory
+
+INTERVAL_SECONDS: Final = 10.0
+MAX_LINES: Final = 30  #: in an interval
+MAX_SIMILAR_LINES: Final = 10  #: of one operation and caller, so that delayed requests do not hide the one at fault
+MAX_LISTED: Final = 10
+LISTED_SECONDS: Final = 15 * 60.0
+
+_MAX_KEY_BYTES: Final = 100
+_SENDING: Final = Cause("node", "this node's own work on a large response, or for the client to read it")
+
+
+class SlowRequests:
+    """The slow requests of one node; called in the driver's turns.
+
+    :param seconds: a monotonic clock.
+    :param is_encrypted: returns whether keys must stay out of the log.
+    """
+
+    _log = Logger()
+
+    def __init__(self, *, waits: WaitHistory, seconds: Callable[[], float], is_encrypted: Callable[[], bool]) -> None:
+        self._waits = waits
+        self._seconds = seconds
+        self._is_encrypted = is_encrypted
+        self._count = self._suppressed = 0
+        self._interval_end = 0.0
+        self._lines: Counter[object] = Counter()  # of this interval, by operation and caller
+        self._latest: dict[object, tuple[float, dict[str, Any]]] = {}  # with their times, the oldest first
+
+    def soft_state_changed(self, state: SoftState) -> None:
+        """Nothing to do: the next tick sees the change."""
+
+    def tick(self) -> None:
+        """Record what the node waits for, and end an interval."""
+        self._waits.tick()
+        if self._lines and self._seconds() >= self._interval_end:
+            self._lines.clear()
+            if self._suppressed:
+                self._log.warn("{suppressed} more slow requests were not logged", suppressed=self._suppressed)
+                self._suppressed = 0
+
+    def report(self, request: RequestReport) -> None:
+        """Count a slow request that ends now, and log and list it unless there are too many."""
+        self._count += 1
+        source = request.operation, request.user, request.client
+        if self._lines[source] >= MAX_SIMILAR_LINES or self._lines.total() >= MAX_LINES:
+            self._suppressed += 1
+            return
+        if not self._lines:
+            self._interval_end = self._seconds() + INTERVAL_SECONDS
+        self._lines[source] += 1
+        cause = _SENDING if request.sending_seconds > request.seconds / 2 else self._waits.cause_of(request.seconds)
+        self._write(request, cause)
+        self._latest.pop((source, cause.kind), None)
+        self._latest[source, cause.kind] = self._seconds(), _document(request, cause)
+        if len(self._latest) > MAX_LISTED:
+            del self._latest[next(iter(self._latest))]
+
+    def _write(self, request: RequestReport, cause: Cause) -> None:
+        key = "-"
+        if request.key is not None and not self._is_encrypted():
+            # In ASCII, since other characters can end lines and control terminals.
+            key = repr(request.key[:_MAX_KEY_BYTES])[1:] + "..." * (len(request.key) > _MAX_KEY_BYTES)
+        self._log.warn(
+            "slow request: {route} by {user} from {peer} took {duration_seconds} s "
+            "(key {key}, {size_bytes} bytes, result {status}); it waited for {reason}",
+            route=request.operation,
+            key=key,
+            user=request.user or "-",
+            peer=request.client,
+            duration_seconds=round(request.seconds, 3),
+            size_bytes=request.size_bytes,
+            status=request.result,
+            reason=cause.reason,
+        )
+
+    def listed(self) -> list[dict[str, Any]]:
+        """Return the JSON of the latest request of each operation, caller and kind of cause; the newest first."""
+        ages = ((self._seconds() - ended, document) for ended, document in reversed(self._latest.values()))
+        return [{**document, "age": round(age, 3)} for age, document in ages if age < LISTED_SECONDS]
+
+    def counters(self) -> dict[str, float]:
+        """Return counters for the metrics."""
+        return {"slow_requests": self._count}
+
+
+def _document(request: RequestReport, cause: Cause) -> dict[str, Any]:
+    """Leave out the key: the right ``monitor`` does not allow reading it."""
+    return {
+        "operation": request.operation,
+        "user": request.user,
+        "client": request.client,
+        "size_bytes": request.size_bytes,
+        "duration": round(request.seconds, 3),
+        "result": request.result,
+        "waited_for": cause.kind,
+        "reason": cause.reason,
+    }
