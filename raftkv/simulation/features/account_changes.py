@@ -25,6 +25,7 @@ from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.etcd_logins import LoginWorkload
+from raftkv.simulation.features.etcd_tenants import EtcdTenantWorkload
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.features.lease_users import LeaseWorkload
 from raftkv.simulation.features.port_clients import Ports
@@ -40,6 +41,7 @@ _NAMESPACES: Final = ("default", "a", "b")
 _READS: Final = ("kv/own/1", "kv?prefix=own/", "kv?prefix=own/&count_only=true", "locks/own/lock", "locks?prefix=own/")
 _MAX_KEYS: Final = 3
 _TENANT_SHARE: Final = 0.5  # of the runs; in the others, the cluster stays below feature level 4
+_ETCD_TENANT_SHARE: Final = 0.7  # of those runs; these close the cluster, and reach level 6
 _CONTROL: Final = Caller(CONTROL_USER)
 
 
@@ -282,6 +284,9 @@ class Accounts(Feature):
         self._tenants = TenantWorkload(self.cluster, rng, self.counts) if rng.random() < _TENANT_SHARE else None
         if self._tenants is not None and random.Random(f"names {simulation.seed}").random() < 0.5:
             self._accounts.users = _ETCD_USERS
+        rng = random.Random(f"etcd tenants {simulation.seed}")
+        has_etcd_tenants = self._tenants is not None and rng.random() < _ETCD_TENANT_SHARE
+        self._etcd_tenants = EtcdTenantWorkload(self.cluster, rng, self.counts) if has_etcd_tenants else None
         self._logins = LoginWorkload(self.cluster, random.Random(f"logins {simulation.seed}"), self.counts)
         self._leases = LeaseWorkload(self.cluster, random.Random(f"leases {simulation.seed}"), self.counts)
 
@@ -298,6 +303,8 @@ class Accounts(Feature):
         self._accounts.step()
         if self._tenants is not None:
             self._tenants.step()
+        if self._etcd_tenants is not None:
+            self._etcd_tenants.step()
         self._logins.step()
         self._leases.step()
 
@@ -308,6 +315,8 @@ class Accounts(Feature):
         self.cluster.clock.run_until(self.simulation.fault_seconds + 2 * self.cluster.settings.request_timeout_seconds)
         self._accounts.stop()
         self._leases.stop()
+        if self._etcd_tenants is not None:
+            self._etcd_tenants.stop()
 
     def settle(self) -> None:
         live = self.simulation.liveness
@@ -318,3 +327,5 @@ class Accounts(Feature):
 
     def check(self) -> None:
         self._accounts.check()
+        if self._etcd_tenants is not None:
+            self._etcd_tenants.check()

@@ -173,7 +173,8 @@ class ClientConnection(StringTransport):
             elif call is not None and kind == frames.HEADERS and flags & frames.END_STREAM:
                 trailers = self._decode(payload)
                 code = int(trailers[b"grpc-status"])
-                call.end(EtcdError(code, unquote(trailers[b"grpc-message"])) if code else None)
+                limit = unquote(trailers.get(b"raftkv-limit", b""))
+                call.end(EtcdError(code, unquote(trailers[b"grpc-message"]), limit) if code else None)
         for each in touched:
             each.acknowledge()
 
