@@ -19,7 +19,7 @@ class VerdictTests(SynchronousTestCase):
     def test_difference(self) -> None:
         """A test that always fails is a difference if etcd passes it once, and only the list excuses that."""
         self.assertEqual(verdict(["failed", "failed"], ["failed", "passed"]), "UNLISTED")
-        self.assertEqual(verdict(["failed", "failed"], ["failed", "failed"]), "etcd fails too")
+        self.assertEqual(verdict(["failed", "failed"], ["failed", "failed"]), "cannot run here")
         self.assertEqual(verdict(["failed"], [], is_listed=True), "listed")
 
     def test_passed(self) -> None:

@@ -66,6 +66,7 @@ class Runner:
                 "SERVER": server,
                 "SERVER_LOG": str(server_log),
                 "SUBNET": subnet,
+                "TENANT": "tenant" if test.suite.startswith("tenant/") else "",
                 "TMPDIR": folder,
                 "TEST_ETCD_HTTP_URL": f"http://{subnet}.1:2379",
                 "PATH": f"{Path(etcd_program('etcdctl', '3.5')).parent}:{os.environ['PATH']}",
@@ -125,7 +126,7 @@ def _print_table(results: list[dict[str, Any]]) -> None:
     controls = [each["etcd"] for each in results if each["etcd"]]
     print(f"etcd passed {sum('passed' in each for each in controls)} of the {len(controls)} tests that it ran")
     for each in results:
-        if each["verdict"] in ("UNLISTED", "listed, but passed"):
+        if each["verdict"] in ("UNLISTED", "listed, but passed", "cannot run here"):
             print(f"{each['verdict']}: {each['test']}")
         elif each["verdict"] == "passed" and "failed" in each["raftkv"]:
             print(f"passed only when repeated: {each['test']}")
@@ -162,7 +163,7 @@ def main() -> int:
     else:
         _print_table(results)
     verdicts = {each["verdict"] for each in results}
-    return int("UNLISTED" in verdicts or verdicts <= {"etcd fails too", "unused"})  # or nothing was shown
+    return int("UNLISTED" in verdicts or verdicts <= {"cannot run here", "unused"})  # or nothing was shown
 
 
 if __name__ == "__main__":

@@ -4,13 +4,22 @@
 #   Internals      the test needs etcd's internals
 #   Unimplemented  the test needs a call that docs/etcd.md names as unimplemented
 
-- reason: "Rights: only its creator and administrators may attach keys to a lease, which the creator can delete with it."
+- reason: "Rights: only its creator and administrators may renew a lease or attach keys, which the creator can delete with it."
   tests:
     - etcd/server/TestV3AuthWithLeaseAttach
+    - etcd/server/TestV3AuthWithLeaseRenew
 
-- reason: "Rights: AuthEnable is refused while members accept plain text, since any client could pose as a member."
+- reason: "Released: a user lists its own leases; etcd refuses the call unless the user may read the keys of all leases."
   tests:
-    - etcd/server/TestV3AuthWatchErrorAndWatchId0
+    - etcd/server/TestV3AuthLeaseLeases
+
+- reason: "Released: every user may call Status; etcd allows it only to root."
+  tests:
+    - etcd/server/TestV3AuthMemberListAndStatus
+
+- reason: "Released: a full quota refuses the write, but raises no alarm, since it concerns only one namespace."
+  tests:
+    - etcd/server/TestV3AuthAlarm
 
 - reason: "Rights: a member's certificate must have a member's name, and this one has only an IP address."
   tests:
@@ -70,6 +79,7 @@
 - reason: "Released: an event at the compact revision has its prev_kv; the test expects the error that etcd's lack of it causes."
   tests:
     - kubernetes/etcd3/TestWatchFromZero
+    - tenant/etcd3/TestWatchFromZero
 
 - reason: "Internals: the test counts watchers by a debugging metric of etcd's store."
   tests:

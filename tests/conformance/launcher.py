@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from argon2 import PasswordHasher
 from twisted.scripts import twistd
 
 from raftkv.quick_imports import quick_imports
-from tests.functional.processes import etcd_program
+from tests.conformance.suites import CONTROL
 
 Spec = dict[str, Any]  #: the fields of ``launch.Spec`` that are not zero
 
@@ -65,16 +66,31 @@ def _run_raftkv(spec: Spec) -> None:
         size_bytes = min(spec["MaxBytes"], 4 * 2**20)  # the most that a value can have
         settings["limits"] |= {"maxValueBytes": size_bytes, "maxTransactionBytes": max(size_bytes, 1024)}
     if "CertFile" in spec:
-        settings["tls"] = {"dir": str(folder), "nodeName": "localhost", "requireClientCert": True}
+        settings["tls"] = {"dir": str(folder), "nodeName": "localhost", "requireClientCert": "RelayAddsTLS" not in spec}
         for name, field in (("tls.crt", "CertFile"), ("tls.key", "KeyFile"), ("ca.crt", "CAFile")):
             (folder / name).unlink(missing_ok=True)
             (folder / name).symlink_to(spec[field])
+    if "Tenant" in spec:
+        (folder / "accounts.yaml").write_text(yaml.safe_dump(_accounts(spec["Tenant"])))
+        settings["auth"]["initial"] = str(folder / "accounts.yaml")
     (folder / "node.yaml").write_text(yaml.safe_dump(settings))
     sys.argv = ["twistd", "-n", "--pidfile=", "raftkv", "--config", str(folder / "node.yaml")]
     try:
         twistd.run()
     except SystemExit as refusal:  # a forked process ends without printing it
         print(refusal, flush=True)
+
+
+def _accounts(name: str) -> dict[str, Any]:
+    """Return a tenant whose password is its name. It has no right in ``default``, but the tests compact."""
+    password_hash = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1).hash(name)
+    grant = {"namespace": name, "prefix": "", "rights": ["read", "write"]}
+    user = {"roles": [name], "etcd_namespace": name, "password_hash": password_hash}
+    return {
+        "namespaces": {name: {}},
+        "roles": {name: {"grants": [grant], "cluster": ["operate"]}},
+        "users": {"root": {"roles": ["admin"]}, name: user},
+    }
 
 
 def _run_etcd(spec: Spec) -> None:
@@ -93,6 +109,7 @@ def _run_etcd(spec: Spec) -> None:
         "experimental-watch-progress-notify-interval": f"{spec.get('ProgressMs', 600_000)}ms",
         "max-txn-ops": spec.get("MaxTxnOps"),
         "max-request-bytes": spec.get("MaxBytes"),
+        "quota-backend-bytes": spec.get("QuotaBytes"),
         "auth-token-ttl": spec.get("TokenSeconds"),
         "cert-file": spec.get("CertFile"),
         "key-file": spec.get("KeyFile"),
@@ -102,7 +119,7 @@ def _run_etcd(spec: Spec) -> None:
         "strict-reconfig-check": "false",
         "log-level": "error",
     }
-    os.execv(etcd_program("etcd", "3.5"), ["etcd", *(f"--{name}={value}" for name, value in flags.items() if value)])
+    os.execv(CONTROL, ["etcd", *(f"--{name}={value}" for name, value in flags.items() if value)])
 
 
 class _Launch(socketserver.StreamRequestHandler):

@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.functional.processes import ROOT, etcd_program
+from tests.functional.processes import ROOT
 
 HERE: Final = Path(__file__).resolve().parent
 FOLDER: Final = (ROOT / ".components" / "conformance").resolve()
+CONTROL: Final = FOLDER / "etcd" / "etcd"  #: has the version of etcd's tests
 
 _DEBIAN: Final = FOLDER / "debian"
 _SOURCES: Final = _DEBIAN / "usr/share/gocode/src"
@@ -25,8 +26,12 @@ _AETCD: Final = "1.0.0"
 
 #: The package of each suite in Go, and its files with tests of the v3 API.
 _GO_SUITES: Final = {
-    "kubernetes/etcd3": (f"{_STORAGE}/etcd3", "*_test.go"),
-    "kubernetes/cacher": (f"{_STORAGE}/cacher", "*_test.go"),
+    # In the suites "tenant", Kubernetes logs in as a user with an etcd_namespace.
+    **{
+        f"{user}/{name}": (f"{_STORAGE}/{name}", "*_test.go")
+        for user in ("kubernetes", "tenant")
+        for name in ("etcd3", "cacher")
+    },
     "etcd/server": (_INTEGRATION, "v3*_test.go"),
     "etcd/clientv3": (f"{_INTEGRATION}/clientv3", "*_test.go"),
     **{
@@ -57,11 +62,16 @@ class Test:
 
 def build(suite: str) -> None:
     """Fetch and compile a suite, unless that is done."""
+    if not CONTROL.exists():
+        subprocess.run([HERE.parent / "unpack_etcd.sh", CONTROL.parent, "unstable"], check=True)
     if suite == "aetcd":
         _fetch_aetcd()
         return
     if not _DEBIAN.exists():
         subprocess.run([HERE / "unpack_suites.sh", _DEBIAN], check=True)
+    found = versions()
+    if not found["golang-etcd-server-dev"].startswith(f"{found['etcd']}-"):
+        raise SystemExit(f"etcd and its tests have different versions, {found}; delete {FOLDER}")
     go = {"GOROOT": str(_DEBIAN / "usr/lib/go"), "GOPATH": str(_SOURCES.parent), "GOCACHE": str(FOLDER / "go-cache")}
     go |= {"GO111MODULE": "off", "CGO_ENABLED": "0", "GOTOOLCHAIN": "local"}
     quick = ("-vet=off", "-gcflags=all=-l -dwarf=false", "-ldflags=-s")
@@ -87,14 +97,14 @@ def tests_of(suite: str) -> Iterator[Test]:
 
 def versions() -> dict[str, str]:
     """Return the versions of the control and of the suites."""
-    control = subprocess.check_output([etcd_program("etcd", "3.5"), "--version"], text=True).split()[2]
+    control = subprocess.check_output([CONTROL, "--version"], text=True).split()[2]
     packages = (_DEBIAN / "versions").read_text() if _DEBIAN.exists() else ""
     found = re.findall(r"^(golang-(?:k8s-apiserver|etcd-server)-dev)\s+(\S+)", packages, re.MULTILINE)
     return {"etcd": control, **dict(found), "aetcd": _AETCD}
 
 
 def _program(suite: str) -> str:
-    return str(FOLDER / "programs" / suite)
+    return str(FOLDER / "programs" / suite.replace("tenant/", "kubernetes/"))
 
 
 def _fetch_aetcd() -> None:

@@ -9,7 +9,7 @@ from typing import Literal
 import yaml
 
 Outcome = Literal["passed", "failed", "unused"]  #: the last: skipped, or it has started no server
-Verdict = Literal["passed", "listed", "etcd fails too", "unused", "UNLISTED", "listed, but passed"]
+Verdict = Literal["passed", "listed", "cannot run here", "unused", "UNLISTED", "listed, but passed"]
 
 
 def listed_differences() -> dict[str, str]:
@@ -20,6 +20,8 @@ def listed_differences() -> dict[str, str]:
 
 def judge(run: Callable[[str], Outcome], *, is_listed: bool, attempts: int) -> Verdict:
     """Run a test with raftkv, and if it fails without being listed, with etcd.
+
+    etcd passes its own tests. If it fails one here, the adapter lacks something, so the test cannot judge raftkv.
 
     :param run: runs the test with the server of that name.
     :param attempts: many of these tests have time limits that a busy machine misses.
@@ -32,4 +34,4 @@ def judge(run: Callable[[str], Outcome], *, is_listed: bool, attempts: int) -> V
         if is_listed:
             return "listed"
         etcd_passes = etcd_passes or run("etcd") == "passed"
-    return "UNLISTED" if etcd_passes else "etcd fails too"
+    return "UNLISTED" if etcd_passes else "cannot run here"

@@ -4,10 +4,12 @@ package integration
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"launch"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -101,6 +103,9 @@ func (r *remote) relay(listener net.Listener, port string) {
 				outer.Close()
 				continue
 			}
+			if r.spec.RelayAddsTLS && port == ":2379" {
+				inner = tls.Client(inner, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
+			}
 			r.open.Store(outer, true)
 			peer := sync.OnceValue(func() types.ID { return r.dialler(outer) })
 			go r.copy(inner, outer, peer)
@@ -137,6 +142,10 @@ func (c *cluster) Launch(t testutil.TB) {
 		}
 		if tls := m.ClientTLSInfo; tls != nil {
 			spec.CertFile, spec.KeyFile, spec.CAFile = tls.CertFile, tls.KeyFile, tls.TrustedCAFile
+		} else if launch.IsRaftkv && len(c.Members) > 1 && strings.Contains(t.Name(), "Auth") {
+			// raftkv refuses AuthEnable while its members accept plain text.
+			spec.CertFile, spec.KeyFile, spec.CAFile = TestTLSInfo.CertFile, TestTLSInfo.KeyFile, TestTLSInfo.TrustedCAFile
+			spec.RelayAddsTLS = true
 		}
 		m.s = &remote{EtcdServer: &etcdserver.EtcdServer{Cfg: m.ServerConfig}, spec: spec, peers: peers}
 		peers[i] = m.s
@@ -163,6 +172,7 @@ func (m *member) Launch() (err error) {
 	if r == nil {
 		return fmt.Errorf("the adapter cannot add members")
 	}
+	r.spec.QuotaBytes = m.QuotaBackendBytes // some tests set it before a restart
 	if r.process, err = launch.Start(r.spec); err != nil {
 		return err
 	}
@@ -182,7 +192,19 @@ func (m *member) Launch() (err error) {
 	if m.grpcListener != nil {
 		r.relay(m.grpcListener, ":2379")
 	}
+	if launch.IsRaftkv && r.spec.QuotaBytes > 0 {
+		launch.Await(r.setQuota)
+	}
 	return nil
+}
+
+// setQuota returns whether raftkv has accepted the quota, which belongs to a namespace and needs a leader.
+func (r *remote) setQuota() bool {
+	dial := func(string, string) (net.Conn, error) { return net.Dial("unix", r.socket()) }
+	body := strings.NewReader(fmt.Sprintf(`{"max_bytes": %d}`, r.spec.QuotaBytes))
+	request, _ := http.NewRequest("PUT", "http://localhost/v1/namespaces/default", body)
+	response, err := (&http.Transport{Dial: dial, DisableKeepAlives: true}).RoundTrip(request)
+	return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
 }
 
 func (m *member) Close() {

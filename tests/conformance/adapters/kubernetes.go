@@ -4,6 +4,7 @@ package testserver
 import (
 	"context"
 	"launch"
+	"os"
 	"testing"
 
 	etcd "go.etcd.io/etcd/client/v3"
@@ -13,7 +14,7 @@ import (
 )
 
 func RunEtcd(t testing.TB, wanted *embed.Config) *kubernetes.Client {
-	spec := launch.Spec{Name: "single", Folder: t.TempDir(), Host: launch.NewHost()}
+	spec := launch.Spec{Name: "single", Folder: t.TempDir(), Host: launch.NewHost(), Tenant: os.Getenv("TENANT")}
 	if wanted != nil {
 		spec.ProgressMs = wanted.ExperimentalWatchProgressNotifyInterval.Milliseconds()
 	}
@@ -24,10 +25,11 @@ func RunEtcd(t testing.TB, wanted *embed.Config) *kubernetes.Client {
 	t.Cleanup(process.Kill)
 	address := spec.Host + ":2379"
 	launch.Await(func() bool { return launch.Listens("tcp", address) })
-	c, err := kubernetes.New(etcd.Config{Endpoints: []string{"http://" + address}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	var c *kubernetes.Client
+	launch.Await(func() bool { // a login fails until the accounts are applied
+		c, err = kubernetes.New(etcd.Config{Endpoints: []string{"http://" + address}, Username: spec.Tenant, Password: spec.Tenant})
+		return err == nil
+	})
 	launch.Await(func() bool {
 		_, err := c.KV.Get(context.Background(), "ready")
 		return err == nil

@@ -20,7 +20,13 @@ type Spec struct {
 	ElectionMs, ProgressMs    int64
 	MaxTxnOps, MaxBytes       uint
 	TokenSeconds              uint
+	QuotaBytes                int64
+	RelayAddsTLS              bool   // the server has a certificate, but the clients of the test use plain text
+	Tenant                    string // name, password and namespace of a user; etcd stays open
 }
+
+// IsRaftkv is false for the control.
+var IsRaftkv = os.Getenv("SERVER") == "raftkv"
 
 // Process is a running server. Done is closed when it has ended.
 type Process struct {
