@@ -117,6 +117,12 @@ ALARMS: Final = (
         page="disaster-recovery.md#two-histories",
     ),
     Alarm(
+        name="member_silent",
+        meaning="a member has not answered this leader for a minute; raftkv member list shows which",
+        advice="start that node; if it is gone for good, run raftkv member remove with its name",
+        page="membership.md#silent-members",
+    ),
+    Alarm(
         name="runs_alone",
         meaning="the node's settings name other nodes, but its data makes it the only member of its cluster",
         advice="start the other nodes with empty data directories and the same raft.peers or discovery.source; if they "

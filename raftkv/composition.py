@@ -39,6 +39,7 @@ from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.engine.engine_directory import check_host, load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.interfaces import Identity, INode, IPeerTransport
+from raftkv.membership.discovery_services import Surveyed
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
@@ -275,15 +276,17 @@ class _NodeServices:
         node.driver.node.set_leader_priority(self._live.current.leader_priority)  # it may have been reloaded already
         self._live.subscribe(lambda config: node.driver.node.set_leader_priority(config.leader_priority))
         return [
-            *self._peer_services(node.identity, node.transport),
+            *self._peer_services(node.identity, node.transport, node.replacement.surveyed),
             node,
             *self._client_ports(node),
             OpenClusterWarning(self._config, node, self._reactor),
             StopStep(node.hand_over),
         ]
 
-    def _peer_services(self, identity: Identity, transport: IPeerTransport) -> list[Any]:
-        searches = [self._discovery.make_search(identity, transport)] if self._discovery else []
+    def _peer_services(
+        self, identity: Identity, transport: IPeerTransport, surveyed: Surveyed | None = None
+    ) -> list[Any]:
+        searches = [self._discovery.make_search(identity, transport, surveyed)] if self._discovery else []
         return [transport, *searches, StopStep(self._network.stop_forwarding)]
 
     def _client_ports(self, node: Replica | UnavailableNode) -> list[Any]:

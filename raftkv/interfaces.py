@@ -436,6 +436,9 @@ class IPeerTransport(Interface):
     def problems() -> Mapping[str, str]:
         """Return an explanation for each member without any connection: its addresses, and the reason."""
 
+    def connected_peers() -> frozenset[str]:
+        """Return the members to which messages can be sent."""
+
 
 # -- the store as the interfaces see it --------------------------------------------------------------------------------
 

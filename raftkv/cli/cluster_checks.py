@@ -70,10 +70,14 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     answers = {name: status for name, status in statuses.items() if status is not None}
     silent = sorted(set(statuses) - set(answers))
     running = _refused_by(answers, answers)  # a node that refuses a handshake is running
-    if missing := [name for name in silent if name not in running]:
-        advice = "start these nodes, or check that the other nodes can reach their RPC ports"
+    former = {member["id"] for member in cluster.get("members", ()) if member.get("former")}
+    if missing := [name for name in silent if name not in running | former]:
+        advice = (
+            "start these nodes, or check that the other nodes can reach their RPC ports; "
+            "if one is gone for good, run raftkv member remove with its name"
+        )
         yield problem("members", f"no answer from {_and(missing)}", advice)
-    elif not silent:
+    elif former.issuperset(silent):
         yield ok("members", f"{'the only node answers' if len(answers) == 1 else f'all {len(answers)} nodes answer'}")
     if histories := _histories(answers):
         yield problem("histories", histories, HISTORY_ADVICE)

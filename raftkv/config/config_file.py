@@ -201,7 +201,7 @@ def _check_cluster(config: NodeConfig, document: YamlDocument) -> None:
 
 def _check_discovery(config: NodeConfig, document: YamlDocument) -> None:
     files = [f"discovery.{name}File" for name in ("token", "ca", "cert", "key")]
-    for key in ("discovery.expect", *files):
+    for key in ("discovery.expect", "discovery.voters", *files):
         if document.has(key) and not config.discovery_source:
             document.refuse("discovery.source", f"a source, as {key} is set")
     if config.discovery_expect and (config.peers or config.join):

@@ -181,6 +181,8 @@ class NodeConfig:
     join: tuple[str, ...] = ()
     discovery_source: str = ""
     discovery_expect: int = 0
+    discovery_replace_members: bool = True
+    discovery_voters: int = 0
     discovery_announce: bool = True
     discovery_token_file: str = ""
     discovery_ca_file: str = ""
@@ -259,6 +261,11 @@ class NodeConfig:
     def discovers_cluster(self) -> bool:
         """Whether ``discovery.source`` decides which cluster the node founds or joins."""
         return bool(self.discovery_source) and not self.peers and not self.join
+
+    @property
+    def replaces_members(self) -> bool:
+        """Whether the node, as leader, takes the votes of replaced machines."""
+        return bool(self.discovery_source) and self.discovery_replace_members
 
     @property
     def tick_interval_seconds(self) -> float:

@@ -198,6 +198,19 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         doc="Number of nodes that found the cluster, instead of `raft.peers`.",
     ),
     Setting(
+        key="discovery.replaceMembers",
+        field="discovery_replace_members",
+        kind=Boolean(),
+        doc="Take the vote of a machine that [has been replaced](discovery.md#replacing-machines).",
+    ),
+    Setting(
+        key="discovery.voters",
+        field="discovery_voters",
+        kind=Integer(3, 15),
+        derived="the odd number that last ran together",
+        doc="Number of voters that such replacements leave.",
+    ),
+    Setting(
         key="discovery.announce",
         field="discovery_announce",
         kind=Boolean(),

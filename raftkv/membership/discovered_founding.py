@@ -129,9 +129,7 @@ class FoundingAgreement:
         found = (
             f"found {len(incarnations)} of {self._expect} nodes (discovery.expect): {', '.join(sorted(incarnations))}"
         )
-        # A silent node may belong to a cluster. But a name can also have addresses of an IP version that no node uses.
-        versions = {address.startswith("[") for address in answers or survey.listed}
-        if silent := [each for each in survey.listed if each not in answers and each.startswith("[") in versions]:
+        if silent := survey.silent_nodes():  # they may belong to a cluster
             return f"{found}; waiting for an answer of {_described(silent, survey)}"
         if all(answer.identity.node_id != self.own.node_id for answer in answers.values()):
             return f"{found}; discovery.source does not list this node, and must also list nodes that are not ready"

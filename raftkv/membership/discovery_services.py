@@ -45,6 +45,16 @@ class NodeSurvey:
     answers: Mapping[str, Standing] = field(default_factory=dict)
     silent: Mapping[str, str] = field(default_factory=dict)
 
+    def silent_nodes(self) -> list[str]:
+        """Return the listed addresses without an answer, except those of an IP version that no node uses."""
+        answering = [address for address in self.listed if address in self.answers]
+        versions = {address.startswith("[") for address in answering or self.listed}
+        return [each for each in self.listed if each not in self.answers and each.startswith("[") in versions]
+
+
+#: Gets the members that were unreachable when a survey began, and its result.
+Surveyed = Callable[[set[str], NodeSurvey], None]
+
 
 class NodeFinder:
     """Asks the nodes that a source lists, and limits the rate of queries to the source.
@@ -97,7 +107,16 @@ class NodeFinder:
 class MemberSearch(Service):
     """Looks for new addresses of the members that the transport cannot reach, and only while there are any."""
 
-    def __init__(self, *, cluster_id: str, transport: IPeerTransport, finder: NodeFinder, clock: IReactorTime) -> None:
+    def __init__(
+        self,
+        *,
+        cluster_id: str,
+        transport: IPeerTransport,
+        finder: NodeFinder,
+        clock: IReactorTime,
+        surveyed: Surveyed | None = None,
+    ) -> None:
+        self._surveyed = surveyed
         self._cluster_id = cluster_id
         self._transport = transport
         self._finder = finder
@@ -128,7 +147,10 @@ class MemberSearch(Service):
                 self._finder.reset()
                 self._logged = ""
             if missing and self._finder.is_due:
-                self._suggest(missing, await self._finder.survey())
+                survey = await self._finder.survey()
+                self._suggest(missing, survey)
+                if self._surveyed is not None:
+                    self._surveyed(missing, survey)
 
     def _suggest(self, missing: set[str], survey: NodeSurvey) -> None:
         found = set()

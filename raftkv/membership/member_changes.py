@@ -20,6 +20,8 @@ _ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
 _ADDRESS: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})")
 _MAX_NAMED: Final = 64  # maximum length of a list
 
+SILENT_TIMEOUTS: Final = 3  #: silent election timeouts after which a member may be gone, and can be replaced
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewMember:
@@ -254,7 +256,13 @@ def _same_member(known: Member, wanted: Member) -> Member:
     )
 
 
-def with_joined_node(member: Member, configuration: Configuration) -> Configuration:
+def without_vote(name: str, configuration: Configuration) -> Configuration:
+    """Return a configuration in which a member is a learner until it has caught up."""
+    demoted = next_configuration(MemberChange(demote=(name,)), configuration, caught_up=())
+    return replace(demoted, promoting=demoted.promoting | {name})
+
+
+def with_joined_node(member: Member, configuration: Configuration, *, gone: Collection[str] = ()) -> Configuration:
     """Return the next configuration on the way to one that contains this very node; the same one if it already does.
 
     A new node becomes a learner that is promoted later. If the name belongs to a member with another data directory,
@@ -264,16 +272,17 @@ def with_joined_node(member: Member, configuration: Configuration) -> Configurat
     founder whose incarnation is not in the log is replaced in the same way.
 
     :param configuration: the one in force; not joint.
+    :param gone: members whose address the node may have.
     :raises Conflict: there would be no voters, or the address belongs to another member.
     """
     known = configuration.members.get(member.id)
-    if known is None or known.incarnation == member.incarnation:
+    if known is not None and known.incarnation == member.incarnation:
         return next_configuration(MemberChange(add=(NewMember(member=member),)), configuration, caught_up=())
     if member.id in configuration.voters:
-        demoted = next_configuration(MemberChange(demote=(member.id,)), configuration, caught_up=())
-        return replace(demoted, promoting=demoted.promoting | {member.id})
-    _refuse_taken_address(member, configuration.members)
-    return replace(configuration, members={**configuration.members, member.id: member})
+        return without_vote(member.id, configuration)
+    _refuse_taken_address(member, {name: each for name, each in configuration.members.items() if name not in gone})
+    joined = replace(configuration, members={**configuration.members, member.id: member})
+    return without_vote(member.id, joined) if known is None else joined
 
 
 def _refuse_taken_address(wanted: Member, members: Mapping[str, Member]) -> None:

@@ -29,6 +29,7 @@ from raftkv.errors import (
 from raftkv.interfaces import Identity, IForwarder
 from raftkv.membership.learner_promotion import LearnerPromoter
 from raftkv.membership.member_changes import (
+    SILENT_TIMEOUTS,
     MemberChange,
     checked_address,
     checked_id,
@@ -47,7 +48,6 @@ from raftkv.raft.ready import Role, SoftState
 #: A call that other nodes make to the leader: takes its arguments, fires with a value for msgpack.
 Call = Callable[[Mapping[str, Any]], Deferred[dict[str, Any]]]
 _PATIENCE = 0.5  # share of the remaining time to wait for a new leader, only to report the cluster's state
-_SILENT_TIMEOUTS = 3  #: silent election timeouts after which a member may be gone, and a new node can take its name
 _Plan = Callable[[Configuration], Configuration]
 _Lead = Callable[[float], Coroutine[Deferred[Any], Any, dict[str, Any]]]
 
@@ -64,6 +64,7 @@ class Membership:
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
     :param request_timeout_seconds: returns the maximum time for a request.
+    :param reuses_addresses: whether a node may join with the address of a silent member of another name.
     """
 
     _log = Logger()
@@ -86,6 +87,7 @@ class Membership:
         in_next_turn: Callable[[Callable[[], None]], None],
         request_timeout_seconds: Callable[[], float],
         election_ticks: int,
+        reuses_addresses: bool = False,
     ) -> None:
         self._identity = identity
         self._node = node
@@ -102,6 +104,7 @@ class Membership:
         self._in_next_turn = in_next_turn
         self._request_timeout_seconds = request_timeout_seconds
         self._election_ticks = election_ticks
+        self._reuses_addresses = reuses_addresses
         self._leading_ticks = 0
         self._changing = False
         self._stopped = False
@@ -146,7 +149,7 @@ class Membership:
             self._check_level(document)  # again, since the level may have risen in the meantime
             if is_level_in_doubt():
                 raise ProposalDropped
-            return with_joined_node(member, configuration)
+            return with_joined_node(member, configuration, gone=self._long_silent() if self._reuses_addresses else ())
 
         async def lead(deadline: float) -> dict[str, Any]:
             self._check_level(document)
@@ -154,6 +157,8 @@ class Membership:
                 await self._turn(deadline, RequestTimeout("the leader has not applied its log yet", "not_applied"))
             busy = RequestTimeout("another change of the members is in progress", "not_applied")
             await self._wait_for_former_node(member, deadline)
+            if self._reuses_addresses:
+                await self._wait_for_address(member, deadline)
             while not await self._take_in(member, plan, deadline, busy):
                 pass
             configuration, index = self._node.committed_configuration()
@@ -283,7 +288,7 @@ class Membership:
         :raises Conflict: it is alive: two nodes have the same name, and the new one must not take it.
         """
         node, ticks = self._node, self._leading_ticks
-        patience_ticks = _SILENT_TIMEOUTS * self._election_ticks
+        patience_ticks = SILENT_TIMEOUTS * self._election_ticks
         while self._is_replaced_by(member):
             if member.id == node.node_id:
                 raise Conflict(f"{member.id} is the leader, and has another data directory")
@@ -299,6 +304,21 @@ class Membership:
             await self._turn(deadline, RequestTimeout(f"the former {member.id} may still be running", "not_applied"))
             if node.role is not Role.LEADER:
                 raise NotLeader(node.leader, node.current_term)
+
+    async def _wait_for_address(self, member: Member, deadline: float) -> None:
+        """Wait until each other member with the address of a node has answered, or has been silent for long."""
+        node, ticks = self._node, self._leading_ticks
+
+        def is_in_doubt(name: str, silent_ticks: int) -> bool:
+            has_address = name != member.id and self._directory.addresses(name).raft_addr == member.raft_addr
+            return has_address and silent_ticks >= self._leading_ticks - ticks and name not in self._long_silent()
+
+        while any(is_in_doubt(name, peer.ticks_since_contact) for name, peer in node.progress().items()):
+            await self._turn(deadline, RequestTimeout(f"a member may still run at {member.raft_addr}", "not_applied"))
+
+    def _long_silent(self) -> set[str]:
+        limit_ticks = SILENT_TIMEOUTS * self._election_ticks
+        return {name for name, peer in self._node.progress().items() if peer.ticks_since_contact >= limit_ticks}
 
     def _is_replaced_by(self, member: Member) -> bool:
         known = self._node.configuration.members.get(member.id)
@@ -332,11 +352,7 @@ class Membership:
 
     def _healthy(self) -> set[str]:
         node = self._node
-        heard = (
-            name
-            for name, progress in node.progress().items()
-            if progress.match_index and progress.ticks_since_contact < self._election_ticks
-        )
+        heard = (name for name, peer in node.progress().items() if peer.answers_within(self._election_ticks))
         return {node.node_id, *heard}
 
     async def _carry_out(self, plan: _Plan, deadline: float, busy: Exception) -> None:

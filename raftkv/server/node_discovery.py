@@ -17,7 +17,7 @@ from raftkv.discovery import open_source
 from raftkv.discovery.source_model import NodeEntry, NodeRegistry, SourceAccess, SourceFailed, SourceName
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Identity, IPeerTransport
-from raftkv.membership.discovery_services import MemberSearch, NodeFinder, SourceRegistration
+from raftkv.membership.discovery_services import MemberSearch, NodeFinder, SourceRegistration, Surveyed
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.tls import ClientTls
 
@@ -87,10 +87,12 @@ class NodeDiscovery:
             clock=self._clock,
         )
 
-    def make_search(self, identity: Identity, transport: IPeerTransport) -> MemberSearch:
+    def make_search(self, identity: Identity, transport: IPeerTransport, surveyed: Surveyed | None) -> MemberSearch:
         """Return the service that looks for members that moved."""
         finder = self.make_finder(identity)
-        return MemberSearch(cluster_id=identity.cluster_id, transport=transport, finder=finder, clock=self._clock)
+        return MemberSearch(
+            cluster_id=identity.cluster_id, transport=transport, finder=finder, clock=self._clock, surveyed=surveyed
+        )
 
     def make_registrations(self) -> list[SourceRegistration]:
         """Return the service that registers the node, if there is one."""

@@ -45,6 +45,7 @@ from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.history_identity import HistoryIdentity
+from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.membership.successor_check import SuccessorCheck
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.key_file import needs_keys
@@ -120,6 +121,7 @@ class NodeParts:
     membership: Membership
     removal: RemovalWatch
     successors: SuccessorCheck
+    replacement: MemberReplacement
     quarantine: Quarantine
     resync: Resync
     tokens: TokenCleanup
@@ -168,6 +170,7 @@ class Replica(Service):
         self.reserve = parts.reserve
         self.quarantine = parts.quarantine
         self.resync = parts.resync
+        self.replacement = parts.replacement
         self._config = config
         self._clock = clock
         self._parts = parts
@@ -492,13 +495,14 @@ class Replica(Service):
         if name == self._node.node_id:
             return succeed(self.status())
         rpc_addr = self._parts.directory.addresses(name).rpc_addr
-        if not rpc_addr:
+        if not rpc_addr or name in self.replacement.former_members():
             return succeed(None)
 
         def silent(failure: Failure) -> None:
             failure.trap(RaftKVError, defer.TimeoutError)
 
         asked: Deferred[dict[str, Any]] = self._parts.forwarder.call(rpc_addr, "status", {})
+        asked.addCallback(lambda status: status if status["node_id"] == name else None)  # an address can be reused
         return asked.addTimeout(_STATUS_SECONDS, self._clock).addErrback(silent)
 
     def namespace_documents(self, name: str | None = None) -> list[dict[str, Any]]:
@@ -527,6 +531,7 @@ class Replica(Service):
             "http_addr": addresses.http_addr,
             "role": "voter" if voter else "learner",
             "promoting": entering or name in configuration.promoting,
+            **({"former": True} if name in self.replacement.former_members() else {}),
             "leader": name == node.leader,
             "feature_level": self._parts.directory.feature_level(name),
             **self._health(name),

@@ -176,6 +176,9 @@ class SimulatedTransport:
     def problems(self) -> Mapping[str, str]:
         return {}
 
+    def connected_peers(self) -> frozenset[str]:
+        return self._process.members
+
 
 @implementer(IForwarder)
 class SimulatedForwarder:

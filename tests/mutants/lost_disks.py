@@ -40,7 +40,7 @@ MUTANTS = (
         edits=(
             Edit(
                 CHANGES,
-                "        return replace(demoted, promoting=demoted.promoting | {member.id})\n",
+                "        return without_vote(member.id, configuration)\n",
                 "        members = {**demoted.members, member.id: member}\n"
                 "        return replace(demoted, members=members, promoting=demoted.promoting | {member.id})\n",
             ),

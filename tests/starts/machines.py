@@ -5,21 +5,22 @@ Unlike ``SimulatedCluster``, they need not form one cluster.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import execute, succeed
+from twisted.internet.defer import execute
 
 from raftkv.access.authorizer import Authorizer
 from raftkv.client_ports import rpc_settings
 from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
+from raftkv.discovery.source_model import usable_addresses
 from raftkv.interfaces import Identity
 from raftkv.kvstore.commands import put
-from raftkv.membership.discovery_services import NodeFinder
+from raftkv.membership.discovery_services import MemberSearch, NodeFinder
 from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.peer_links import PeerSettings
@@ -56,7 +57,7 @@ def config_of(name: str, settings: str, site: str = "", **changes: Any) -> NodeC
         "discovery": {"discovery_source": "simulated", "discovery_expect": len(NAMES)},
         "none": {},
     }[settings]
-    return replace(make_config(_TIMING, name + site, (), founds=True), node_id=name, **named | changes)
+    return replace(make_config(_TIMING, name + site, (), founds=True), **{"node_id": name} | named | changes)
 
 
 class _Network(PeerNetwork):
@@ -90,7 +91,7 @@ class Process:
         clock.run(services.startService)
 
     def _searching(self, identity: Identity) -> SearchEnvironment:
-        network, clock, listed = self.network, self.clock, tuple(f"{name}:8082" for name in NAMES)
+        network, clock = self.network, self.clock
         port = partial(EmptyNodePort, identity=identity, endpoint=self._raft_port, clock=clock)
         ask = partial(network.ask, identity)
         return SearchEnvironment(
@@ -99,7 +100,15 @@ class Process:
             raft_port=lambda report: [port(limits=network.frame_limits, report=report)],
             ask=ask,
             make_client=network.make_client,
-            make_finder=lambda: NodeFinder("", look_up=lambda: succeed(listed), ask=partial(ask, None), clock=clock),
+            make_finder=partial(self._finder, identity),
+        )
+
+    def _finder(self, identity: Identity) -> NodeFinder:
+        return NodeFinder(
+            "",
+            look_up=lambda: execute(usable_addresses, [f"{host}:8082" for host in self._machines.listed()]),
+            ask=partial(self.network.ask, replace(identity, cluster_id=""), None),
+            clock=self.clock,
         )
 
     def _running(self) -> list[Any]:
@@ -121,7 +130,14 @@ class Process:
             trailing_entries=0,
         )
         node = assemble(self.config, environment)
-        return [node.transport, node, *self._client_ports(node)]
+        search = MemberSearch(
+            cluster_id=node.identity.cluster_id,
+            transport=node.transport,
+            finder=self._finder(node.identity),
+            clock=clock,
+            surveyed=node.replacement.surveyed,
+        )
+        return [node.transport, *([search] if self.config.discovery_source else []), node, *self._client_ports(node)]
 
     def _transport(self, identity: Identity, source: Any, sink: Any, current_term: Callable[[], int]) -> PeerService:
         return PeerService(
@@ -161,6 +177,7 @@ class Machines:
         self.disks: dict[str, MemoryDisk] = {}
         self.running: dict[str, Process] = {}
         self.errors: list[BaseException] = []
+        self.listed: Callable[[], Iterable[str]] = lambda: NAMES  # the hosts in discovery.source
         self.closed_rpc_ports: tuple[str, ...] = ()
 
     def make_id(self) -> str:

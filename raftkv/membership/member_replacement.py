@@ -1,0 +1,185 @@
+"""Handles members that stay silent: raises an alarm and, with discovery, takes the votes of replaced machines.
+
+A replaced voter becomes a *former member*: a learner that :mod:`~raftkv.membership.learner_promotion` promotes if it
+returns. ``docs/decisions/automatic-steps.md`` has the reasons for the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from twisted.logger import Logger
+
+from raftkv.config import NodeConfig
+from raftkv.errors import Conflict, NotLeader, ProposalDropped
+from raftkv.interfaces import Identity, IPeerTransport
+from raftkv.membership.discovery_services import NodeSurvey
+from raftkv.membership.member_changes import (
+    SILENT_TIMEOUTS,
+    MemberChange,
+    next_configuration,
+    refuse_loss_of_quorum,
+    without_vote,
+)
+from raftkv.membership.member_directory import MemberDirectory
+from raftkv.raft.node import RaftNode
+from raftkv.raft.ready import Role, SoftState
+
+MIN_VOTERS: Final = 3
+ALARM_SECONDS: Final = 60.0
+FORMER_SECONDS: Final = 24 * 3600.0  #: of silence, after which a former member is removed
+MAX_FORMER: Final = 16  #: all nodes keep dialing each of them
+
+
+class MemberReplacement:
+    """Every node observes the others, so that it can continue as leader; called in the driver's turns.
+
+    :param wake: requests a turn of the driver.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        *,
+        identity: Identity,
+        node: RaftNode,
+        directory: MemberDirectory,
+        transport: IPeerTransport,
+        wake: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._identity = identity
+        self._node = node
+        self._directory = directory
+        self._transport = transport
+        self._wake = wake
+        self._ticks = 0
+        self._silent_ticks: dict[str, int] = {}
+        self._omitted: set[str] = set()  # silent members, by the latest usable answer of the source
+        self._source_answers = False
+        self._alarming: set[str] = set()
+        self._size = self._lasting_size()  # the number of voters without those that have come as replacements
+
+    def surveyed(self, missing: AbstractSet[str], survey: NodeSurvey) -> None:
+        """Note what the source lists.
+
+        :param missing: the members that were unreachable when it was asked.
+        """
+        nodes = (answer.identity for answer in survey.answers.values())
+        found = {node.node_id: node.raft_addr for node in nodes if node.cluster_id == self._identity.cluster_id}
+        silent = survey.silent_nodes()
+        # If the source lists IP addresses and members advertise host names, a silent address may be any member's.
+        is_clear = not silent or set(found.values()).issubset(survey.listed)
+        self._source_answers = self._config.replaces_members and bool(found) and is_clear
+        if self._source_answers:
+            absent = missing - found.keys()
+            self._omitted = {name for name in absent if self._directory.addresses(name).raft_addr not in survey.silent}
+
+    def former_members(self) -> frozenset[str]:
+        """Return the learners to promote whose machines are gone.
+
+        One with an open connection does not count, since only a handshake checks its feature level.
+        """
+        configuration = self._node.configuration
+        gone = frozenset(
+            name
+            for name in configuration.promoting & configuration.learners
+            if self._is_gone(name) and configuration.members[name].incarnation
+        )
+        return gone and gone - self._transport.connected_peers()
+
+    def alarms(self) -> list[str]:
+        """Return the active alarms."""
+        return ["member_silent"] if self._alarming else []
+
+    def soft_state_changed(self, state: SoftState) -> None:
+        """End the alarm, which only a leader raises."""
+        self._alarming = set()
+
+    def tick(self) -> None:
+        """Observe the members. As leader, make at most one change in an election timeout."""
+        self._ticks += 1
+        self._observe()
+        if self._node.role is not Role.LEADER or self._ticks % self._config.election_ticks:
+            return
+        self._check_silence()
+        if self._source_answers and not self._node.configuration.is_joint:
+            try:
+                if self._take_vote() or self._remove_former():
+                    self._wake()
+            except (Conflict, NotLeader, ProposalDropped) as reason:
+                self._log.debug("a replaced member stays for now: {reason}", reason=reason)
+
+    def _observe(self) -> None:
+        node, limit_ticks = self._node, self._config.election_ticks
+        silent = {name for name, peer in node.progress().items() if peer.ticks_since_contact >= limit_ticks}
+        silent = silent.union(self._transport.problems()).intersection(node.configuration.members)
+        self._silent_ticks = {name: self._silent_ticks.get(name, 0) + 1 for name in silent}
+        self._omitted &= silent
+        self._alarming &= silent
+        voters = node.configuration.voters
+        if node.node_id not in voters:
+            self._size = self._lasting_size()  # a new node passes through the configurations of the past
+        elif silent.isdisjoint(voters):
+            self._size = max(self._size, self._lasting_size())
+        self._size = min(self._size, len(voters))
+
+    def _lasting_size(self) -> int:
+        """An even number of voters is a replacement in progress, unless the cluster was founded with it."""
+        count, founders = len(self._node.configuration.voters), self._config.discovery_expect or len(self._config.peers)
+        return count if count % 2 or count == founders else count - 1
+
+    def _is_gone(self, name: str) -> bool:
+        silent_ticks = self._silent_ticks.get(name, 0)
+        return name in self._omitted and silent_ticks >= SILENT_TIMEOUTS * self._config.election_ticks
+
+    def _silent_for(self, seconds: float) -> set[str]:
+        limit_ticks = seconds / self._config.tick_interval_seconds
+        return {name for name, ticks in self._silent_ticks.items() if ticks >= limit_ticks}
+
+    def _longest_silent_first(self, names: AbstractSet[str]) -> list[str]:
+        return sorted(names, key=lambda name: (-self._silent_ticks[name], name))
+
+    def _check_silence(self) -> None:
+        before, self._alarming = self._alarming, self._silent_for(ALARM_SECONDS) - self.former_members()
+        for name in sorted(self._alarming - before):
+            self._log.warn(
+                "{peer} has been silent for a minute; if it is gone for good, run: raftkv member remove {peer}",
+                peer=name,
+                alarm="member_silent",
+            )
+
+    def _take_vote(self) -> bool:
+        node, voters = self._node, self._node.configuration.voters
+        gone = self._longest_silent_first(set(filter(self._is_gone, voters)))
+        if not gone or len(voters) <= max(MIN_VOTERS, self._config.discovery_voters or self._size):
+            return False
+        target = without_vote(gone[0], node.configuration)
+        refuse_loss_of_quorum(target, voters - self._silent_ticks.keys())
+        node.propose_configuration(target)
+        self._log.info(
+            "{peer} is silent, missing from discovery.source, and replaced; it has no vote until it returns",
+            peer=gone[0],
+        )
+        return True
+
+    def _remove_former(self) -> bool:
+        configuration, addresses = self._node.configuration, self._directory.addresses
+        former, expired = self._longest_silent_first(self.former_members()), self._silent_for(FORMER_SECONDS)
+        # Each attempt to dial such an address would end the connection with its new owner.
+        taken = {addresses(name).raft_addr for name in configuration.members if name not in self._silent_ticks}
+        names = tuple(
+            name
+            for name in former
+            if name in expired or name in former[:-MAX_FORMER] or addresses(name).raft_addr in taken
+        )
+        if names:
+            self._node.propose_configuration(
+                next_configuration(MemberChange(remove=names), configuration, caught_up=())
+            )
+            self._log.info("removing former members: {peer}", peer=", ".join(names))
+        return bool(names)
