@@ -115,6 +115,11 @@ class ClientTls:
         files: dict[str, Any] = self.files
         return partial(ClientTls, adds_to_system=self._adds_to_system, **files), (self._given,)
 
+    @property
+    def identity(self) -> object:
+        """The user's context or the file that has the client's certificate; ``None`` without either."""
+        return self._given or self.files.get("cert")
+
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection, with the files as they are.
 

@@ -308,8 +308,9 @@ class ClientHandle(CallsHandle):
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
+        client_tls = ClientTls(tls, ca=ca, cert=cert, key=key)
         engine = make_engine(
-            partial(self._runtime_class, tls=ClientTls(tls, ca=ca, cert=cert, key=key)),
+            partial(self._runtime_class, tls=client_tls),
             addresses,
             *more_addresses,
             source=client_source(discover, has_tls=bool(tls or ca or cert), ca=ca, cert=cert, key=key),
@@ -321,6 +322,7 @@ class ClientHandle(CallsHandle):
             credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             entropy=entropy,
+            transport=(self._runtime_class, client_tls),
         )
         super().__init__(engine, Calls(engine, lock=lock, label=label))
 
@@ -344,10 +346,12 @@ def make_engine(
     entropy: Callable[[int], bytes],
     write: WriteLine = write_to_logging,
     source: ClientSource | None = None,
+    transport: tuple[object, ClientTls] | None = None,
 ) -> Engine:
     """Make the engine of a client; the parameters are those of :class:`raftkv.client.KVClient`.
 
     :param make_runtime: makes the runtime, given ``max_connections`` and ``connect_timeout_seconds``. Can be pickled.
+    :param transport: as for :class:`Core`.
     :param write: as for :class:`Engine`.
     """
     first = [addresses] if isinstance(addresses, str) else addresses
@@ -361,6 +365,7 @@ def make_engine(
         follow_leader=follow_leader,
         credentials=credentials,
         source=source,
+        transport=transport,
         random=random,
     )
     connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)

@@ -19,8 +19,9 @@ from raftkv.client.discovered_route import ClientSource, DiscoveredRoute
 from raftkv.client.operations import Operation
 from raftkv.client.results import CertificateRefused, ClientClosed, NotReached
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route
-from raftkv.client.session import ClientSession
+from raftkv.client.session import ClientSession, session_owner
 from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, RequestTimeout, Unauthenticated
+from raftkv.tls import ClientTls
 
 T = TypeVar("T")
 
@@ -72,6 +73,7 @@ class Core:
     :param random: for the back-off; ``None``: the system's.
     :param entropy: returns random bytes for the client ID.
     :param source: of further addresses.
+    :param transport: the class of the runtime, and its TLS; ``None``: unknown, so that no session is continued.
     :ivar token: for the next requests; empty without credentials, and ``None`` if the engine has to get one first.
     """
 
@@ -85,6 +87,7 @@ class Core:
         entropy: Callable[[int], bytes],
         credentials: ClientCredentials = NO_CREDENTIALS,
         source: ClientSource | None = None,
+        transport: tuple[object, ClientTls] | None = None,
     ) -> None:
         given = parse_addresses(addresses) if addresses or source is None else ()
         nodes, namespace = split_namespace(given, credentials.namespace)
@@ -95,9 +98,13 @@ class Core:
             self.route = DiscoveredRoute(nodes, source, "http", follow_leader=follow_leader)
         self.credentials = replace(credentials, namespace=namespace)
         self.token = None if credentials.has_secret else ""
-        self.session = ClientSession(entropy=entropy)
+        owner = None
+        if transport is not None:
+            runtime_class, tls = transport
+            owner = session_owner((runtime_class, source and source.full_text, *sorted(nodes)), self.credentials, tls)
+        self.session = ClientSession(entropy=entropy, owner=owner)
         # A request that waits for a lock would block the window of sequence numbers for all other writes.
-        self.waiting_session = ClientSession(entropy=entropy)
+        self.waiting_session = ClientSession(entropy=entropy, owner=owner and (owner, "waiting"))
         self.policy = policy
         self.random = SystemRandom() if random is None else random
         self._answer_seconds: float | None = None  # moving average of writes
@@ -165,7 +172,7 @@ class HTTPCall(Generic[T]):
         self._token = ""  # of the last attempt
         self._is_repeat = False
         self._sent = now
-        self._is_under_way = False
+        self._is_under_way = self._is_answered = False
         self._retries = RetryState(  # keyword arguments would double the time of this call
             operation.description,
             core.route,
@@ -209,7 +216,7 @@ class HTTPCall(Generic[T]):
             return attempt
         self.address = attempt.address
         self._sent = now
-        self._is_under_way = True
+        self._is_under_way, self._is_answered = True, False
         operation = self._operation
         headers = dict(operation.headers)
         if self._sequence is not None:
@@ -232,6 +239,7 @@ class HTTPCall(Generic[T]):
 
     def answered(self, now: float, answer: Answer) -> Finished[T | None] | RetryAfter | GiveUp:
         """Handle a complete response."""
+        self._is_answered = True
         self.heard(answer.headers)
         try:
             result = self._operation.interpret(answer)
@@ -298,6 +306,8 @@ class HTTPCall(Generic[T]):
     def end(self) -> None:
         """Release the sequence number. Nothing may be sent after that."""
         if self._sequence is not None:
+            if (self._is_under_way and not self._is_answered) or self._is_repeat or self._retries.is_doubtful:
+                self._session.is_doubtful = True
             self._session.give_back(self._sequence)
             self._sequence = None
 

@@ -3,15 +3,50 @@
 Servers record the responses to a client's last 1,024 sequence numbers. So the distance between the lowest and the
 highest number in use has to stay below that. Otherwise the response to a write that is being retried could be discarded
 while a thousand later writes complete.
+
+A cluster keeps a limited number of sessions, each for an hour. So a new client continues the session of a closed one.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from functools import partial
+from hashlib import sha256
+from types import MethodType
 from typing import Final
+from weakref import WeakMethod, ref
+
+from raftkv.client.client_credentials import ClientCredentials
+from raftkv.client.process import this_process
+from raftkv.tls import ClientTls
 
 SESSION_WINDOW: Final = 1024  # responses that servers record for each client: part of the protocol
 _ID_BYTES: Final = 16
+_MAX_CLOSED: Final = 256
+
+
+def session_owner(cluster: tuple[object, ...], credentials: ClientCredentials, tls: ClientTls | None) -> object:
+    """Return a value that is equal for clients that may continue each other's sessions.
+
+    :param cluster: the arguments by which the client reaches its cluster.
+    """
+    secrets = credentials.password, credentials.token, tls and tls.identity
+    return _unowned((cluster, credentials.user, credentials.namespace, secrets))
+
+
+def _unowned(value: object) -> object:
+    """Return a value to compare that keeps no secret, and no object of the user alive."""
+    if isinstance(value, partial):  # from_env makes a new one for each client
+        value = value.func, value.args, tuple(value.keywords.items())
+    if isinstance(value, tuple):
+        return tuple(map(_unowned, value))
+    if value is None or isinstance(value, str):
+        return value and sha256(value.encode(errors="surrogatepass")).digest()
+    try:
+        return WeakMethod(value) if isinstance(value, MethodType) else ref(value)
+    except TypeError:  # it has no weak references, so it equals nothing
+        return object()
 
 
 class ClientSession:
@@ -19,19 +54,40 @@ class ClientSession:
 
     :param entropy: returns a number of random bytes. Two clients with the same ID would get each other's responses.
     :param window: the maximum distance between numbers in use.
+    :param owner: see :func:`session_owner`; ``None``, or entropy of the user: the session is only for this client.
+    :ivar is_doubtful: set it when a write ends with an unknown outcome.
     :ivar client_id: in hexadecimal, as in the header ``X-Client-Id``.
     """
 
-    def __init__(self, *, entropy: Callable[[int], bytes], window: int = SESSION_WINDOW) -> None:
+    def __init__(self, *, entropy: Callable[[int], bytes], window: int = SESSION_WINDOW, owner: object = None) -> None:
         self.client_id = entropy(_ID_BYTES).hex()
         self._window = window
         self._next = 1
-        self._lowest = 1  # all lower numbers are released
+        self.is_doubtful = False
+        self._owner = owner if entropy is os.urandom else None
+        self._closed = this_process().closed_sessions  # after a fork, no new client reads this one
+        for client_id, (other, _) in reversed(self._closed.copy().items()):
+            # Only one thread's pop succeeds. Its number counts: another client may have used the session meanwhile.
+            if other == self._owner and (taken := self._closed.pop(client_id, None)):
+                self.client_id, (_, self._next) = client_id, taken
+                break
+        self._lowest = self._next  # all lower numbers are released
         self._under_way: set[int] = set()
 
     def __len__(self) -> int:
         """Return how many numbers are in use."""
         return len(self._under_way)
+
+    def close(self) -> None:
+        """Leave the session to a later client, if it was used and the outcome of each write is known."""
+        owner, self._owner = self._owner, None
+        if owner is None or self._next == 1 or self._under_way or self.is_doubtful:
+            return
+        # A late call of the closed client must not use the numbers of the next one.
+        client_id, self.client_id = self.client_id, os.urandom(_ID_BYTES).hex()
+        self._closed[client_id] = owner, self._next
+        for oldest in list(self._closed)[:-_MAX_CLOSED]:
+            self._closed.pop(oldest, None)
 
     def take(self) -> int | None:
         """Return a new number, or ``None`` while the window is full."""

@@ -254,12 +254,13 @@ class KVClient(CallsHandle):
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
+        client_tls = ClientTls(tls, ca=ca, cert=cert, key=key)
         engine = make_engine(
             partial(
                 self._runtime_class,
                 without_global(reactor),
                 requester=treq_client,
-                tls=ClientTls(tls, ca=ca, cert=cert, key=key),
+                tls=client_tls,
             ),
             addresses,
             *more_addresses,
@@ -272,6 +273,7 @@ class KVClient(CallsHandle):
             credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
             random=random,
             entropy=entropy,
+            transport=(self._runtime_class, client_tls) if treq_client is None else None,
             write=write_to_twisted,
         )
         super().__init__(engine, Calls(engine, lock=lock, label=label))

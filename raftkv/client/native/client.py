@@ -48,7 +48,7 @@ from raftkv.client.results import (
 )
 from raftkv.client.retry import RetryPolicy, Route, time_limit
 from raftkv.client.runtime import Flag, Runtime, reactor_clock
-from raftkv.client.session import SESSION_WINDOW, ClientSession
+from raftkv.client.session import SESSION_WINDOW, ClientSession, session_owner
 from raftkv.client.validation import Pair, Reading, checked_fence
 from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.discovery.certificate_names import certificate_name
@@ -139,6 +139,7 @@ class NativeClient:
             timeout_seconds=time_limit("timeout", timeout),
             attempt_timeout_seconds=time_limit("attempt_timeout", attempt_timeout),
         )
+        credentials = ClientCredentials(user=user, password=password, token=token, namespace=namespace)
         make_pipeline = partial(
             _make_pipeline,
             parse_rpc_addresses(given) if given or source is None else (),
@@ -150,11 +151,16 @@ class NativeClient:
             follow_leader=follow_leader,
             connect=connect,
             tls=client_tls if tls or client_tls.files else None,
-            credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
+            credentials=credentials,
             random=random,
             reporter=self._reporter,
         )
-        self._dispatcher = Dispatcher(make_pipeline, ClientSession(entropy=entropy))
+        owner = (
+            None
+            if connect
+            else session_owner((NativeClient, source and source.full_text, *sorted(given)), credentials, client_tls)
+        )
+        self._dispatcher = Dispatcher(make_pipeline, ClientSession(entropy=entropy, owner=owner))
         self._program = _NativeCalls(self._dispatcher, without_global(reactor), policy, random)
 
     @property

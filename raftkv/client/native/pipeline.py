@@ -309,6 +309,7 @@ class Pipeline:
         self._waiting.clear()
         self._unsent.clear()
         self._backing_off.clear()
+        self._session.close()
 
     # -- admission -----------------------------------------------------------------------------------------------
 
@@ -602,6 +603,8 @@ class Pipeline:
 
     def _release(self, request: NativeRequest) -> None:
         """Release the sequence numbers and the place of a request."""
+        if request.numbers and (request.is_under_way or (request.call is not None and request.call.is_doubtful)):
+            self._session.is_doubtful = True
         request.is_over = True
         request.connection = None
         if request.timeout_seconds is None:

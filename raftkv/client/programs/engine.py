@@ -172,6 +172,8 @@ class Engine:
             await parts.runtime.wait(next(iter(parts.unsettled)), left)
         parts.over.set()
         await parts.runtime.close()
+        parts.core.session.close()
+        parts.core.waiting_session.close()
 
     # -- for locks and leases that may have to be returned, see `grants` -----------------------------------------------
 
