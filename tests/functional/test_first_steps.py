@@ -26,7 +26,7 @@ print("ready", flush=True)
 sys.stdin.read()
 """
 INSTALLATION = ("pipx ", "pip ", "python3 -m venv ")
-SERVERS = ("make cluster", "raftkv cluster", "raftkv run ", ".venv/bin/twistd -n ")
+SERVERS = ("raftkv cluster", "raftkv run ", ".venv/bin/twistd -n ")
 STARTED = re.compile(r"Ctrl-C to stop|has caught up|waiting for an answer")
 #: These differ in each run.
 VARIABLE = (
@@ -84,7 +84,7 @@ class FirstStepsTests(FunctionalTestCase):
         self.stop_server()
         output = self.folder / "server.out"
         self.server = subprocess.Popen(
-            self.shell(f"exec {text.replace('make', 'raftkv')}"),  # in place of bash, which would not pass on signals
+            self.shell(f"exec {text}"),  # in place of bash, which would not pass on signals
             cwd=self.folder,
             env=environment(),
             stdin=subprocess.DEVNULL,
@@ -114,6 +114,8 @@ class FirstStepsTests(FunctionalTestCase):
                 if command.text.startswith(SERVERS):
                     printed = self.start_server(command.text)[: len(command.output)]
                 else:
+                    if command.text.startswith(".venv/bin/twistd raftkv "):  # a daemon, on the ports of the server
+                        self.stop_server()
                     printed = self.output_of(self.shell(command.text))
                 self.assertEqual(comparable(printed), comparable(command.output))
         for code in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
@@ -130,6 +132,9 @@ class FirstStepsTests(FunctionalTestCase):
     def test_readme(self) -> None:
         """The README."""
         self.check(ROOT / "README.md")
+        [stop] = re.findall(r"`(kill .*?)`", (ROOT / "README.md").read_text())
+        self.output_of(self.shell(stop))
+        self.wait_until(lambda: len([*self.folder.glob("data/*/raftkv.pid")]) == 1, "the two nodes to stop")
 
     def test_quick_start(self) -> None:
         """The quick start."""
