@@ -25,11 +25,6 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import EntriesWanted, ReadState, Ready, Role, SoftState
 from raftkv.transport.reactor_calls import reactor_calls
 
-#: Followers learn of a new commit index within twice this time. Usually it travels with the next entries, which come
-#: sooner under load. A separate message for each entry, and its response, would be a third of the cost of a single
-#: write.
-ANNOUNCEMENT_SECONDS: Final = 0.002
-
 #: Reads wait at most twice this time for the confirmation of earlier reads. On a fast network that arrives sooner, and
 #: all reads that have waited share one round. On a slow network, waiting for it would add up to a round trip.
 READ_OVERLAP_SECONDS: Final = 0.002
@@ -129,8 +124,6 @@ class Driver(Service):
         self._ticking.clock = clock
         self._call_soon = reactor_calls(clock).soon
         self._turn_is_due = False
-        self._announcement: IDelayedCall | None = None
-        self._announcement_index = 0  # commit index when ``_announcement`` was scheduled
         self._early_campaign: IDelayedCall | None = None
         self._read_overlap: IDelayedCall | None = None
         self._draining = False
@@ -226,11 +219,11 @@ class Driver(Service):
     def _stop_turning(self) -> None:
         if self._ticking.running:
             self._ticking.stop()
-        for call in (self._announcement, self._early_campaign, self._read_overlap):
+        for call in (self._early_campaign, self._read_overlap):
             if call is not None:
                 call.cancel()
         self._turn_is_due = False
-        self._announcement = self._early_campaign = self._read_overlap = None
+        self._early_campaign = self._read_overlap = None
 
     # -- what arrives --------------------------------------------------------------------------------------------
 
@@ -393,8 +386,6 @@ class Driver(Service):
                     self._log.failure("a callback at the end of a turn failed")
         if self._wanted_again or node.has_ready():
             self.wake()
-        if self._announcement is None and node.has_unannounced_commit:
-            self._schedule_announcement()
         if self._read_overlap is None:
             self._schedule_read_overlap()
 
@@ -409,19 +400,6 @@ class Driver(Service):
             self._feed(self.node.overlap_reads)
         else:
             self._schedule_read_overlap()
-
-    def _schedule_announcement(self) -> None:
-        if self.running and self.failure is None:
-            self._announcement_index = self.node.commit_index
-            self._announcement = self._clock.callLater(ANNOUNCEMENT_SECONDS, self._announce_commit)
-
-    def _announce_commit(self) -> None:
-        """Send the commit index to the followers, unless later entries have carried it."""
-        self._announcement = None
-        if self.node.announced_index < self._announcement_index:
-            self._feed(self.node.announce_commit)
-        elif self.node.has_unannounced_commit:
-            self._schedule_announcement()
 
     def _carry_out(self, ready: Ready) -> None:
         if ready.configuration_changed:

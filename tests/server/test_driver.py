@@ -15,7 +15,7 @@ from raftkv.interfaces import Identity, IPeerReceiver, IPeerTransport, IStorage,
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, EntryKind, Heartbeat, Message, SnapshotMeta
 from raftkv.raft.ready import EntriesWanted, ReadState, Ready, Role, SoftState, Write
-from raftkv.server.driver import ANNOUNCEMENT_SECONDS, Driver
+from raftkv.server.driver import Driver
 from tests.raft.cluster import configuration
 
 TICK_SECONDS = 0.1
@@ -38,7 +38,7 @@ class ScriptedNode:
         self.refusal: Exception | None = None
         self.applying = True
         self.has_unwritten = False
-        self.commit_index = self.announced_index = 0
+        self.commit_index = 0
         self.role = Role.LEADER
 
     blocking_read_batch = None
@@ -46,13 +46,6 @@ class ScriptedNode:
 
     def note_fitness(self, is_fit: bool) -> None:
         self.is_fit = is_fit
-
-    @property
-    def has_unannounced_commit(self) -> bool:
-        return self.announced_index < self.commit_index
-
-    def announce_commit(self) -> None:
-        self._note("announce")
 
     def may_apply(self, now: bool) -> None:
         self.applying = now
@@ -600,16 +593,6 @@ class FailureTests(DriverTestCase):
         self.assertEqual(self.events, [])
         self.assertEqual(self.fatal, [error])
 
-    def test_announcement_after_a_failed_turn(self) -> None:
-        """A turn that fails leaves no timer, even if a commit index was still to be announced."""
-        self.applier.refusal = InvariantViolation("no")
-        self.node.commit_index = 1
-        self.node.ready = [Ready(committed=(ENTRY,))]
-        self.driver.wake()
-        self.clock.advance(0)
-        self.assertEqual(self.clock.getDelayedCalls(), [])
-        self.failed_with(self.applier.refusal)
-
     def test_core_refuses_a_message(self) -> None:
         """An exception of the core on a message stops the node."""
         self.node.refusal = InvariantViolation("two leaders")
@@ -671,53 +654,3 @@ class FailureTests(DriverTestCase):
         self.driver.fail(error)
         self.driver.fail(InvariantViolation("a consequence"))
         self.assertEqual(told, [error])
-
-
-class NewsTests(DriverTestCase):
-    """Announcing the commit index to followers when there are no new entries."""
-
-    def turn(self, *, commit_index: int, announced_index: int) -> None:
-        """Live through a turn that leaves the core with these."""
-        self.node.commit_index, self.node.announced_index = commit_index, announced_index
-        self.driver.wake()
-        self.clock.advance(0)
-        self.events.clear()
-
-    def test_after_a_while(self) -> None:
-        """A new commit index is sent in its own message if no entries follow in time."""
-        self.turn(commit_index=1, announced_index=0)
-        self.clock.advance(ANNOUNCEMENT_SECONDS * 0.9)
-        self.assertEqual(self.events, [])
-        self.clock.advance(ANNOUNCEMENT_SECONDS * 0.1)
-        self.assertEqual(self.events[0], "announce")
-
-    def test_told_by_entries(self) -> None:
-        """No message is sent if entries have carried the commit index in the meantime."""
-        self.turn(commit_index=1, announced_index=0)
-        self.node.announced_index = 1
-        self.clock.advance(ANNOUNCEMENT_SECONDS)
-        self.assertEqual(self.events, [])
-        self.assertEqual(len(self.clock.getDelayedCalls()), 1, "the next tick alone")
-
-    def test_newer_commit_index(self) -> None:
-        """Under load, entries always carry the commit index, and no separate message is sent."""
-        for index in range(1, 20):
-            self.turn(commit_index=index, announced_index=index - 1)
-            self.clock.advance(ANNOUNCEMENT_SECONDS / 3)
-            self.assertEqual(self.events, [])
-
-    def test_bound(self) -> None:
-        """A change right after a check waits for two checks at most."""
-        self.turn(commit_index=1, announced_index=0)
-        self.clock.advance(ANNOUNCEMENT_SECONDS / 10)
-        self.turn(commit_index=2, announced_index=1)
-        self.clock.advance(ANNOUNCEMENT_SECONDS)
-        self.assertEqual(self.events, [])
-        self.clock.advance(ANNOUNCEMENT_SECONDS)
-        self.assertEqual(self.events[0], "announce")
-
-    def test_stopped(self) -> None:
-        """A stopped driver sends nothing, and leaves no timer."""
-        self.turn(commit_index=1, announced_index=0)
-        self.successResultOf(self.driver.stopService())
-        self.assertEqual(self.clock.getDelayedCalls(), [])
