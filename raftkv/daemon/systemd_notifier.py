@@ -19,7 +19,7 @@ from twisted.logger import Logger
 from raftkv.interfaces import INode
 
 _INTERVAL_SECONDS: Final = 0.5
-_PATIENCE_SECONDS: Final = 25.0  # the manual promises 30, which leaves time for the start of the process
+_PATIENCE_SECONDS: Final = 20.0  # the manual promises 30, which leaves time for the start of the process
 _SERVED_FILE: Final = "served"  # in the unit's runtime directory; empty until the node has served in this boot
 
 

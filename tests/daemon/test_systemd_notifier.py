@@ -67,7 +67,7 @@ class NotifierTests(SynchronousTestCase):
         folder = self.boot()
         for _ in range(2):
             self.start_unit(folder)
-            self.assertEqual([self.is_started_after(20), self.is_started_after(10)], [False, True])
+            self.assertEqual([self.is_started_after(15), self.is_started_after(15)], [False, True])
             self.assertIn("not ready: no leader is known", self.systemd.lines[0])
 
     def test_restart(self) -> None:
