@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
@@ -50,6 +52,12 @@ def commands_of(lines: list[str]) -> Iterator[Command]:
         elif command is not None:
             command.output.append(line)
         in_transcript = line == "```console" or (in_transcript and not ends)
+
+
+def blocks(page: str, heading: str, language: str) -> list[str]:
+    """Return the blocks of code in the section of a page whose heading begins with a text."""
+    section = (ROOT / "docs" / page).read_text().split(f"# {heading}", 1)[1].partition("\n## ")[0]
+    return [textwrap.dedent(each) for each in re.findall(rf"(?s)```{language}\n(.*?) *```", section)]
 
 
 def guide(page: str, *headings: str) -> list[str]:
