@@ -200,7 +200,8 @@ class DiscoveredFounding(ClusterSearch):
                 return  # the node has joined, and nothing more may be stored
             before = agreement.report
             decision = agreement.decide(survey)
-            if self._carry_out(decision, cluster_id_of(agreement.founders)):
+            empty = (each.identity.node_id for each in survey.answers.values() if not each.identity.cluster_id)
+            if self._carry_out(decision, cluster_id_of(agreement.founders), empty):
                 return
             pause_seconds = min(1.5 * pause_seconds, QUERY_SECONDS) if agreement.report == before else _ROUND_SECONDS
             await deferLater(self._clock, pause_seconds)

@@ -27,7 +27,7 @@ from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
 from raftkv.protocols.raft_port.state_probe import ProbeRefused
 from raftkv.raft.configuration import Configuration, Member
 
-_UNSURE = "it is founding the cluster without this node, or waits for a node with data"
+_UNSURE = "it is founding the cluster without this node, or waits for a node with data; its log says which"
 _STRANGER = "it has data, and does not know this node at this address"
 _ROUND_SECONDS = 0.2  #: first interval between two rounds of requests
 _LONGEST_ROUND_SECONDS = 2.0
@@ -203,6 +203,7 @@ class ClusterSearch(Service):
         self._failed = failed
         self._deciding: Deferred[None] | None = None
         self.addresses: tuple[str, ...] = ()
+        self._with_data: tuple[str, ...] = ()  # the names of those nodes
 
     def startService(self) -> None:
         super().startService()
@@ -222,10 +223,11 @@ class ClusterSearch(Service):
     async def _decide(self) -> None:
         raise NotImplementedError
 
-    def _carry_out(self, decision: Found | Rejoin | Wait, cluster_id: str) -> bool:
+    def _carry_out(self, decision: Found | Rejoin | Wait, cluster_id: str, empty: Iterable[str]) -> bool:
         """Return whether the search is over.
 
         :param cluster_id: of the cluster that this node would found.
+        :param empty: the nodes that have answered that they have no data.
         """
         if not self.running:
             return True  # a cancelled probe counts as unanswered, so its round ends normally
@@ -235,6 +237,12 @@ class ClusterSearch(Service):
         elif isinstance(decision, Wait) and decision.advice:
             self.needs_operator = True
             self._wait_for(f"{decision.reason}{TO_DO}{decision.advice}")
+        elif self.addresses and set(self._with_data).issubset(empty):
+            self.needs_operator = True  # a volume may be missing by mistake
+            self._wait_for(
+                f"{' and '.join(self._with_data)} had data, but came back with an empty data directory{TO_DO}"
+                f"restore that data; or restart {self._own.node_id} and the other waiting nodes to found a new cluster"
+            )
         elif self.addresses:
             pass  # the nodes that know the cluster are away now, but it still exists
         elif isinstance(decision, Found):
@@ -247,6 +255,7 @@ class ClusterSearch(Service):
     def _know(self, decision: Rejoin) -> None:
         is_new = not self.addresses
         self.addresses = decision.addresses or self.addresses
+        self._with_data = decision.peers
         if is_new and self.addresses:
             self._log.warn(
                 "{node_id} has an empty data directory, but {peer} belong to an existing cluster: "
@@ -348,7 +357,8 @@ class Founding(ClusterSearch):
                 needs_all=self._needs_all,
                 obstacles=self._obstacles,
             )
-            if self._carry_out(decision, self._own.cluster_id):
+            empty = (name for name, standing in answers.items() if not standing.holds)
+            if self._carry_out(decision, self._own.cluster_id, empty):
                 return
             await deferLater(self._clock, pause_seconds)
             pause_seconds = min(1.5 * pause_seconds, _LONGEST_ROUND_SECONDS)

@@ -107,6 +107,29 @@ class StartTests(SynchronousTestCase):
         machines.settle()
         self.assertEqual(machines.keys("n3"), {"old"})
 
+    def test_last_data_is_emptied(self) -> None:
+        """Nodes that wait for a node with data say what to do if it returns empty, and both ways work."""
+        for settings, is_restored in product(("peers", "discovery"), (False, True)):
+            machines, configs = Machines(0), [config_of(name, settings) for name in NAMES]
+            machines.start(*configs)
+            machines.settle()
+            machines.write("n3", "old")
+            machines.wipe("n1", "n2")
+            machines.start(*configs[:2])
+            machines.run(3)
+            disk = machines.disks["n3"]
+            machines.wipe("n3")
+            machines.start(configs[2])
+            machines.run(5)
+            for name in NAMES[:2]:
+                self.assertRegex(machines.node(name).is_ready()[1], f"n3 had data.* restart {name} ")
+            if is_restored:
+                machines.disks["n3"] = disk
+                machines.recover("n3")
+            machines.start(*(configs[2:] if is_restored else configs[:2]))
+            machines.settle()
+            self.assertEqual(machines.keys("n1"), {"old"} if is_restored else set())
+
     def test_grows_before_its_log_names_it(self) -> None:
         """A node that has run alone for only a moment does not take the new ``raft.peers`` for its members."""
         self.machines.start(config_of("n1", "none"), *PEERS.values())
