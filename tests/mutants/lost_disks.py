@@ -41,8 +41,8 @@ MUTANTS = (
             Edit(
                 CHANGES,
                 "        return without_vote(member.id, configuration)\n",
-                "        members = {**demoted.members, member.id: member}\n"
-                "        return replace(demoted, members=members, promoting=demoted.promoting | {member.id})\n",
+                "        members = {**configuration.members, member.id: member}\n"
+                "        return replace(without_vote(member.id, configuration), members=members)\n",
             ),
         ),
         hints=("tests.membership.test_member_changes",),
@@ -53,7 +53,9 @@ MUTANTS = (
         reference="B24",
         edits=(
             Edit(
-                CHANGES, "    if member.id in configuration.voters:\n        demoted", "    if False:\n        demoted"
+                CHANGES,
+                "    if member.id in configuration.voters:\n        return without_vote",
+                "    if False:\n        return without_vote",
             ),
         ),
         hints=("tests.membership.test_member_changes",),

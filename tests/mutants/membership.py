@@ -102,8 +102,8 @@ MUTANTS = (
         edits=(
             Edit(
                 SERVICE,
-                "            if progress.match_index and progress.ticks_since_contact < self._election_ticks\n",
-                "            if progress.match_index\n",
+                "if peer.answers_within(self._election_ticks))",
+                "if peer.match_index)",
             ),
         ),
         hints=CLUSTER_TESTS,

@@ -8,7 +8,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.cluster_checks import check_cluster
-from raftkv.kvstore.commands import set_alarm
+from raftkv.kvstore.commands import put, set_alarm
 from raftkv.membership import member_replacement
 from tests.starts.machines import NAMES, Machines, config_of
 
@@ -159,14 +159,18 @@ class ReplacementTests(SynchronousTestCase):
         self.assertEqual(self.leader().status()["alarms"], [])
 
     def test_former_member_holds_nothing_back(self) -> None:
-        """A leader that has never met a former member raises the feature level, and compacts its log."""
-        machines = self.begin(4, max_snapshots=1)
+        """A leader that has never met a former member raises the feature level, and frees its log."""
+        machines = self.begin(4, max_snapshots=1, log_cache_bytes=2**16)
         machines.stop("n1")
         self.wait_until_replaced()
         self.join("n5")
         machines.make_leader("n5")
         self.wait(lambda: self.members()["n1"] == "former")
         machines.call("n5", lambda node: node.write([set_alarm(1, 1, active=False)], lambda outcome: None))
+        first_index = self.leader().status()["last_index"]
+        for _ in range(4):
+            machines.call("n5", lambda node: node.write([put(b"k", bytes(10_000))], lambda outcome: None))
+        self.assertEqual(len(self.leader().driver.node.committed_entries(first_index, 1)), 0, "still in memory")
         machines.call("n5", lambda node: node.backups.take("linearizable"))
         status = self.leader().status()
         self.assertEqual((status["feature_level"], status["first_index"]), (1, status["last_index"] + 1))
