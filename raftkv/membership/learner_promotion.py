@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from raftkv.errors import Conflict, NotLeader, ProposalDropped
 from raftkv.membership.member_directory import MemberDirectory
 from raftkv.raft.configuration import Configuration
+from raftkv.raft.disk_condition import Room
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 
@@ -84,7 +85,9 @@ class LearnerPromoter:
 
     def _promote(self) -> None:
         configuration = self._node.configuration
-        ready = configuration.promoting & self.caught_up()
+        # In an idle cluster, a learner keeps up even if it has no space for the next entry.
+        full = {name for name, peer in self._node.progress().items() if peer.room is Room.NONE}
+        ready = (configuration.promoting & self.caught_up()) - full
         if not ready or configuration.is_joint:
             return
         try:

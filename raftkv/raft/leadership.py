@@ -356,7 +356,7 @@ class LeaderState:
             theirs = rank(progress, self._state.settings.election_ticks)
             if theirs.is_unreachable and level is not Room.NONE:
                 return False  # we still accept writes, which no follower could forward to that server
-            return progress.room is not None and theirs.room < level and not theirs.is_silent
+            return progress.room is not None and theirs.room < level and not theirs.is_silent and progress.is_fit
 
         return self._best_successor(is_roomier) if level > self._yielded_at else None
 

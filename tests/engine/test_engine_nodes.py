@@ -6,6 +6,7 @@ import errno
 import random
 from copy import deepcopy
 
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import CorruptData, SnapshotFailed
@@ -119,6 +120,20 @@ class FullDiskTests(EngineTestCase):
         began = self.cluster.clock.seconds()
         self.assertEqual(self.write(5), "")
         self.assertGreater(self.cluster.clock.seconds() - began, 1)
+
+    def test_held_without_a_successor(self) -> None:
+        """A leader that waits for its commit and cannot transfer leadership keeps leading, and serves afterwards."""
+        self.begin(engine_overlay_bytes=10_000, snapshot_threshold_bytes=10**6)
+        *_, commit_worker, _ = self.cluster.nodes["n1"].life.workers
+        commit_worker.stall()
+        with capturedLogs() as events:
+            for number in range(12):
+                self.replica().write([put(b"large%d" % number, bytes(4000))], lambda outcome: None)
+                self.advance(1)
+        self.assertIn("n1 remains the leader: there is no other voter", map(formatEvent, events))
+        self.cluster.nodes["n1"].disk_recovers()
+        self.advance(5)
+        self.assertEqual(self.write(5), "")
 
     def test_long_delete(self) -> None:
         """A delete that fills the overlay does not slow down for a commit, since that commit waits for the delete."""

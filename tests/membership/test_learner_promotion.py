@@ -21,6 +21,7 @@ class LeaderOnPaper:
 
     def __init__(self) -> None:
         self.role = Role.LEADER
+        self.room = Room.AMPLE
         self.commit_index = 5
         self.match_index = 5
         self.ticks_since_contact = 0
@@ -39,7 +40,7 @@ class LeaderOnPaper:
             state=ProgressState.REPLICATE,
             recent_active=True,
             ticks_since_contact=self.ticks_since_contact,
-            room=Room.AMPLE,
+            room=self.room,
         )
         return {"b": view}
 
@@ -75,6 +76,15 @@ class PromoterTests(SynchronousTestCase):
         proposed = self.node.proposed[0]
         self.assertEqual((frozenset("ab"), frozenset[str]()), (proposed.voters, proposed.learners))
         self.assertEqual(frozenset[str](), proposed.promoting)
+
+    def test_full_disk(self) -> None:
+        """A learner with a full disk waits, since writes would need its acknowledgement."""
+        self.node.room = Room.NONE
+        self.rounds(5)
+        self.assertEqual([], self.node.proposed)
+        self.node.room = Room.SCARCE
+        self.rounds(1)
+        self.assertEqual({"a", "b"}, self.node.proposed[0].voters)
 
     def test_behind(self) -> None:
         """A learner that in one round does not receive what was committed when it began starts over."""

@@ -41,6 +41,16 @@ class SuccessionTests(SynchronousTestCase):
         self.cluster["a"].note_room(Room.NONE)
         self.assertEqual(self.run_ticks(2), {"c"})
 
+    def test_unfit_with_more_space(self) -> None:
+        """Disk space does not move leadership to a node that cannot serve; one in quarantine would pass it back."""
+        self.cluster["c"].note_fitness(False)
+        self.cluster["b"].note_room(Room.SCARCE)
+        self.run_ticks(2)
+        self.cluster["a"].note_room(Room.SCARCE)
+        self.assertEqual(self.run_ticks(30), set())
+        self.cluster["c"].note_fitness(True)
+        self.assertEqual(self.run_ticks(3), {"c"})
+
     def test_lagging(self) -> None:
         """A node that answers heartbeats but lacks entries is not chosen, also not when the leader stops."""
         self.cluster.propose("a", b"x")
