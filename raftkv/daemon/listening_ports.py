@@ -19,11 +19,13 @@ from twisted.internet.interfaces import (
     IStreamServerEndpoint,
 )
 from twisted.internet.tcp import Port
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from raftkv.config import Address
 from raftkv.errors import ConfigurationError
 
+_log = Logger()
 _NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 _PAUSE_SECONDS: Final = 0.5
 _BACKLOG = 1024  #: all clients of a cluster may reconnect at once; the kernel has its own maximum
@@ -90,6 +92,13 @@ class BoundEndpoint:
 
     def _adopt(self, factory: IProtocolFactory) -> IListeningPort:
         bound, self._socket = self._socket or bind(self._setting, self._address), None
+        if self._address.host not in ("", host := bound.getsockname()[0]):
+            _log.info(
+                "{setting}: {what} is bound only to {address}",
+                setting=self._setting,
+                what=str(self._address),
+                address=host,
+            )
         try:
             # The reactor duplicates the descriptor. Its annotation requires Twisted's class instead of the interface.
             port = self._reactor.adoptStreamPort(bound.fileno(), bound.family, factory)  # type: ignore[arg-type]

@@ -9,6 +9,7 @@ from twisted.internet.interfaces import IReactorSocket
 from twisted.internet.protocol import ServerFactory
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactor
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 from zope.interface import directlyProvides
 
@@ -124,6 +125,14 @@ class BoundEndpointTests(SynchronousTestCase):
         for _ in range(2):
             self.successResultOf(endpoint.listen(ServerFactory()))
         self.assertEqual([family for _, family in self.adopted], [socket.AF_INET, socket.AF_INET])
+
+    def test_host_name(self) -> None:
+        """The log has the address that a host name was bound to."""
+        with capturedLogs() as events:
+            for host in ("127.0.0.1", "localhost"):
+                BoundEndpoint(reactor=self.reactor, setting="rpcAddr", address=Address(host, 0)).listen(ServerFactory())
+        (event,) = events
+        self.assertRegex(formatEvent(event), r"^rpcAddr: localhost:0 is bound only to (127\.0\.0\.1|::1)$")
 
     def test_close(self) -> None:
         """A socket that is never served can be given back."""
