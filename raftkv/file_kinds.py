@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Final, Literal
 
 FileKind = Literal["backup", "dump", "configuration", "accounts", "other"]
 
 BEGINNING_BYTES: Final = 64 * 1024  #: suffice to recognize a file
+MAX_TEXT_BYTES: Final = 64 * 1024 * 1024  #: of a file or line that is read whole
+TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB; is this the right file?"
 
 _PACKINGS: Final = (
     (rb"PK\x03\x04", "zip", "unzip"),
@@ -33,6 +36,16 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
     ("configuration", _LINE + rb"raft:", "the configuration of a node; use 'raftkv run FILE', or the option --config"),
     ("accounts", _LINE + rb"(users|roles|namespaces):", "a file of accounts; use 'raftkv auth apply FILE'"),
 )
+
+
+def read_text_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[bytes, str]:
+    """Return the content of a file of settings, and the reason if it is of another kind or far too large."""
+    data = bytearray()
+    with open(path, "rb") as file:
+        while len(data) <= MAX_TEXT_BYTES and (piece := file.read(BEGINNING_BYTES)):
+            data += piece
+    too_large = f"it {TOO_LARGE}" if len(data) > MAX_TEXT_BYTES else ""
+    return bytes(data), other_kind(bytes(data[:BEGINNING_BYTES]), expected) or too_large
 
 
 def other_kind(beginning: bytes, expected: FileKind) -> str:

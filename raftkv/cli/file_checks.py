@@ -39,7 +39,7 @@ def all_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
 
 
 def _readable(path: str) -> tuple[str, Callable[[NodeConfig], object]]:
-    return path, lambda _: Path(path).read_bytes()
+    return path, lambda _: Path(path).open("rb").close()
 
 
 # Each imports what the node uses, which would slow down the start of all commands.

@@ -17,7 +17,7 @@ import orjson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
-from raftkv.file_kinds import BEGINNING_BYTES, other_kind
+from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind
 
 #: The last line of an export that failed. It is not a record, so every release refuses it.
 INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
@@ -83,8 +83,10 @@ class Dump:
         """Yield the lines from the beginning."""
         size_bytes = self._file.seek(0, io.SEEK_END)
         self._file.seek(self._start)
-        while lines := self._file.readlines(64 * 1024):
-            yield from lines
+        while piece := self._file.read(64 * 1024):
+            if len(rest := self._file.readline(MAX_TEXT_BYTES)) == MAX_TEXT_BYTES:
+                raise BadRequest(f"a line {TOO_LARGE}")
+            yield from io.BytesIO(piece + rest)
             progress(self._file.tell(), size_bytes)
 
     def _beginning(self) -> bytes:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, Final
 
 from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import other_kind
+from raftkv.file_kinds import read_text_file
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
@@ -65,11 +64,11 @@ def parse_config(text: bytes | str, name: str) -> NodeConfig:
 def check_file(path: str) -> CheckedFile:
     """Return the content of a configuration file with all its mistakes."""
     try:
-        text = Path(path).read_bytes()
+        text, found = read_text_file(path, "configuration")
     except OSError as error:
         mistake = ConfigurationError(f"{path}: the configuration file cannot be read: {error.strerror}")
         return CheckedFile(config=None, mistakes=(mistake,))
-    if found := other_kind(text, "configuration"):
+    if found:
         return CheckedFile(config=None, mistakes=(ConfigurationError(f"{path}: {found}"),))
     return _check_text(text, path)
 

@@ -6,12 +6,12 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from operator import itemgetter
-from pathlib import Path
 from typing import Any, Final
 
 from raftkv.errors import ConfigurationError
 from raftkv.etcd.auth_service import ROOT
 from raftkv.etcd.etcd_permissions import permission_of
+from raftkv.file_kinds import MAX_TEXT_BYTES, TOO_LARGE
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, LOCK, AccessRole
@@ -50,8 +50,11 @@ class EtcdAccounts:
 
 def read_passwords(path: str) -> dict[str, str]:
     """Return the bcrypt hashes in a file of ``htpasswd`` by user."""
-    with storage_errors("read", path):
-        lines = Path(path).read_text("utf-8-sig", "replace").splitlines()
+    with storage_errors("read", path), open(path, "rb") as file:
+        data = file.read(MAX_TEXT_BYTES + 1)
+    if len(data) > MAX_TEXT_BYTES:
+        raise ConfigurationError(f"{path}: it {TOO_LARGE}")
+    lines = data.decode("utf-8-sig", "replace").splitlines()
     hashes = {}
     for number, line in enumerate(map(str.strip, lines), 1):
         if found := _PASSWORD_LINE.fullmatch(line):
