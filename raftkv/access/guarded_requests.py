@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from raftkv.access.caller_rights import CallerRights, command_fields
-from raftkv.access.local_accounts import LocalAccounts
+from raftkv.access.local_accounts import LocalAccounts, WatchGuards
 from raftkv.errors import NotFound, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import range_fields
@@ -18,6 +19,12 @@ def recorded_refusal(rights: CallerRights, command: Command) -> RaftKVError | No
     """Record and return why a write that waits for a lock may not continue, according to this node's state."""
     refusal = rights.command_refusal(command)
     return refusal and rights.refused(refusal, LOCK, command_fields(command))
+
+
+def _basis_of(rights: CallerRights) -> object:
+    """Return all that decides whether a client may read a range; ``None`` if its credentials are wrong."""
+    permissions = rights.permissions()
+    return permissions and (permissions.roles, rights.namespace)
 
 
 class GuardedWatch:
@@ -84,7 +91,13 @@ class GuardedWatch:
         self._prefix = namespace.prefix
         start, end = namespace.range(self._request.start, self._request.end)
         self._watch = self._local.key_value.watch(replace(self._request, start=start, end=end), self)
-        self._local.guards[self._check] = None
+        if self._for_write is None:
+            groups = self._local.watch_guards
+            if self._rights not in groups:
+                groups[self._rights] = WatchGuards(partial(_basis_of, self._rights))
+            groups[self._rights].add(self._check)
+        else:
+            self._local.guards[self._check] = None
         self._watch.begin()
         if self._wants_progress:
             self._watch.ask_progress()
@@ -106,6 +119,10 @@ class GuardedWatch:
     def cancel(self) -> None:
         self._is_over, self._receiver = True, NO_RECEIVER
         self._local.guards.pop(self._check, None)
+        if (group := self._local.watch_guards.get(self._rights)) is not None:
+            group.guards.pop(self._check, None)
+            if not group.guards:
+                del self._local.watch_guards[self._rights]
         if self._watch is not None:
             self._watch.cancel()
 

@@ -20,12 +20,32 @@ from raftkv.kvstore.rate_limits import RateLimits
 _PATIENCE_SECONDS: Final = 0.5
 
 
+class WatchGuards:
+    """The guards of one client's watches. There may be thousands, which need no check while its rights stay the same.
+
+    :param basis: returns all that these rights depend on.
+    :ivar checked: the basis on which all guards have passed; ``None`` if there is none.
+    """
+
+    def __init__(self, basis: Callable[[], object]) -> None:
+        self.basis = basis
+        self.checked = basis()
+        self.guards: dict[Callable[[], None], None] = {}
+
+    def add(self, guard: Callable[[], None]) -> None:
+        """Add a guard that passes now."""
+        self.guards[guard] = None
+        if self.checked != self.basis():
+            self.checked = None
+
+
 class LocalAccounts:
     """What the callers of one node share.
 
     :ivar key_value: the store without any checks; it never leaves this package.
     :ivar config: the configuration in force.
-    :ivar guards: one function for each watch and wait, which ends it if it has lost its right.
+    :ivar guards: one function for each stream and wait, which ends it if it has lost its right.
+    :ivar watch_guards: the same for the watches, by the rights of their client.
     """
 
     _log = Logger()
@@ -48,6 +68,7 @@ class LocalAccounts:
         self.read_rates = RateLimits()
         self.overload = OverloadControl(lambda: self.config.limits, clock.seconds)
         self.guards: dict[Callable[[], None], None] = {}
+        self.watch_guards: dict[object, WatchGuards] = {}
         self.renewals = TokenRenewals(
             key_value,
             clock=clock,
@@ -98,9 +119,16 @@ class LocalAccounts:
 
     def check_guards(self) -> None:
         """End the watches and waits that have lost their right."""
-        for guard in [*self.guards]:
+        self._check(self.guards)
+        for group in [*self.watch_guards.values()]:
+            before, group.checked = group.checked, group.basis()
+            if before is None or before != group.checked:
+                self._check(group.guards)
+
+    def _check(self, guards: dict[Callable[[], None], None]) -> None:
+        for guard in [*guards]:
             with self._log.failuresHandled("the check of an open request failed"):  # it must not affect the others
-                if guard in self.guards:
+                if guard in guards:
                     guard()
 
     def confirm(self, done: Callable[[RaftKVError | None], None]) -> None:

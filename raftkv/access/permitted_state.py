@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from itertools import islice
 from typing import Any, Final
 
@@ -124,24 +123,23 @@ class PermittedState:
 
         One that the client may not see looks expired. So a listing omits it, and a page still takes limited work.
         """
-        numbers = self._own_leases()
-        place = bisect_right(numbers, after)
-        found = filter(None, map(self._store.lease, numbers[place : place + limit]))
+        found = filter(None, map(self._store.lease, self._store.owned_leases(*self._owners(), after, limit)))
         return [LeaseView(each.lease, 0, 0, 0) if self._is_hidden(each.lease) else each for each in found]
 
     @property
     def lease_count(self) -> int:
         """Of a user with very many leases, it may include some that the client may not see."""
-        numbers = self._own_leases()
-        return len(numbers) - sum(map(self._is_hidden, numbers[:_CHECKED_FOR_COUNT]))
+        namespace, users = self._owners()
+        checked = [] if users is None else self._store.owned_leases(namespace, users, limit=_CHECKED_FOR_COUNT)
+        return self._store.owned_lease_count(namespace, users) - sum(map(self._is_hidden, checked))
 
     def _is_hidden(self, lease: int) -> bool:
         return lease_refusal(self._store, self._rights.caller, lease) is not None
 
-    def _own_leases(self) -> list[int]:
+    def _owners(self) -> tuple[int, tuple[int, ...] | None]:
         permissions, user = self._require_leases(), self._rights.caller.user
         users = None if permissions.is_admin else (user, ANONYMOUS_USER) if permissions.has_every_key else (user,)
-        return self._store.owned_leases(self._rights.existing_namespace().number, users)
+        return self._rights.existing_namespace().number, users
 
     def _as_reader(self) -> tuple[Permissions, Namespace] | None:
         """Return the client's rights and namespace, if it may read any key there."""

@@ -427,6 +427,10 @@ class History:
         complete(self.forget_previous(WorkBudget()))
         return False
 
+    def load_towards(self, revision: int) -> bool:
+        """Do the same if a revision is among them. A reader with steps calls this to avoid loading all at once."""
+        return revision < self.first_revision and self.load_earlier()
+
     def _load_all(self) -> None:
         while self.load_earlier():
             pass

@@ -12,6 +12,7 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from raftkv.kvstore import digest
@@ -84,6 +85,7 @@ class Leases:
     __slots__ = (
         "__weakref__",
         "_by_number",
+        "_by_owner",
         "_counts",
         "_deadlines",
         "_detached",
@@ -102,6 +104,7 @@ class Leases:
         self.owners: digest.DigestedTable[int, _Owner] = digest.DigestedTable(self._owner_changed)
         self._counts: Counter[tuple[int, int]] = Counter()  # by namespace and kind
         self._by_number: dict[int, Lease] = {}
+        self._by_owner: dict[int, dict[int, OrderedKeys]] = {}  # the numbers as bytes, by namespace and user
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
         self._ordered: dict[int, OrderedKeys] = {}  # the same keys, for leases that have had many
         self.changing: set[int] = set()
@@ -155,6 +158,20 @@ class Leases:
         """Return the numbers of all leases, in order."""
         return sorted(self._by_number)
 
+    def numbers_after(self, after: int, namespace: int | None, users: Collection[int] | None) -> Iterator[int]:
+        """Yield the greater numbers of the leases of some users in a namespace, in order; ``None`` stands for all."""
+        start = min(max(after, 0), 2**64 - 1).to_bytes(8) + b"\0"
+        runs = [chain.from_iterable(each.runs(start, None)) for each in self._owned(namespace, users)]
+        return map(int.from_bytes, heapq.merge(*runs))
+
+    def count_owned(self, namespace: int, users: Collection[int] | None) -> int:
+        """Return how many such leases there are."""
+        return sum([each.count(b"", None) for each in self._owned(namespace, users)])
+
+    def _owned(self, namespace: int | None, users: Collection[int] | None) -> Iterator[OrderedKeys]:
+        for by_user in self._by_owner.values() if namespace is None else [self._by_owner.get(namespace, {})]:
+            yield from by_user.values() if users is None else [by_user[user] for user in by_user.keys() & users]
+
     def next_deadline_ms(self) -> int | None:
         """Return the cluster time of the next deadline; ``None`` if there are no leases."""
         first = self._deadlines.first()
@@ -174,7 +191,7 @@ class Leases:
         """
         self.weight += digest.numbered_weight(number, lease)
         self._by_number[number] = lease
-        self._count(self.owners.rows.get(number), lease, 1)
+        self._count(number, self.owners.rows.get(number), lease, 1)
         self._deadlines.add(lease[1], number, len(self._by_number))
 
     def renew(self, number: int, now_ms: int) -> int:
@@ -190,7 +207,7 @@ class Leases:
         """Remove a lease without keys."""
         lease = self._by_number.pop(number)
         self.weight -= digest.numbered_weight(number, lease)
-        self._count(self.owners.rows.get(number), lease, -1)
+        self._count(number, self.owners.rows.get(number), lease, -1)
         self.owners.set(number, None)
 
     def forget_owners(self) -> None:
@@ -202,11 +219,20 @@ class Leases:
     def _owner_changed(self, old: _Owner | None, new: _Owner | None) -> None:
         """Move an existing lease to its namespace: the owner of a chosen or restored one is set after it."""
         if (row := old or new) is not None and (lease := self._by_number.get(row[0])) is not None:
-            self._count(old, lease, -1)
-            self._count(new, lease, 1)
+            self._count(row[0], old, lease, -1)
+            self._count(row[0], new, lease, 1)
 
-    def _count(self, owner: _Owner | None, lease: Lease, change: int) -> None:
-        group = (0 if owner is None else owner[2], lease[2])
+    def _count(self, number: int, owner: _Owner | None, lease: Lease, change: int) -> None:
+        _, user, namespace = owner or (number, 0, 0)
+        by_user = self._by_owner.setdefault(namespace, {})
+        if (owned := by_user.get(user)) is None:
+            owned = by_user[user] = OrderedKeys()
+        (owned.add if change > 0 else owned.remove)(int.to_bytes(number, 8))
+        if change < 0 and owned.is_empty:
+            del by_user[user]
+            if not by_user:
+                del self._by_owner[namespace]
+        group = (namespace, lease[2])
         self._counts[group] += change
         if not self._counts[group]:
             del self._counts[group]

@@ -8,11 +8,13 @@ whole, so a snapshot needs only a copy of the dictionary.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
+from itertools import chain
 from typing import Any, Final, NamedTuple, TypeVar
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.leases import Deadlines
 from raftkv.kvstore.namespaces import NamespaceUsage
+from raftkv.kvstore.ordered_keys import OrderedKeys
 
 _Key = TypeVar("_Key")
 _NO_VALUE: Final = (b"",)
@@ -63,6 +65,7 @@ class Locks:
         "_by_name",
         "_by_number",
         "_deadlines",
+        "_names",
         "changed",
         "reserved",
         "usage",
@@ -76,6 +79,7 @@ class Locks:
         self.usage = NamespaceUsage()
         self._by_number: dict[int, Ticket] = {}
         self._by_name: dict[bytes, list[int]] = {}  # ascending; the first one holds the lock
+        self._names = OrderedKeys()
         self._by_lease: dict[int, list[int]] = {}  # of tickets that name a lease, ascending
         self._deadlines = Deadlines(self._deadline_of)
 
@@ -86,9 +90,9 @@ class Locks:
         """Return a ticket."""
         return self._by_number.get(number)
 
-    def names(self) -> Iterable[bytes]:
-        """Return the names of all held locks, in any order."""
-        return self._by_name
+    def names(self, start: bytes = b"", end: bytes | None = None) -> Iterator[bytes]:
+        """Yield the names of the held locks in a range, in order."""
+        return chain.from_iterable(self._names.runs(start, end))
 
     def first(self, name: bytes) -> tuple[int, Ticket] | None:
         """Return the ticket that holds a lock or will hold it; ``None`` if there is none."""
@@ -127,6 +131,8 @@ class Locks:
         """
         self.weight += digest.numbered_weight(number, ticket.stored())
         self._by_number[number] = ticket
+        if ticket.name not in self._by_name:
+            self._names.add(ticket.name)
         self._by_name.setdefault(ticket.name, []).append(number)
         self.usage.change(ticket.name, None, _NO_VALUE)
         if ticket.lease:
@@ -151,6 +157,8 @@ class Locks:
         self._release_space(ticket)
         self.weight -= digest.numbered_weight(number, ticket.stored())
         _drop(self._by_name, ticket.name, number)
+        if ticket.name not in self._by_name:
+            self._names.remove(ticket.name)
         self.usage.change(ticket.name, _NO_VALUE, None)
         if ticket.lease:
             _drop(self._by_lease, ticket.lease, number)

@@ -53,6 +53,12 @@ class OrderedKeys:
         # By the id of each block that a snapshot has yet to read: it, its changes, and how many of these there were.
         self._shared: dict[int, tuple[Sequence[bytes], Sequence[bytes], int]] = {}
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether there are no keys."""
+        # A first block with more keys than changes still has one.
+        return len(self._blocks[0]) <= len(self._changes[0]) and not any(self.runs(b"", None))
+
     def add(self, key: bytes) -> None:
         """Add a key, which must be absent; this is not checked."""
         i = bisect_right(self._separators, key) - 1

@@ -4,9 +4,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator
-from heapq import nsmallest
 from itertools import chain, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -527,15 +525,15 @@ class Store:
         """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
         return self._leases_and_locks.leases.owner(lease)
 
-    def owned_leases(self, namespace: int, users: Collection[int] | None) -> list[int]:
+    def owned_leases(
+        self, namespace: int, users: Collection[int] | None, after: int = 0, limit: int | None = None
+    ) -> list[int]:
         """Return the numbers of the leases of some users in a namespace, in order; ``None`` for all users."""
-        leases = self._leases_and_locks.leases
-        owner = leases.owners.rows.get
-        return [
-            number
-            for number in leases.numbers()
-            if (row := owner(number, (0, 0, 0)))[2] == namespace and (users is None or row[1] in users)
-        ]
+        return [*islice(self._leases_and_locks.leases.numbers_after(after, namespace, users), limit)]
+
+    def owned_lease_count(self, namespace: int, users: Collection[int] | None) -> int:
+        """Return how many such leases there are."""
+        return self._leases_and_locks.leases.count_owned(namespace, users)
 
     def is_lease_changing(self, lease: int) -> bool:
         """Return whether an entry between two steps has added or removed keys of a lease."""
@@ -552,9 +550,8 @@ class Store:
 
     def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
         """Return up to ``limit`` leases with numbers greater than ``after``, in order."""
-        numbers = self._leases_and_locks.leases.numbers()
-        place = bisect_right(numbers, after)
-        return [view for number in numbers[place : place + limit] if (view := self.lease(number)) is not None]
+        numbers = islice(self._leases_and_locks.leases.numbers_after(after, None, None), limit)
+        return [view for number in numbers if (view := self.lease(number)) is not None]
 
     def lease_keys(self, lease: int, after: bytes = b"", *, limit: int) -> list[bytes]:
         """Return up to ``limit`` keys of a lease after the key ``after``, in order."""
@@ -585,8 +582,7 @@ class Store:
 
     def locks(self, after: bytes = b"", *, limit: int, start: bytes = b"", end: bytes = b"") -> list[LockView]:
         """Return up to ``limit`` held locks of a range with names after ``after``, in order."""
-        held = self._leases_and_locks.locks.names()
-        names = nsmallest(limit, (name for name in held if name > after and name >= start and (not end or name < end)))
+        names = islice(self._leases_and_locks.locks.names(max(start, after + b"\0"), end or None), limit)
         return [view for name in names if (view := self.lock(name)) is not None]
 
     def ticket(self, ticket: int) -> TicketView | None:

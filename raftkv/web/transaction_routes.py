@@ -116,9 +116,14 @@ class TransactionRoutes:
         keys = [checked_key(key, self._limits.max_key_bytes, field) for key in given]
 
         def serve(state: Store) -> HttpResponse:
-            records = [state.get(key) for key in keys]
-            if sum([len(record[0]) for record in records if record]) > commands.MAX_READ_BYTES:
-                raise TooLarge(f"keys: the values have more than {commands.MAX_READ_BYTES} bytes; read fewer at once")
+            records, size_bytes = [], 0
+            for key in keys:
+                records.append(record := state.get(key))
+                size_bytes += len(record[0]) if record else 0
+                if size_bytes > commands.MAX_READ_BYTES:  # at once: an engine would read gigabytes
+                    raise TooLarge(
+                        f"keys: the values have more than {commands.MAX_READ_BYTES} bytes; read fewer at once"
+                    )
             listed = [record and record_document(key, record) for key, record in zip(keys, records, strict=True)]
             return json_response({"kvs": listed, "revision": state.revision})
 

@@ -60,6 +60,12 @@ class BusyKeyTests(SynchronousTestCase):
                     self.assertEqual(store.page(b"", b"", 9, revision=revision).items, states[revision])
                     self.assertEqual(store.count(b"", b"", revision), len(states[revision]))
 
+    def test_count_after_restart(self):
+        """A range loads a postponed history in its steps."""
+        store = Store()
+        apply(store, *[c.put(b"k", b"")] * 3500)
+        self.assertGreater(len([*restored(store, StartRestorer).count_in_steps(b"", b"", 1)]), 3)
+
     def test_freed(self):
         """A compaction frees the index with the history."""
         store = Store()

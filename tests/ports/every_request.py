@@ -93,6 +93,8 @@ class EveryRequest:
     :ivar token: that the requests carry.
     """
 
+    parameters, documents, further_fields, arguments = _PARAMETERS, _DOCUMENTS, _FURTHER_FIELDS, _ARGUMENTS
+
     def __init__(self, tables: ServedNode, control: Callable[[str, str, Any], Any]) -> None:
         self._tables, self._control = tables, control
         self.prepare()
@@ -137,10 +139,10 @@ class EveryRequest:
                 if method.right == "etcd":
                     continue
                 needed = method.required or method.query & {"prefix"}
-                for more in ((), *([name] for name in _PARAMETERS if name in method.query - needed)):
-                    query = "&".join(f"{name}={_PARAMETERS.get(name, 'true')}" for name in (*needed, *more))
+                for more in ((), *([name] for name in self.parameters if name in method.query - needed)):
+                    query = "&".join(f"{name}={self.parameters.get(name, 'true')}" for name in (*needed, *more))
                     target = f"{path}?{query}".rstrip("?")
-                    for body in [None] if method.body == "none" else _DOCUMENTS.get(method.document, [{}]):
+                    for body in [None] if method.body == "none" else self.documents.get(method.document, [{}]):
                         yield self._http(verb.decode(), target, body)
                     if verb == b"GET" and method.media_types and not more:
                         yield self._http("HEAD", target, None)
@@ -149,13 +151,13 @@ class EveryRequest:
         for method in METHODS.values():
             values = {**_FIELDS, "name": "n" if "Auth/" in method.path else b"n"}
             usual = {name: value for name, value in values.items() if hasattr(method.request.create(), name)}
-            for more in ({}, *_FURTHER_FIELDS.get(method.request.name, ())):
+            for more in ({}, *self.further_fields.get(method.request.name, ())):
                 yield Sent("grpc", method.path, grpc_call(method, usual | more, self.token))
                 for path in method.gateway_paths[:1]:
                     yield self._http("POST", path, method.request.to_json(usual | more), method.path)
 
     def _of_rpc(self) -> Iterator[Sent]:
-        calls = [(CALL, 2, name, _ARGUMENTS.get(name, {})) for name in (*self._tables.calls, *self._tables.reads)]
+        calls = [(CALL, 2, name, self.arguments.get(name, {})) for name in (*self._tables.calls, *self._tables.reads)]
         for message in (*calls, (PING, 2), (GET, 2, [b"k"], 0), (WRITE, 2, [commands.put(b"k", b"v")], 0)):
             yield Sent("rpc", repr(message), rpc_messages((CALL, 1, "login", {"token": self.token}), message))
 

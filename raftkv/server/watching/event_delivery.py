@@ -239,6 +239,8 @@ class LaggingWatches:
         store = self._store()
         if self._revision < store.compact_revision:
             self._drop_compacted(store.compact_revision)
+        if store.records.history.load_towards(self._revision):
+            return
         self._found, self._held = self._held, {}
         changes_left, matches_left, bytes_left = SLICE_CHANGES, SLICE_MATCHES, TURN_BYTES
         while self._revision <= store.revision and changes_left > 0 and matches_left > 0 and self._members.count:

@@ -8,8 +8,9 @@ which is found, and moved to another index, as a whole.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, takewhile
+from operator import itemgetter
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.kvstore.revision_slots import slots_in
@@ -29,15 +30,15 @@ class RangeTable(Generic[Held]):
     in which a range reaches beyond the key, and looks into all such blocks up to the key.
     """
 
-    __slots__ = ("_blocks", "_by_bounds", "_firsts", "_furthest", "_reaches")
+    __slots__ = ("_blocks", "_by_bounds", "_ends", "_firsts", "_furthest", "_reaches")
 
     def __init__(self) -> None:
         self._by_bounds: dict[Bounds, Held] = {}
         self._blocks: list[list[Bounds]] = []  # sorted, none of them empty
         self._firsts: list[Bounds] = []  # of each block
         self._reaches: list[bytes] = []  # of each block: the largest end, b"" where one has none
-        # The largest reach up to each block, before the first one without an end; None after a change.
-        self._furthest: list[bytes] | None = None
+        self._ends: list[list[bytes]] = []  # of each block: _running_maximum() of its ends
+        self._furthest: list[bytes] | None = None  # the same of the reaches; None after a change
 
     def __len__(self) -> int:
         return len(self._by_bounds)
@@ -66,7 +67,7 @@ class RangeTable(Generic[Held]):
         if block:
             self._update_block(position)
         else:
-            del self._blocks[position], self._firsts[position], self._reaches[position]
+            del self._blocks[position], self._firsts[position], self._reaches[position], self._ends[position]
 
     def values(self) -> Iterator[Held]:
         """Yield all values."""
@@ -76,11 +77,11 @@ class RangeTable(Generic[Held]):
         """Yield the values of all ranges that contain a key, in the order of their starts."""
         by_bounds = self._by_bounds
         if self._furthest is None:
-            self._furthest = list(accumulate(takewhile(bool, self._reaches), max))
+            self._furthest = _running_maximum(self._reaches)
         for position in range(bisect_right(self._furthest, key), bisect_left(self._firsts, (key + b"\0", b""))):
             if b"" < self._reaches[position] <= key:
                 continue
-            for bounds in self._blocks[position]:
+            for bounds in self._blocks[position][bisect_right(self._ends[position], key) :]:
                 start, end = bounds
                 if start > key:
                     break
@@ -92,6 +93,7 @@ class RangeTable(Generic[Held]):
             self._blocks.append([bounds])
             self._firsts.append(bounds)
             self._reaches.append(bounds[1])
+            self._ends.append(_running_maximum(self._reaches))
             return
         position = max(0, bisect_right(self._firsts, bounds) - 1)
         block = self._blocks[position]
@@ -100,13 +102,20 @@ class RangeTable(Generic[Held]):
             self._blocks[position : position + 1] = [block[:_BLOCK_RANGES], block[_BLOCK_RANGES:]]
             self._firsts.insert(position, bounds)
             self._reaches.insert(position, b"")
+            self._ends.insert(position, [])
             self._update_block(position + 1)
         self._update_block(position)
 
     def _update_block(self, position: int) -> None:
         block = self._blocks[position]
         self._firsts[position] = block[0]
-        self._reaches[position] = max(end for _, end in block) if all(end for _, end in block) else b""
+        ends = self._ends[position] = _running_maximum(map(itemgetter(1), block))
+        self._reaches[position] = ends[-1] if len(ends) == len(block) else b""
+
+
+def _running_maximum(ends: Iterable[bytes]) -> list[bytes]:
+    """Return the largest end up to each one, until the first range without an end."""
+    return list(accumulate(takewhile(bool, ends), max))
 
 
 class Group:

@@ -1,0 +1,21 @@
+"""The sweep of costs, with all requests and all kinds of things."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.costs.crowded_node import CROWDS
+from tests.costs.sweep import growing, reason_for
+
+
+class AllCostsTests(SynchronousTestCase):
+    def test_sweep(self):
+        """Only the listed costs grow, with an engine and without one."""
+        found = {
+            (engine, crowd, name): lines
+            for engine in ("memory", "lmdb")
+            for crowd in CROWDS
+            for name, lines in growing(crowd, 1000, engine).items()
+            if not reason_for(crowd, name)
+        }
+        self.assertEqual(found, {})

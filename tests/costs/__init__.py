@@ -1,0 +1,1 @@
+"""Finds requests whose work grows with something that they neither return nor change."""
