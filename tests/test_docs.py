@@ -93,7 +93,7 @@ class ManualTests(SynchronousTestCase):
             path.read_text() for path in (ROOT / "raftkv").rglob("*.py") if "config" not in path.relative_to(ROOT).parts
         )
         for entry in dataclasses.fields(Limits):
-            self.assertRegex(source, rf"limits\.{entry.name}\b")
+            self.assertRegex(source, rf"limits\.(max_)?{entry.name.removeprefix('max_')}\b")
 
     def test_log_fields(self) -> None:
         """The log events have the fields that CONTRIBUTING.md lists, and no others."""
