@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from raftkv.alarms import ALARMS, HISTORY_ADVICE, THRESHOLD_ADVICE
-from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, TO_DO
+from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
 from raftkv.persistence.key_file import needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
@@ -19,6 +19,15 @@ _SLOW_LOG_WRITE_SECONDS: Final = 0.1
 _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
+_SHOWN_SLOW_REQUESTS: Final = 10
+_DISK_ADVICE: Final = "use a faster disk, or move other programs from it"
+_SLOW_ADVICE: Final = {
+    "leader": "check that a majority of the voters runs and can connect; the logs show each election",
+    "majority": "check the processes, disks and network of these members",
+    "disk": _DISK_ADVICE,
+    "node": "let clients with large requests use pages (limit) or smaller ranges; the node's log has their keys, "
+    "unless it has encryption. If all are small, check the load of its processor",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,11 +81,8 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     running = _refused_by(answers, answers)  # a node that refuses a handshake is running
     former = {member["id"] for member in cluster.get("members", ()) if member.get("former")}
     if missing := [name for name in silent if name not in running | former]:
-        advice = (
-            "start these nodes, or check that the other nodes can reach their RPC ports; "
-            "if one is gone for good, run raftkv member remove with its name"
-        )
-        yield problem("members", f"no answer from {_and(missing)}", advice)
+        yield problem("members", f"no answer from {_and(missing)}", _advice_for_missing(missing, answers))
+        yield from _majority(cluster, missing)
     elif former.issuperset(silent):
         yield ok("members", f"{'the only node answers' if len(answers) == 1 else f'all {len(answers)} nodes answer'}")
     if histories := _histories(answers):
@@ -92,6 +98,49 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _snapshots(answers)
     yield from _encryption(answers)
     yield from _machines(answers)
+    yield from _slow_requests(answers)
+
+
+def _advice_for_missing(missing: list[str], answers: Statuses) -> str:
+    texts = (text for status in answers.values() for text in status.get("unreachable", ()))
+    connected = {text.partition(" ")[0] for text in texts if PROCESS_SILENT in text}
+    advice = [
+        f"{name} is connected, but {PROCESS_SILENT}: check whether it is paused, swapping or blocked by its disk"
+        for name in missing
+        if name in connected
+    ]
+    if down := [name for name in missing if name not in connected]:
+        names = _and(down) if advice else "these nodes"
+        advice.append(f"start {names}, or check that the other nodes can reach their RPC ports")
+        advice.append("if one is gone for good, run raftkv member remove with its name")
+    return "; ".join(advice)
+
+
+def _majority(cluster: Mapping[str, Any], missing: list[str]) -> Iterator[Finding]:
+    voters = [member["id"] for member in cluster.get("members", ()) if member.get("role") == "voter"]
+    lost = [name for name in voters if name in missing]
+    present, needed = len(voters) - len(lost), len(voters) // 2 + 1
+    if lost and present < needed and cluster.get("leader") is None:
+        found = f"lost: only {present} of {len(voters)} voters can be reached, and an election needs {needed}"
+        yield problem("majority", found, f"start or reconnect at least {needed - present} of {_and(lost)}")
+
+
+def _slow_requests(answers: Statuses) -> Iterator[Finding]:
+    """Yield the latest ones of all nodes, grouped by cause. Nodes before version 0.4.0 report none."""
+    found = [{**each, "node": name} for name, status in answers.items() for each in status.get("slow_requests", ())]
+    found = sorted(found, key=lambda each: each["age"])[:_SHOWN_SLOW_REQUESTS]
+    for cause in dict.fromkeys(each["waited_for"] for each in found):
+        group = [each for each in found if each["waited_for"] == cause]
+        for each in group:
+            message = (
+                f"{each['node']}, {each['age']:.0f} s ago: {each['operation']} by {each['user'] or '-'} from "
+                f"{each['client']} took {each['duration']:g} s ({each['size_bytes']:,} bytes, result {each['result']})"
+                f"; it waited for {each['reason']}"
+            )
+            advice = _SLOW_ADVICE.get(cause, "compare the time with the metrics of that node")
+            yield warning("slow requests", message, advice if each is group[-1] else "")
+    if not found and any("slow_requests" in status for status in answers.values()):
+        yield ok("slow requests", "none recently")
 
 
 def _histories(answers: Statuses) -> str:
@@ -224,7 +273,7 @@ def _log_writes(check: str, name: str, machine: Mapping[str, Any]) -> Finding | 
     message = f"{name} {seconds * 1000:.1f} ms"
     if seconds < _SLOW_LOG_WRITE_SECONDS:
         return ok(check, message)
-    return problem(check, message, "use a faster disk, or move other programs from it")
+    return problem(check, message, _DISK_ADVICE)
 
 
 def _open_files(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None:

@@ -33,7 +33,7 @@ def doctor(calls: ClusterCalls, config: str | None) -> None:
 
     Checks the members, the leader, versions, ports between the nodes, alarms, clocks, the speed and space of the disks,
     and open files. With several addresses, it also checks that they lead to one cluster. The exit status is 1 if there
-    is a problem; warnings do not count.
+    is a problem; warnings, such as the latest slow requests, do not count.
     """
     findings = [*(_machine(calls, config) if config is not None else ()), *_cluster(calls, is_alone=config is None)]
     is_healthy = all(finding.result != "problem" for finding in findings)

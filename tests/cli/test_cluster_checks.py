@@ -7,6 +7,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster
+from raftkv.errors import PROCESS_SILENT
 
 CLUSTER = {"leader": "a", "term": 7}
 
@@ -40,6 +41,29 @@ class ClusterChecksTests(SynchronousTestCase):
         """Return result, message and advice of each check; of several with the same name the last."""
         found = check_cluster(cluster, {"a": status(), "b": status(), **statuses})
         return {each.check: (each.result, each.message, each.advice) for each in found}
+
+    def test_slow_requests(self) -> None:
+        """A slow request is a warning with advice for its cause, also beside a node that reports none."""
+        self.assertEqual(self.found(a=status(slow_requests=[]))["slow requests"][0], "ok")
+        request = {"operation": "POST /set", "user": "ann", "client": "::1", "size_bytes": 4096, "duration": 2.5}
+        request |= {"result": 200, "waited_for": "disk", "reason": "this node's disk", "age": 7.2}
+        result, message, advice = self.found(a=status(slow_requests=[request]))["slow requests"]
+        self.assertEqual((result, advice[:17]), ("warning", "use a faster disk"))
+        self.assertRegex(
+            message, r"^a, 7 s ago: POST /set by ann from ::1 took 2.5 s \(4,096 bytes.* this node's disk$"
+        )
+
+    def test_lost_majority(self) -> None:
+        """It counts the voters that are missing, and does not advise starting one that is paused."""
+        members = [{"id": name, "role": "learner" if name == "d" else "voter"} for name in "abcd"]
+        cluster, own = (
+            {"leader": None, "members": members},
+            status(unreachable=[f"b is connected, but {PROCESS_SILENT}"]),
+        )
+        found = self.found(cluster, a=own, b=None, c=None, d=status())
+        self.assertIn("only 1 of 3 voters", found["majority"][1])
+        self.assertRegex(found["members"][2], "^b is connected.* paused.*; start c,")
+        self.assertNotIn("majority", self.found(cluster, c=None, d=None))
 
     def test_healthy(self) -> None:
         """A healthy cluster passes every check, and there is nothing to do."""

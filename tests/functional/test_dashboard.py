@@ -16,6 +16,20 @@ _CHOOSE_EMPTY_FILE = """(() => {
 class DashboardTests(DashboardTestCase):
     """The dashboard of an open cluster."""
 
+    def test_slow_requests(self) -> None:
+        """A reload lowers the threshold, and the page then lists a large transaction without its keys."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        self.open(node)
+        self.see("The only member is healthy")
+        node.configure(limits={"slowRequest": 0.001})
+        node.request("POST", "/v1/reload")
+        puts = [{"op": "put", "key": f"hidden/{number}", "value": "x" * 8000} for number in range(100)]
+        node.request("POST", "/v1/txn", {"success": puts})
+        self.see("Slow requests", "POST /v1/txn", "anonymous from 127.0.0.1")
+        self.assertNotIn("hidden/", self.text())
+
     def test_dashboard(self) -> None:
         """Keys are shown as text, edits never overwrite others' changes, and the page survives its node."""
         node = self.make_node()

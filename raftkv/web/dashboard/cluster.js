@@ -6,6 +6,8 @@ import { Empty, Message, Table } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
 const MAX_SAMPLES = 90;
+const MAX_SLOW_REQUESTS = 10;
+const SLOW_LOG_WRITE_SECONDS = 0.1; // as in raftkv doctor
 
 /** Sum up the requests of clients, without those of monitoring and those that wait for an event. */
 function requestsIn(metrics) {
@@ -60,6 +62,8 @@ function healthOf(member, status) {
   if (status.role === "removed" || status.role === "joining" || status.role === "repairing") return ["warning", status.role];
   if (!status.leader) return ["warning", "No leader"];
   if (member.healthy === false) return ["warning", "No contact with the leader"];
+  const writeSeconds = status.machine?.log_write_seconds;
+  if (writeSeconds >= SLOW_LOG_WRITE_SECONDS) return ["warning", `Slow disk: ${measure(writeSeconds * 1000)} ms a write`];
   if (member.promoting) return ["warning", "Catching up"];
   return ["good", "Healthy"];
 }
@@ -103,6 +107,43 @@ function Alarms({ statuses }) {
   );
 }
 
+/** Why there is no leader, and the connections that this node lacks. */
+function Outage({ status, cluster, statuses }) {
+  const voters = cluster.members.filter(({ role }) => role === "voter");
+  const present = voters.filter(({ id }) => statuses[id]).length;
+  const needed = Math.floor(voters.length / 2) + 1;
+  const reason =
+    present < needed
+      ? `The majority is lost: only ${present} of ${voters.length} voters can be reached, and an election needs ${needed}.`
+      : "An election may be in progress.";
+  const lines = [...(cluster.leader ? [] : [`No leader is known. ${reason}`]), ...(status.unreachable ?? [])];
+  return lines.length > 0 && html`<${Message} kind="warning">${lines.map((line) => html`<p>${line}</p>`)}</${Message}>`;
+}
+
+/** The latest slow requests of all members; nothing if there are none. */
+function SlowRequests({ statuses }) {
+  const all = Object.entries(statuses).flatMap(([node, status]) => (status?.slow_requests ?? []).map((request) => ({ ...request, node })));
+  const columns = [
+    ["Operation", ({ operation }) => operation],
+    ["Node", ({ node }) => node],
+    ["Caller", ({ user, client }) => (user ? `${user} from ${client}` : client)],
+    ["Ended", ({ age }) => `${duration(age)} ago`, "numeric"],
+    ["Took", (request) => `${measure(request.duration)} s`, "numeric"],
+    ["Size", (request) => bytes(request.size_bytes), "numeric"],
+    ["Result", ({ result }) => result, "numeric"],
+    ["Waited for", ({ reason }) => reason],
+  ];
+  return (
+    all.length > 0 &&
+    html`
+      <section aria-labelledby="slow-requests">
+        <h2 id="slow-requests">Slow requests</h2>
+        <${Table} columns=${columns} rows=${all.sort((one, other) => one.age - other.age).slice(0, MAX_SLOW_REQUESTS)} />
+      </section>
+    `
+  );
+}
+
 /** The most important things in one line. */
 function Summary({ cluster, statuses }) {
   const levels = cluster.members.map((member) => healthOf(member, statuses[member.id])[0]);
@@ -128,7 +169,7 @@ export function Cluster({ state, samples }) {
     <h1 class="visually-hidden">Cluster</h1>
     <${Summary} cluster=${cluster} statuses=${statuses} />
     <${Alarms} statuses=${statuses} />
-    ${!cluster.leader && html`<${Message} kind="warning">No leader is known. An election may be in progress, or too few members can be reached.</${Message}>`}
+    <${Outage} ...${state} />
     <dl class="figures">
       <${Figure} label="Changes" value=${measure(last.changes)} unit="per second" note="revision ${number(status.revision)}" readings=${readings("changes")} />
       <${Figure} label="Requests" value=${measure(last.requestRate)} unit="per second" note="at ${status.node_id}" readings=${readings("requestRate")} />
@@ -139,5 +180,6 @@ export function Cluster({ state, samples }) {
       <h2 id="members">Members</h2>
       <${Members} ...${state} />
     </section>
+    <${SlowRequests} statuses=${statuses} />
   `;
 }
