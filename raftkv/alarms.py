@@ -63,9 +63,21 @@ ALARMS: Final = (
         page="disks.md#full-disks",
     ),
     Alarm(
+        name="memory_nearly_full",
+        meaning="the node uses more than 60 % of its memory limit",
+        advice="delete keys, give the nodes more memory, or use a storage engine",
+        page="memory.md#free-the-memory",
+    ),
+    Alarm(
+        name="memory_full",
+        meaning="the node has no memory for more data; if a majority has none, writes that need space are refused",
+        advice="delete keys and compact, or give the node more memory; the alarm ends by itself",
+        page="memory.md#free-the-memory",
+    ),
+    Alarm(
         name="cluster_full",
-        meaning="the disks of a majority are full; writes that need space are refused",
-        advice="free disk space, or delete keys",
+        meaning="a majority of the nodes has a full disk or a full memory; writes that need space are refused",
+        advice="delete keys and compact, or add disk space or memory",
         page="disks.md#full-disks",
     ),
     Alarm(

@@ -34,6 +34,7 @@ from raftkv.daemon.node_process import (
     Supervisor,
     steady_seconds,
 )
+from raftkv.daemon.process_memory import ProcessMemory
 from raftkv.daemon.service_user import FileOwner, make_data_directory, refuse_foreign_files, starting_user
 from raftkv.daemon.systemd_notifier import SystemdNotifier
 from raftkv.engine.engine_directory import check_host, load_engine
@@ -335,6 +336,7 @@ class _NodeServices:
                 max_open_files=self._open_files,
                 log_write_seconds=lambda: self._sync_latency.recent_seconds,
             ),
+            memory=ProcessMemory(),
             tls_status=self._security_status,
             archive=_archive(config, reactor),
             keyring=self._keyring,

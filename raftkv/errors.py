@@ -235,7 +235,7 @@ class LimitReached(Overloaded):
 
 
 class DiskFull(RaftKVError):
-    """Too many nodes have full disks to commit a write that needs space.
+    """Too many nodes have a full disk or a full memory to commit a write that needs space.
 
     Reads, and writes that free space, still succeed.
     """
@@ -244,7 +244,9 @@ class DiskFull(RaftKVError):
     retry_after_seconds = 5.0
 
     def __str__(self) -> str:
-        return "the disk of the leader, or of too many other nodes, is full; only writes that free space are accepted"
+        return super().__str__() or (
+            "the disk of the leader, or of too many other nodes, is full; only writes that free space are accepted"
+        )
 
 
 class QuotaExceeded(RaftKVError):
@@ -466,12 +468,12 @@ class Fenced(NoLeader):
 
 
 class StateBehind(NoLeader):
-    """The disk of this node is full, so it does not receive new entries and cannot serve current data."""
+    """The disk or memory of this node is full, so it receives no new entries and cannot serve current data."""
 
     code = "behind"
 
     def __str__(self) -> str:
-        return "this node's disk is full, so its state is out of date; ask another node"
+        return "this node's disk or memory is full, so its state is out of date; ask another node"
 
 
 class DigestTie(NoLeader):

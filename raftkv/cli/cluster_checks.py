@@ -234,13 +234,13 @@ def _encryption(answers: Statuses) -> Iterator[Finding]:
 def _machines(statuses: Statuses) -> Iterator[Finding]:
     """Check the figures about the machines; older nodes do not report them."""
     machines = {
-        name: {**status["machine"], "is_nearly_full": "disk_nearly_full" in status["alarms"]}
+        name: {**status["machine"], "alarms": status["alarms"]}
         for name, status in statuses.items()
         if status.get("machine")
     }
     if len(machines) > 1:
         yield clocks({name: machine["time"] for name, machine in machines.items()})
-    checked = {"log writes": _log_writes, "open files": _open_files, "disk space": _disk_space}
+    checked = {"log writes": _log_writes, "open files": _open_files, "disk space": _disk_space, "memory": _memory}
     for check, judge in checked.items():
         findings = [finding for name, machine in machines.items() if (finding := judge(check, name, machine))]
         bad = [finding for finding in findings if finding.result != "ok"]
@@ -287,8 +287,18 @@ def _open_files(check: str, name: str, machine: Mapping[str, Any]) -> Finding | 
     )
 
 
+def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None:
+    used, full, limit = (machine.get(f"memory_{what}_bytes", 0) / 1024**2 for what in ("used", "full", "limit"))
+    if not used:
+        return None
+    message = f"{name} {used:.0f} of {limit:.0f} MiB" if limit else f"{name} {used:.0f} MiB without a limit"
+    if "memory_nearly_full" in machine["alarms"]:
+        return warning(check, f"{message}; full at {full:.0f} MiB", "delete keys and compact, or add memory")
+    return ok(check, message)
+
+
 def _disk_space(check: str, name: str, machine: Mapping[str, Any]) -> Finding:
-    if machine["is_nearly_full"]:
+    if "disk_nearly_full" in machine["alarms"]:
         return warning(check, f"{name} has only {machine['free_bytes'] // 1024**2} MiB free", _SPACE_ADVICE)
     return disk_space(name, free_bytes=machine["free_bytes"], disk_bytes=machine["disk_bytes"], check=check)
 

@@ -112,6 +112,7 @@ class Limits:
     max_batch_commands: int = 4096
     max_pending_writes: int = 65_536
     max_pending_bytes: int = 64 * MIB
+    max_memory_bytes: int = -1  # not set: that of the cgroup or the machine
     max_sessions: int = 200_000
     session_ttl_seconds: float = 3600.0
     max_transaction_operations: int = 128

@@ -452,7 +452,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="history_max_bytes",
         kind=Size(0, 2**40),
         unit="bytes",
-        doc="Approximate size of the history that can be read and watched; older revisions are compacted. Deleted "
+        doc="Approximate memory of the history that can be read and watched; older revisions are compacted. Deleted "
         "and overwritten values count after five minutes. Up to four times as much is kept while a range is read "
         "page by page. 0: unlimited.",
     ),
@@ -668,6 +668,15 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         doc="Maximum size of the writes on one node that wait to be committed; beyond it `429 overloaded`. "
         "Each command, and each operation or comparison of a transaction, counts as 256 bytes in addition"
         " to its keys and values.",
+    ),
+    Setting(
+        key="limits.maxMemoryBytes",
+        field="max_memory_bytes",
+        kind=Size(0, 2**50),
+        unit="bytes",
+        derived="the limit of the cgroup, or the machine's memory",
+        doc="Memory of the node with its child processes. Before a majority reaches it, writes that need space get "
+        "`507 disk_full`. 0: no [protection](memory.md).",
     ),
     Setting(
         key="limits.maxSessions",

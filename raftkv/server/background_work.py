@@ -32,7 +32,7 @@ class BackgroundWork:
         :param step: does a little work, and returns whether there is more.
         """
         self._steps.append(step)
-        if self._turn is None:
+        if len(self._steps) == 1:  # otherwise a turn follows, or the caller is a step
             self._work()
 
     def stop(self) -> None:
@@ -44,7 +44,7 @@ class BackgroundWork:
 
     def _work(self) -> None:
         self._turn = None
-        if not self._steps[0]():
+        if not self._steps[0]() and self._steps:
             self._steps.popleft()
         if self._steps:
             self._turn = self._clock.callLater(0, self._work)

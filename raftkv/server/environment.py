@@ -21,6 +21,7 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
 from raftkv.raft.messages import SnapshotMeta
+from raftkv.server.memory_monitor import MemoryGauge
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state.quarantine import DIGEST_INTERVAL
@@ -67,6 +68,7 @@ class Environment:
         provides a function that returns the result.
     :ivar watch: returns the storage that the driver uses: the given one, or a test's wrapper.
     :ivar machine: returns figures about the machine for the status, as a JSON object.
+    :ivar memory: measures the memory of the process; ``None`` if it has no limit.
     :ivar tls_status: returns the fields of the status about TLS, with their ``alarms``.
     :ivar archive: where committed entries are archived; ``None`` without an archive.
     :ivar keyring: the keys for encryption at rest; ``log_settings`` gets the same.
@@ -97,6 +99,7 @@ class Environment:
     check_snapshots: Callable[[NewestSnapshot], AbstractContextManager[NewestSnapshot]] = nullcontext
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
     machine: Callable[[], dict[str, Any]] = dict
+    memory: MemoryGauge | None = None
     tls_status: Callable[[], dict[str, Any]] = dict
     engine: Callable[[str], EngineEnvironment] = _no_engine
     archive: ArchiveEnvironment | None = None

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 
 import zstandard
 
-from raftkv.errors import CorruptData, InvariantViolation, StorageError
+from raftkv.errors import Conflict, CorruptData, InvariantViolation, StorageError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, FileCipher, Keyring, key_id_of
@@ -455,19 +455,20 @@ class SnapshotReceiver:
             self._file.close()
         self._paused()
 
-    def install(self) -> SnapshotInfo:
+    def install(self, check: Callable[[SnapshotReader], None] = lambda reader: None) -> SnapshotInfo:
         """Check the complete file, and rename it.
 
+        :param check: may refuse an intact file with :exc:`raftkv.errors.Conflict`; it is then removed.
         :raises raftkv.errors.CorruptData: it differs from the announced one, and was removed.
         :raises raftkv.errors.KeyUnavailable: its key is missing or wrong; it is kept for the next attempt.
         """
         self.pause()
         try:
-            info = verify_file(self._disk, self._partial, self._name, self._keyring)
+            info = verify_file(self._disk, self._partial, self._name, self._keyring, check)
             found = (info.meta.index, info.meta.term, info.size_bytes, info.digest, info.cluster_id)
             if found != self._announced:
                 raise CorruptData(self._path, 0, "the received snapshot differs from the announced one")
-        except CorruptData:
+        except (CorruptData, Conflict):
             discard(self._disk, self._partial)
             raise
         self.is_whole = True
@@ -480,11 +481,18 @@ class SnapshotReceiver:
         discard(self._disk, self._partial)
 
 
-def verify_file(disk: IDisk, place: str, name: str, keyring: Keyring = NO_KEYS) -> SnapshotInfo:
+def verify_file(
+    disk: IDisk,
+    place: str,
+    name: str,
+    keyring: Keyring = NO_KEYS,
+    check: Callable[[SnapshotReader], None] = lambda reader: None,
+) -> SnapshotInfo:
     """Check a whole snapshot file, and return its metadata.
 
     :param place: name of the file in the data directory.
     :param name: the name for the metadata.
+    :param check: called with the open file if it is intact.
     :raises raftkv.errors.CorruptData: it is damaged.
     """
     path = f"{disk.root}/{place}"
@@ -493,6 +501,7 @@ def verify_file(disk: IDisk, place: str, name: str, keyring: Keyring = NO_KEYS) 
     try:
         reader = SnapshotReader(file, path=path, name=name, keyring=keyring)
         reader.verify()
+        check(reader)
     finally:
         file.close()
     return reader.info

@@ -92,6 +92,14 @@ _TABLE: Final = (
         "Time since the start of the node.",
         "if it often begins again: see the last lines of the log",
     ),
+    Metric(
+        "raftkv_memory_used_bytes",
+        "gauge",
+        "Memory of the node and its child processes, without the page cache and mapped files.",
+        "if it approaches the next one: delete keys, or add memory",
+    ),
+    Metric("raftkv_memory_full_bytes", "gauge", "Use at which the memory of the node counts as full.", "nothing"),
+    Metric("raftkv_memory_limit_bytes", "gauge", "Memory limit of the node; absent without one.", "nothing"),
     # -- the log
     Metric("raftkv_disk_size_bytes", "gauge", "Size of the file system of the data directory.", "nothing"),
     Metric("raftkv_disk_free_bytes", "gauge", "Free space of that file system.", "if it is low: free disk space"),
@@ -328,7 +336,7 @@ _TABLE: Final = (
         "process_resident_memory_bytes",
         "gauge",
         "Resident memory size in bytes.",
-        "close to the machine's memory: delete keys, keep less history, or use a larger machine",
+        "nothing; see raftkv_memory_used_bytes",
     ),
     Metric("process_virtual_memory_bytes", "gauge", "Virtual memory size in bytes.", "nothing"),
     Metric(

@@ -222,7 +222,7 @@ MUTANTS = (
         name="read-waits-on-a-full-disk",
         rule="On a full disk, a read soon stops waiting for entries that may not arrive.",
         reference="B50",
-        edits=(Edit(READS, "self._node.disk_is_full and self._node.last_index < index", "False"),),
+        edits=(Edit(READS, "is_full and self._node.last_index < index", "False"),),
         hints=("tests.server.test_reads",),
     ),
     Mutant(

@@ -26,6 +26,8 @@ class FakeNode:
         self.refusal: Exception | None = None
         self.cluster_lacks_room = False
         self.disk_is_full = False
+        self.memory = 0
+        self.short_of_memory: list[str] = []
         self.last_index = self.commit_index = 0
         self.needed_room: list[bool] = []
         self.contexts: list[int] = []

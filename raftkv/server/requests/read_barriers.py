@@ -20,6 +20,7 @@ from twisted.logger import Logger
 from raftkv.config import Limits
 from raftkv.errors import NoLeader, Overloaded, RaftKVError, RequestTimeout, ShuttingDown, StateBehind
 from raftkv.interfaces import Consistency, Position
+from raftkv.raft.disk_condition import Memory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import ReadState, SoftState
 from raftkv.server.state.state_machine import StateMachine
@@ -334,8 +335,9 @@ class Reads:
             if now - asked.asked >= limits.request_timeout_seconds:
                 self._asked.pop(context, None)
         for index, asked in self._applying.items():
-            # The leader sends no entries to a node with a full disk, so this index may not arrive for a long time.
-            is_spared = self._node.disk_is_full and self._node.last_index < index
+            # The leader sends no entries to a full node, so this index may not arrive for a long time.
+            is_full = self._node.disk_is_full or self._node.memory is Memory.EXHAUSTED
+            is_spared = is_full and self._node.last_index < index
             needs_leader = is_leaderless and self._node.commit_index < index
             asked.reads = remaining(asked.reads, needs_leader=needs_leader, is_spared=is_spared)
         # Last, since a callback may start the next read of its connection.

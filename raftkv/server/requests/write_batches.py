@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import (
     SET_FEATURE_LEVEL,
     TXN,
     innermost,
+    lock,
 )
 from raftkv.kvstore.feature_levels import level_of
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
@@ -41,6 +42,8 @@ COMMAND_BYTES: Final = 256
 #: Maximum size of the keys and values of one write: with the encoding of the commands, it must fit into an entry and
 #: into one request.
 MAX_WRITE_BYTES: Final = 7 * MIB
+#: Makes a revision without changes, at every feature level. No limit refuses this very object, which frees memory.
+EMPTY_REVISION: Final = lock(b"raftkv: compaction", ttl_ms=1)
 
 
 @dataclass(slots=True, eq=False)

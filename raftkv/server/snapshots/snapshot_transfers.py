@@ -98,6 +98,8 @@ class SnapshotSink:
     """Stores snapshots that a leader sends.
 
     :param is_wanted: returns whether this node needs a snapshot; others are rejected when they are offered.
+    :param check_offer: may refuse a snapshot by the size of its file, with :exc:`Conflict`.
+    :param check_file: may do the same with the complete file, before it is installed; blocks.
     :param received: called with each snapshot that is complete on our disk, before the sender gets the acknowledgement.
     :param fatal: called after an error of our own disk. A disk without space for the file is not an error: the partial
         file is removed, and the leader can send it again. Neither is a damaged file, which is reported to the sender.
@@ -109,12 +111,16 @@ class SnapshotSink:
         calls: BlockingCalls,
         *,
         is_wanted: Callable[[SnapshotMeta], bool],
+        check_offer: Callable[[int], None] = lambda size_bytes: None,
+        check_file: Callable[[SnapshotReader], None] = lambda reader: None,
         received: Callable[[SnapshotMeta], None] = lambda snapshot: None,
         fatal: Callable[[BaseException], None],
     ) -> None:
         self._directory = directory
         self._calls = calls
         self._is_wanted = is_wanted
+        self._check_offer = check_offer
+        self._check_file = check_file
         self._received = received
         self._fatal = fatal
         self._receiver: SnapshotReceiver | None = None
@@ -123,6 +129,10 @@ class SnapshotSink:
     def begin(self, meta: SnapshotMeta, size: int, digest: str) -> Deferred[int]:
         if not self._is_wanted(meta):
             return fail(Conflict(f"this node already has the state up to index {meta.index}"))
+        try:
+            self._check_offer(size)
+        except Conflict as refusal:
+            return fail(refusal)
         self._generation += 1
         opening = partial(self._directory.receive, index=meta.index, term=meta.term, size_bytes=size, digest=digest)
         return self._run(opening).addCallback(self._opened, self._generation)
@@ -141,7 +151,7 @@ class SnapshotSink:
     def finish(self) -> Deferred[SnapshotMeta]:
         receiver = self._current()
         self._receiver = None
-        return self._run(receiver.install, receiver).addCallback(self._installed)
+        return self._run(partial(receiver.install, self._check_file), receiver).addCallback(self._installed)
 
     def _installed(self, info: SnapshotInfo) -> SnapshotMeta:
         self._directory.keyring.lacks_key = False

@@ -741,15 +741,34 @@ class Snapshotter(Service):
 
     # -- restoring -----------------------------------------------------------------------------------------------
 
-    def load(self, meta: SnapshotMeta) -> Deferred[Store]:
-        """Read a snapshot into a new store; can be cancelled."""
+    def load(self, meta: SnapshotMeta, *, keeps_state: bool = True) -> Deferred[Store]:
+        """Read a snapshot into a new store; can be cancelled.
+
+        :param keeps_state: ``False`` to free the present records first, since both states do not fit into memory.
+        """
         # A running snapshot is older than the installed one, and would keep the old state in memory.
         self.cancel()
         self._min_sent_index = self._covered_forgotten_bytes = 0
         is_first = self._state_machine().store.applied_index == 0
         self.wrong_state, self._loaded_meta = None, meta
-        loading = self.states.load(meta, is_first=is_first, attempted=self._load_attempted)
+        load = partial(self.states.load, meta, is_first=is_first, attempted=self._load_attempted)
+        loading = load() if keeps_state or is_first else self._free_records().addCallback(lambda _: load())
         return loading.addCallbacks(self._loaded, self._not_loaded)
+
+    def _free_records(self) -> Deferred[None]:
+        self._log.info("{node_id} frees its state first, since it lacks the memory for two", node_id=self._node.node_id)
+        store = self._state_machine().store
+        portion = self._discarded_at_once(store)
+        freed: Deferred[None] = Deferred()
+
+        def step() -> bool:
+            is_more_left = store.discard_records(portion)
+            if not is_more_left and not freed.called:
+                freed.callback(None)
+            return is_more_left
+
+        self._background_work.add(step)
+        return freed
 
     def _loaded(self, store: Store) -> Store:
         self._covered_work = store.applied_work
@@ -783,5 +802,8 @@ class Snapshotter(Service):
 
     def discard(self, store: Store) -> None:
         """Free a replaced store in steps: a million records at once would block the reactor."""
+        self._background_work.add(partial(store.discard, self._discarded_at_once(store)))
+
+    def _discarded_at_once(self, store: Store) -> int:
         records = _DISCARDED_BYTES * max(store.key_count, 1) // max(self._state_bytes, 1)
-        self._background_work.add(partial(store.discard, min(records + 1, DISCARDED_AT_ONCE)))
+        return min(records + 1, DISCARDED_AT_ONCE)

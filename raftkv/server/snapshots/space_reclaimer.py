@@ -21,6 +21,7 @@ from raftkv.server.snapshots.engine_state_store import EngineStateStore
 from raftkv.server.snapshots.snapshotter import Snapshotter
 
 _IDLE_COMMITS: Final = 4  # in a row that free nothing; LMDB frees pages only with the third one
+_OFFER_PAUSE_FACTOR: Final = 10  # snapshots for full members take at most a tenth of the time
 _SPARE_SHARE: Final = 8  # of the records' size, for the error of the estimate
 
 
@@ -78,21 +79,29 @@ class SpaceReclaimer:
             return
         if self._has_shrunk() or (self._is_wasteful() and snapshotter.taken != self._finished_count):
             self._working.run(lambda: ensureDeferred(self._reclaim())).addErrback(self._not_reclaimed)
-        elif now >= self._next_offer_seconds and self._node.spared_peers() and self._fits_into_reserve():
+        elif now >= self._next_offer_seconds and self._may_help_spared():
             self._next_offer_seconds = now + self._settings.interval_seconds
             self._working.run(lambda: ensureDeferred(self._offer_state())).addErrback(self._not_reclaimed)
+
+    def _may_help_spared(self) -> bool:
+        """A member that lacks memory decides itself whether a snapshot fits."""
+        spared = self._node.spared_peers()
+        return bool(spared) and (self._fits_into_reserve() or not set(spared).isdisjoint(self._node.short_of_memory))
 
     def _fits_into_reserve(self) -> bool:
         size_bytes = self._engine.copy_bytes if self._engine else self._snapshotter.states.size_bytes
         return (size_bytes or 0) < self._reserve_bytes
 
     async def _offer_state(self) -> None:
-        """Send the present state to followers with full disks. They get no entries, so no delete reaches them."""
+        """Send the present state to full followers. They get no entries, so no delete reaches them."""
         if self._store().applied_index > self._node.snapshot_index:
+            began = self._seconds()
             await self._snapshotter.save_again()
-        if self._fits_into_reserve():
+            pause_seconds = _OFFER_PAUSE_FACTOR * (self._seconds() - began)
+            self._next_offer_seconds = max(self._next_offer_seconds, began + pause_seconds)
+        if self._may_help_spared():
             self._snapshotter.send_at_least(self._node.snapshot_index)
-            self._node.offer_snapshot_to_spared()
+            self._node.offer_snapshot_to_spared(to_full_disks=self._fits_into_reserve())
 
     def _has_shrunk(self) -> bool:
         forgotten_bytes, relief_bytes = self._snapshotter.forgotten_bytes, self._settings.relief_bytes

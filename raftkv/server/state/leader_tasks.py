@@ -23,6 +23,7 @@ from raftkv.kvstore.commands import OK, compact, expire, expire_sessions
 from raftkv.kvstore.history import WrongHistory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
+from raftkv.server.requests.write_batches import EMPTY_REVISION
 
 _ENDED_AT_ONCE = 1_000  # leases and waits for locks: a few milliseconds of work
 _TIME_MARK_MS = 1_000  # while there are leases, the time is written to the log at least this often
@@ -33,6 +34,7 @@ _NEXT_PAGE_SECONDS = 60.0  # how long the revision of a page is kept for the nex
 _READING_FACTOR = 4  # unless the history exceeds this multiple of its limits
 _REVISION_BYTES = 640  # of the ceiling, for each revision that it allows; about as in the default limits
 _TIDIED_AT_ONCE = 2_000  # compacted revisions that are freed in a tick: a millisecond or two
+_SMALL_REVISION_BYTES = 256 * 1024
 _SESSIONS_DROPPED_AT_ONCE = 5_000  # about 20 ms on each node
 _LOOKS_PER_TTL = 60  # so a session lasts at most 1/60 longer than its TTL
 
@@ -184,6 +186,31 @@ class NamespaceCleanup(LeaderTask):
         """Check for work."""
         if self._may_propose and self._store().accounts.removed_namespaces.rows:
             self._propose(free_namespace(_ENDED_AT_ONCE), lambda result: self.tick())
+
+
+class LastRevisionCleanup(LeaderTask):
+    """Frees the keys of a large delete that is all that a compaction has left, if a member's memory is full.
+
+    The history always keeps its last revision, and a full cluster accepts no put that would make another one.
+    """
+
+    POSTPONED = "the last revision is compacted later: {reason}"
+
+    def tick(self) -> None:
+        """Check for such a revision."""
+        store = self._store()
+        revision = store.revision
+        if not (self._may_propose and store.compact_revision == revision and self._node.short_of_memory):
+            return
+
+        def added(result: Result) -> None:
+            is_next = store.compact_revision == revision < store.revision
+            # If a client's delete came first, it must remain possible to undo it.
+            if is_next and not store.changes_of(revision + 1, 0, 1, with_values=False):
+                self._propose(compact(revision + 1), lambda result: None)
+
+        if store.retained_bytes > _SMALL_REVISION_BYTES:
+            self._propose(EMPTY_REVISION, added)
 
 
 class Compaction(LeaderTask):

@@ -68,6 +68,12 @@ function healthOf(member, status) {
   return ["good", "Healthy"];
 }
 
+/** Older nodes do not report their memory, and others may have no limit. */
+function memoryOf({ memory_used_bytes: used, memory_limit_bytes: limit }) {
+  if (!used) return "–";
+  return limit ? `${Math.round((100 * used) / limit)} % of ${bytes(limit)}` : bytes(used);
+}
+
 function Members({ status: own, cluster, statuses }) {
   const commitIndex = Math.max(own.commit_index, ...Object.values(statuses).map((one) => one?.commit_index ?? 0));
   const rows = cluster.members.map((member) => ({ ...member, status: statuses[member.id], health: healthOf(member, statuses[member.id]) }));
@@ -82,6 +88,7 @@ function Members({ status: own, cluster, statuses }) {
     ["Priority", (member) => number(member.leader_priority), "numeric"],
     ["Round trip", (member) => (member.healthy && member.round_trip ? `${measure(member.round_trip * 1000)} ms` : "–"), "numeric"],
     ["Entries behind", (member) => number(Math.max(0, commitIndex - (member.status?.applied_index ?? member.match_index ?? NaN))), "numeric"],
+    ["Memory", ({ status }) => memoryOf(status?.machine ?? {}), "numeric"],
     ["Free disk space", ({ status }) => (status?.machine?.disk_bytes ? bytes(status.machine.free_bytes) : "–"), "numeric"],
     ["Running for", ({ status }) => duration(status?.uptime), "numeric"],
     ["Version", ({ status }) => status?.version ?? "–"],

@@ -1,0 +1,265 @@
+"""Compares the memory of a node with its limit, and reports the result to the core.
+
+It refuses no writes: the core treats a full memory like a full disk. It decides which of the entries and snapshots that
+the node has missed still fit. ``docs/decisions/full-memory.md`` has the reasons.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, Protocol
+
+from twisted.logger import Logger
+
+from raftkv.config import NodeConfig
+from raftkv.errors import Conflict
+from raftkv.interfaces import IStorage
+from raftkv.kvstore.commands import unpack_payload
+from raftkv.kvstore.snapshot_memory import memory_bytes, most_memory_bytes
+from raftkv.raft.disk_condition import Memory
+from raftkv.raft.messages import Entry, EntryKind
+from raftkv.raft.node import RaftNode
+from raftkv.server.requests.write_batches import needs_room
+from raftkv.server.state.state_machine import StateMachine
+from raftkv.snapshot.snapshot_file import SnapshotReader
+
+# Shares of the limit:
+_ALARM_SHARE: Final = 0.6
+_LEAST_FULL_SHARE: Final = 0.72
+_MOST_FULL_SHARE: Final = 0.85
+_SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
+_END_SHARE: Final = 0.02  # a level ends so far below its threshold
+_REUSABLE_SHARE: Final = 0.08  # more freed memory counts as used, since objects of another size may not fit into it
+
+_PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
+_KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
+_ENTRY_GROWTH: Final = 16  # the largest ratio of an entry's memory in the state to its size
+_UNMEASURED_BYTES: Final = 256 * 1024  # of new entries between two measurements
+_SURVEY_SECONDS: Final = 1.0
+_SURVEY_PAUSE_FACTOR: Final = 50  # a trim may take a fiftieth of the time
+_LIMIT_SECONDS: Final = 10.0  # a cgroup's limit can change while the node runs
+_REFUSAL_SECONDS: Final = 300.0  # for how long snapshots are judged by the size of one that did not fit
+_TIDIED_AT_ONCE: Final = 15_000  # compacted changes that are freed in a tick while memory is short
+
+
+class MemoryGauge(Protocol):
+    """The memory of a node's processes, in bytes."""
+
+    def limit_bytes(self) -> int:
+        """Return how much they may use; 0 if that is unknown."""
+
+    def own_bytes(self) -> int:
+        """Return what the node's process has taken from the system; 0 if that is unknown. It is cheap."""
+
+    def children_bytes(self) -> int:
+        """Return the same for its child processes."""
+
+    def trim(self) -> int:
+        """Return free memory to the system; return how much of :meth:`own_bytes` is still free for reuse."""
+
+
+class _RefusedSnapshot(NamedTuple):
+    index: int
+    file_bytes: int
+    state_bytes: int
+    seconds: float
+
+
+class MemoryMonitor:
+    """A participant of the driver that measures at each tick, and more often while the log grows quickly.
+
+    :param gauge: ``None`` if the memory cannot be measured.
+    :param seconds: a monotonic clock.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        gauge: MemoryGauge | None,
+        config: NodeConfig,
+        *,
+        node: RaftNode,
+        state_machine: StateMachine,
+        storage: IStorage,
+        seconds: Callable[[], float],
+    ) -> None:
+        self._gauge = gauge
+        self._limits = config.limits
+        self._has_engine = config.engine != "memory"
+        self._node = node
+        self._state_machine = state_machine
+        self._storage = storage
+        self._seconds = seconds
+        self._is_nearly_full = False
+        self._system_limit_bytes = self._limit_bytes = self._full_bytes = self._exhausted_bytes = 0
+        self._children_bytes = self._reusable_bytes = self._unmeasured_bytes = 0
+        self._program_bytes = self._resident_bytes = gauge.own_bytes() if gauge else 0
+        self._next_survey = self._next_trim = self._next_limit = seconds()
+        self._received_bytes = 0  # the memory of the last snapshot that has arrived, or more
+        self._refused: _RefusedSnapshot | None = None
+        self.tick()  # a leader may send entries or a snapshot before the first one
+
+    def alarms(self) -> list[str]:
+        """Return the active alarms."""
+        raised = {"memory_nearly_full": self._is_nearly_full, "memory_full": self._node.memory is not Memory.AMPLE}
+        return [name for name, is_raised in raised.items() if is_raised]
+
+    def counters(self) -> dict[str, float]:
+        """Return the figures for the status and the metrics; without a limit, only the use."""
+        figures = {
+            "memory_used_bytes": max(0, self._resident_bytes - self._reusable_bytes),
+            "memory_full_bytes": self._full_bytes,
+            "memory_limit_bytes": self._limit_bytes,
+        }
+        return {name: size_bytes for name, size_bytes in figures.items() if size_bytes}
+
+    # -- measuring -----------------------------------------------------------------------------------------------
+
+    def soft_state_changed(self, state: object) -> None:
+        """Nothing to do."""
+
+    def appended(self, entries: Sequence[Entry]) -> None:
+        """Measure between two ticks, since a burst could use up the reserve in that time."""
+        for entry in entries:
+            self._unmeasured_bytes += len(entry.payload)
+        if self._unmeasured_bytes >= _UNMEASURED_BYTES and self._gauge is not None:
+            self._measure(self._gauge)
+
+    def tick(self) -> None:
+        """Measure, and free compacted revisions faster if memory is short."""
+        if self._gauge is None:
+            return
+        if self._is_nearly_full:
+            self._state_machine.store.tidy(_TIDIED_AT_ONCE)
+        if self._seconds() >= self._next_survey:
+            self._survey(self._gauge)
+        self._measure(self._gauge)
+
+    def _survey(self, gauge: MemoryGauge) -> None:
+        """Update the thresholds, and the figures that are too expensive for each tick."""
+        now = self._seconds()
+        self._next_survey = now + _SURVEY_SECONDS
+        if now >= self._next_limit:
+            self._next_limit = now + _LIMIT_SECONDS
+            self._system_limit_bytes = gauge.limit_bytes() or self._system_limit_bytes
+        self._set_limit(self._limits.max_memory_bytes)
+        self._children_bytes = gauge.children_bytes()
+        if not 0 < (_ALARM_SHARE - _END_SHARE) * self._limit_bytes <= self._resident_bytes:
+            self._reusable_bytes = 0
+        elif now >= self._next_trim:
+            self._reusable_bytes = gauge.trim()
+            self._next_trim = now + min(_SURVEY_PAUSE_FACTOR * (self._seconds() - now), _LIMIT_SECONDS)
+
+    def _set_limit(self, setting_bytes: int) -> None:
+        limit = self._limit_bytes = self._system_limit_bytes if setting_bytes < 0 else setting_bytes
+        keys = 0 if self._has_engine else self._state_machine.store.key_count
+        usable_bytes = (1 - _SPARE_SHARE) * limit - _PENDING_BYTES - _KEY_RESERVE_BYTES * keys
+        self._full_bytes = int(min(max(usable_bytes, _LEAST_FULL_SHARE * limit), _MOST_FULL_SHARE * limit))
+        self._exhausted_bytes = (self._full_bytes + limit) // 2
+
+    def _measure(self, gauge: MemoryGauge) -> None:
+        self._unmeasured_bytes = 0
+        if not (own_bytes := gauge.own_bytes()):
+            return
+        self._program_bytes = min(self._program_bytes, own_bytes)
+        resident_bytes = self._resident_bytes = own_bytes + self._children_bytes
+        limit, before = self._limit_bytes, self._node.memory
+
+        def reaches(size_bytes: float, threshold_bytes: float, has_reached: bool) -> bool:
+            return limit > 0 and size_bytes >= threshold_bytes - has_reached * _END_SHARE * limit
+
+        counted_bytes = resident_bytes - min(self._reusable_bytes, _REUSABLE_SHARE * limit)
+        refused = self._refused
+        if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.index):
+            self._refused = None
+        level = Memory.AMPLE
+        if self._refused or reaches(resident_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED):
+            level = Memory.EXHAUSTED
+        elif reaches(counted_bytes, self._full_bytes, before is not Memory.AMPLE):
+            level = Memory.FULL
+        is_nearly_full = level is not Memory.AMPLE or reaches(
+            resident_bytes - self._reusable_bytes, _ALARM_SHARE * limit, self._is_nearly_full
+        )
+        if (level, is_nearly_full) != (before, self._is_nearly_full):
+            self._is_nearly_full = is_nearly_full
+            self._node.note_memory(level)
+            self._report(level)
+
+    def _report(self, level: Memory) -> None:
+        text = "{node_id} uses {size_bytes} of its {limit} bytes of memory ({setting})"
+        facts = {
+            "node_id": self._node.node_id,
+            "size_bytes": self._resident_bytes - (0 if level else self._reusable_bytes),
+            "limit": self._limit_bytes,
+            "setting": "limits.maxMemoryBytes",
+        }
+        if level is Memory.EXHAUSTED:
+            self._log.warn(text + "; it is full, and lags until the data fits", alarm="memory_full", **facts)
+        elif level is Memory.FULL:
+            self._log.warn(text + "; it is full, and writes need a majority with room", alarm="memory_full", **facts)
+        elif self._is_nearly_full:
+            full = round(100 * self._full_bytes / self._limit_bytes)
+            self._log.warn(text + "; it is full at {percent} %", percent=full, alarm="memory_nearly_full", **facts)
+        else:
+            self._log.info("{node_id} has enough memory again", node_id=self._node.node_id)
+
+    # -- catching up ---------------------------------------------------------------------------------------------
+
+    def admits_missed(self, entry: Entry) -> bool:
+        """Return whether the node may append an entry that was committed without it.
+
+        A node appends much faster than it applies, so the entries that wait in its log count, too.
+        """
+        if not self._limit_bytes or entry.kind is not EntryKind.COMMANDS:
+            return True
+        state_machine, node, bytes_after = self._state_machine, self._node, self._storage.log_bytes_behind
+        applied_index = max(state_machine.store.applied_index, node.snapshot_index)
+        waiting_bytes = bytes_after(applied_index) - bytes_after(node.commit_index)
+        used_bytes = max(self._resident_bytes, self._full_bytes if state_machine.is_restoring else 0)
+        if node.memory is Memory.EXHAUSTED:
+            _, _, commands, _ = unpack_payload(entry.payload)
+            return not needs_room(commands)
+        return used_bytes + _ENTRY_GROWTH * waiting_bytes < self._exhausted_bytes
+
+    def check_offer(self, file_bytes: int) -> None:
+        """Raise :exc:`Conflict` for a snapshot that is not much smaller than a recent one that did not fit."""
+        refused = self._refused
+        if refused is not None and self._seconds() < refused.seconds + _REFUSAL_SECONDS:
+            self._require_room(refused.state_bytes * file_bytes // refused.file_bytes)
+
+    def check_snapshot(self, reader: SnapshotReader) -> None:
+        """Raise :exc:`Conflict` if the state in a received file does not fit. Blocks.
+
+        Once the file is installed, each start of the node would load it.
+        """
+        if self._has_engine:
+            return
+        info = reader.info
+        state_bytes = most_memory_bytes(raw_bytes=info.raw_bytes, chunks=info.chunks)
+        if not self._fits_beside_state(state_bytes):
+            state_bytes = memory_bytes(reader.chunks())
+        self._received_bytes = state_bytes
+        fits = self._fits(state_bytes)
+        self._refused = (
+            None if fits else _RefusedSnapshot(info.meta.index, info.size_bytes, state_bytes, self._seconds())
+        )
+        self._require_room(state_bytes)
+
+    def holds_two_states(self) -> bool:
+        """Return whether the node can keep its state while it loads another one."""
+        own_state_bytes = self._resident_bytes - self._program_bytes
+        return self._has_engine or self._fits_beside_state(max(self._received_bytes, own_state_bytes))
+
+    def _fits_beside_state(self, state_bytes: int) -> bool:
+        return not 0 < _ALARM_SHARE * self._limit_bytes <= self._resident_bytes + state_bytes
+
+    def _fits(self, state_bytes: int) -> bool:
+        return not 0 < self._exhausted_bytes <= self._program_bytes + self._children_bytes + state_bytes
+
+    def _require_room(self, state_bytes: int) -> None:
+        if not self._fits(state_bytes):
+            raise Conflict(
+                f"its state needs about {state_bytes} bytes of memory, which is too much for {self._node.node_id} "
+                f"with a limit of {self._limit_bytes} (limits.maxMemoryBytes)"
+            )

@@ -1,0 +1,197 @@
+"""Three simulated nodes whose memory fills up."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+
+from raftkv.cli.cluster_checks import check_cluster
+from raftkv.errors import DiskFull, NoLeader, StateBehind
+from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
+from raftkv.simulation.features.memory_limits import SimulatedMemory
+from raftkv.testing.cluster import ClusterSettings
+from tests.server.trio import NAMES, TrioTestCase
+
+LIMIT_BYTES = 400_000  # of which 50 keys take 3 %
+GIB = 1024**3
+
+
+class MemoryTests(TrioTestCase):
+    settings = ClusterSettings(history_max_revisions=2, trailing_entries=1, max_snapshots=1)
+    setting_bytes = -1
+
+    def setUp(self):
+        self.memories = {name: SimulatedMemory(size_bytes=LIMIT_BYTES) for name in NAMES}
+        self.numbers = count()
+        super().setUp()
+        self.leader = self.stabilize()
+        self.follower, self.other = (name for name in NAMES if name != self.leader)
+
+    def _compose(self, config, world):
+        config = replace(config, limits=replace(config.limits, max_memory_bytes=self.setting_bytes))
+        return self.memories[config.node_id].compose(super()._compose, config, world)
+
+    def call(self, command, name=None):
+        answers = self.write(name or self.stabilize(), command)
+        self.assertTrue(self.cluster.clock.run_while(lambda: not answers, limit_seconds=10))
+        return answers[0] if isinstance(answers[0], Exception) else answers[0][0]
+
+    def add_keys(self, times):
+        """Write 50 keys so often; return the first error."""
+        for _ in range(times):
+            result = self.call(transaction([], [put(b"%d" % next(self.numbers), b"") for _ in range(50)]))
+            self.run_for(0.2)
+            if isinstance(result, Exception):
+                return result
+        return None
+
+    def use(self, share, names=NAMES, field="buffer_bytes"):
+        for name in names:
+            setattr(self.memories[name], field, int(share * self.memories[name].size_bytes))
+        self.run_for(2.5)
+
+    def alarms(self, name):
+        return {*self.replica(name).status()["alarms"]}
+
+    def delete_all(self):
+        self.assertEqual(self.call(compact(self.call(delete_range(b"", b""))[1]))[0], OK)
+
+    def assert_all_serve(self):
+        for name in NAMES:
+            value = b"%d" % next(self.numbers)
+            self.assertEqual(self.call(put(b"k", value), name)[0], OK)
+            self.assertEqual(self.read(name, b"k")[0], value)
+            self.assertNotIn("memory_full", self.alarms(name))
+
+    def test_warns_before_it_refuses(self):
+        """The alarm and the doctor's warning come at 60 %, and nothing is refused below 70 %, also on the way down."""
+        self.use(0.55)
+        self.assertEqual(self.alarms(self.leader), set())
+        self.use(0.61)
+        self.assertEqual(self.alarms(self.leader), {"memory_nearly_full"})
+        status = self.replica(self.leader).status()
+        status["machine"] |= {"log_write_seconds": None, "open_files": None, "free_bytes": 1, "disk_bytes": 1}
+        findings = {each.check: each.result for each in check_cluster({}, {self.leader: status})}
+        self.assertEqual(findings["memory"], "warning")
+        self.use(0.73)
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+        self.use(0.69)
+        self.assert_all_serve()
+
+    def test_large_limit(self):
+        """A changed limit is noticed, and a large one is used up to 85 %."""
+        for memory in self.memories.values():
+            memory.size_bytes = 8 * GIB
+        self.run_for(11)
+        self.use(0.84)
+        self.assert_all_serve()
+        self.use(0.86)
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+
+    def test_full_cluster(self):
+        """Puts are refused before the log, other calls work, and writes resume after one delete and a compaction."""
+        lease = self.call(grant(600_000))[1]
+        self.assertIn("limits.maxMemoryBytes", str(self.add_keys(30)))
+        self.assertEqual(self.alarms(self.stabilize()), {"memory_nearly_full", "memory_full", "cluster_full"})
+        for number, name in enumerate(NAMES):
+            self.assertIsInstance(self.call(put(b"refused", b""), name), DiskFull)
+            self.assertEqual(self.call(keepalive(lease), name)[0], OK)
+            self.assertEqual(self.call(delete(b"%d" % number), name)[0], OK)
+            self.assertEqual(self.read(name, b"10")[0], b"")
+        self.assertFalse([each for each in self.trace if each[0] == "synced" and b"refused" in each[2]])
+        self.delete_all()
+        self.run_for(2)
+        self.assert_all_serve()
+        self.assertEqual(self.replica(self.leader).state().ticket_count, 0)
+
+    def test_children(self):
+        """Child processes count as use."""
+        self.use(0.8, field="child_bytes")
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+
+    def test_freed_memory(self):
+        """Memory that the process keeps for reuse does not count, unless the process comes near its limit."""
+        self.use(0.77, field="freed_bytes")
+        self.assert_all_serve()
+        self.use(0.85, field="freed_bytes")
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+
+    def test_setting(self):
+        """The setting replaces the system's limit, and 0 turns the protection off."""
+        for self.setting_bytes in (2 * LIMIT_BYTES, 0):
+            for name in NAMES:
+                self.cluster.crash(name, power_loss=False)
+                self.cluster.start(name)
+            self.use(0.99)
+            self.assert_all_serve()
+
+    def test_full_leader(self):
+        """A full leader passes leadership on, also if its first attempt fails, and keeps following the log."""
+        for name in (self.follower, self.other):
+            self.cluster.nodes[name].stall_disk()
+        self.write(self.leader, put(b"pending", b""))
+        self.run_for(0.05)
+        self.use(0.75, [self.leader])
+        for name in (self.follower, self.other):
+            self.cluster.nodes[name].disk_recovers()
+        self.run_for(5)
+        self.assertNotEqual(self.stabilize(), self.leader)
+        self.assertIsNone(self.add_keys(1))
+        self.assertEqual(self.read(self.leader, b"0")[0], b"")
+
+    def test_small_follower(self):
+        """A follower that the data outgrows stays below its limit, also if it is needed, and recovers after deletes."""
+        small = self.memories[self.follower]
+        small.size_bytes = LIMIT_BYTES // 3
+        self.run_for(11)
+        self.assertIsNone(self.add_keys(18))
+        self.run_for(5)
+        self.assertIsInstance(self.read(self.follower, b"0"), StateBehind)
+        for name in (self.follower, self.other):
+            self.cluster.crash(name, power_loss=False)
+            self.run_for(3)
+            self.cluster.start(name)
+            self.run_for(5)
+            self.assertIn("memory_full", self.alarms(self.follower))
+            self.assertLess(small.own_bytes(), small.size_bytes)
+        self.delete_all()
+        self.add_keys(3)
+        self.run_for(10)
+        self.assert_all_serve()
+
+    def test_missed_entries(self):
+        """An exhausted follower accepts the deletes that it has missed, but not the puts."""
+        self.use(0.9, [self.follower])
+        self.patch(self.cluster.nodes[self.leader].raft, "spared_peers", list)  # so that it gets no snapshot
+        self.call(delete(b"k"))
+        deleted_index = self.cluster.nodes[self.leader].raft.last_index
+        self.call(put(b"k", b""))
+        self.use(0.75, [self.leader, self.other])
+        self.assertEqual(self.cluster.nodes[self.follower].raft.last_index, deleted_index)
+
+    def state_during_catch_up(self):
+        self.cluster.crash(self.follower, power_loss=False)
+        self.add_keys(2)
+        self.run_in(self.leader, self.replica(self.leader).backups.defragment)
+        self.run_for(3)
+        index = self.cluster.nodes[self.leader].raft.snapshot_index
+        self.cluster.start(self.follower)
+        replica = self.replica(self.follower)
+        self.cluster.clock.run_while(lambda: replica.driver.node.snapshot_index < index, limit_seconds=10)
+        self.assertTrue(replica.state_machine.is_restoring)
+        return replica.state()
+
+    def test_one_state_at_a_time(self):
+        """A node frees its records before it loads a snapshot if both do not fit, and answers no read from them."""
+        self.add_keys(4)
+        self.run_for(5)
+        self.assertIsNotNone(self.state_during_catch_up().get(b"0"))
+        self.add_keys(12)
+        self.run_for(5)
+        store = self.state_during_catch_up()
+        self.assertEqual(store.key_count, 0)
+        self.assertRaises(NoLeader, store.get, b"0")
+        self.assertRaises(NoLeader, store.page, b"", b"", 1)
+        self.assertRaises(NoLeader, store.changes, store.revision, 1)
+        self.assertRaises(NoLeader, list, store.read_transaction(transaction([], [])))
+        self.assert_all_serve()
