@@ -19,7 +19,7 @@ MAX_LISTED: Final = 10
 LISTED_SECONDS: Final = 15 * 60.0
 
 _MAX_KEY_BYTES: Final = 100
-_SENDING: Final = Cause("node", "this node's own work on a large response, or for the client to read it")
+_SENDING: Final = Cause("node", "the node's own work on a large response, or for the client to read it")
 
 
 class SlowRequests:

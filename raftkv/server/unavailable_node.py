@@ -206,6 +206,7 @@ class UnavailableNode:
             "encryption": None,  # its files have not been read yet
             "alarms": [],
             "unreachable": [],
+            "slow_requests": [],
             "engine": {},
             "machine": {},
         }

@@ -30,9 +30,9 @@ class Cause(NamedTuple):
     reason: str
 
 
-_DISK: Final = Cause("disk", "this node's disk, to write the log")
-_BLOCKED: Final = Cause("node", "this node's own work: its process was busy, or did not get a processor")
-_WORK: Final = Cause("node", "this node's own work, on this request or on others")
+_DISK: Final = Cause("disk", "the node's disk, to write the log")
+_BLOCKED: Final = Cause("node", "the node's own work: its process was busy, or did not get a processor")
+_WORK: Final = Cause("node", "the node's own work, on this request or on others")
 _UNKNOWN: Final = Cause("unknown", "an unknown cause: the wait was too short to observe")
 
 
@@ -112,11 +112,11 @@ class WaitHistory:
         if cause := (self._cause_as_leader if node.role is Role.LEADER else self._cause_as_follower)(awaited_index):
             return cause
         if self._state_machine.is_restoring:
-            return Cause("node", "this node's own work: it was loading a snapshot")
+            return Cause("node", "the node's own work: it was loading a snapshot")
         if self._state_machine.store.applied_index < self._commit_index:
             if node.stable_index < awaited_index:
                 return _DISK
-            return Cause("node", "this node's own work: it was applying a long command, or many entries")
+            return Cause("node", "the node's own work: it was applying a long command, or many entries")
         return None
 
     def _cause_as_leader(self, awaited_index: int) -> Cause | None:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger, formatEvent
 
+from raftkv.access.caller_access import Access, write_each
 from raftkv.kvstore import commands
 from raftkv.persistence.key_file import MasterKeys
 from raftkv.protocols.rpc_port.rpc_messages import CALL
@@ -99,6 +100,13 @@ class PortTests(SlowRequestTestCase):
         self.expect(200, "POST /v3/lease/keepalive", self.header, body={"ID": lease}, node=self.leader)
         self.assertRegex(self.line(), f"{LEASE}LeaseKeepAlive by ann")
 
+    def test_writes_repeated_alone(self):
+        """RPC writes that were refused together, and are then written one by one, keep their own keys."""
+        self.patch(Access, "write_each", lambda access, *more: write_each(access.write, *more, is_alone=True))
+        self.delayed(Rpc(self, self.leader, self.header), put("app/a"), put("app/b"), put("app/c", lease=999))
+        found = {event["key"]: event["status"] for event in self.events}
+        self.assertEqual(found, {"'app/a'": "ok", "'app/b'": "ok", "'app/c'": "lease_not_found"})
+
     def test_client_gives_up(self):
         """A request whose client has stopped waiting is logged once."""
         self.pause(self.followers)
@@ -183,7 +191,7 @@ class CauseTests(SlowRequestTestCase):
         for node in (self.leader, self.node):
             self.stall_disks(self.nodes)
             self.finish(self.put(node))
-            self.assert_cause(node, "disk", "this node's disk")
+            self.assert_cause(node, "disk", "the node's disk")
 
     def test_disks_of_followers(self):
         """The leader distinguishes a silent follower from one that is slow to store entries."""
@@ -222,7 +230,9 @@ class CauseTests(SlowRequestTestCase):
         transport.bufferSize = 2**62
         transport.producer.resumeProducing()
         size_bytes = len(self.finish(transport).body)
-        self.assert_cause(self.leader, "node", f"(key 'app/r/', {size_bytes} bytes, result 200); it waited for this")
+        self.assert_cause(
+            self.leader, "node", f"(key 'app/r/', {size_bytes} bytes, result 200); it waited for the node"
+        )
 
     def test_short_wait(self):
         """A node does not guess the cause of a wait between two ticks."""

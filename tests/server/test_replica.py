@@ -298,4 +298,6 @@ class StatusTests(ReplicaTestCase):
             "node_id cluster_id role term leader commit_index applied_index first_index last_index snapshot_index "
             "revision compact_revision keys digest feature_level open uptime version alarms unreachable machine engine"
         )
-        self.assertEqual(sorted(self.replica.status()), sorted([*wanted.split(), "encryption", "history_id"]))
+        self.assertEqual(
+            sorted(self.replica.status()), sorted([*wanted.split(), "encryption", "history_id", "slow_requests"])
+        )

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import accumulate
 from operator import itemgetter
 from typing import Any, ClassVar, Final
 
@@ -295,7 +296,7 @@ class RpcServerProtocol(HandshakeProtocol):
         if not self._write_flags and self._is_refused(len(commands)):
             self._written(ids, overload_error())
         else:
-            written = partial(self._client_written, self._clock.seconds(), ids, commands)
+            written = partial(self._client_written, self._clock.seconds(), ids, commands, {})
             self._login.access.write_each(ids, commands, written, _count_of)
 
     def _client_written(
@@ -303,12 +304,18 @@ class RpcServerProtocol(HandshakeProtocol):
         started: float,
         group: list[tuple[int, int]],
         commands: list[Command],
+        offsets: dict[int, int],
         ids: Sequence[tuple[int, int]],
         outcome: Sequence[Result] | RaftKVError,
     ) -> None:
-        """Respond to all requests of a group, or to one that was repeated alone."""
+        """Respond to all requests of a group, or to one that was repeated alone.
+
+        :param offsets: where the commands of each request begin, by its ``id()``; filled if one is slow.
+        """
         if seconds := self._slow_seconds(started):
-            offset, start = sum(map(_count_of, group[: group.index(ids[0])])), 0
+            if not offsets:
+                offsets.update(zip(map(id, group), accumulate(map(_count_of, group), initial=0), strict=False))
+            offset, start = offsets[id(ids[0])], 0
             for _, count in ids:
                 sent = commands[offset + start : offset + start + count]
                 results = () if isinstance(outcome, RaftKVError) else outcome[start : start + count]

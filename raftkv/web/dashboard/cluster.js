@@ -181,7 +181,7 @@ export function Cluster({ state, samples }) {
       <${Figure} label="Changes" value=${measure(last.changes)} unit="per second" note="revision ${number(status.revision)}" readings=${readings("changes")} />
       <${Figure} label="Requests" value=${measure(last.requestRate)} unit="per second" note="at ${status.node_id}" readings=${readings("requestRate")} />
       <${Figure} label="Response time" value=${measure(last.milliseconds)} unit="ms" note="on average, at ${status.node_id}" readings=${readings("milliseconds")} />
-      <${Figure} label="Keys" value=${number(status.keys)} note="in the whole store" readings=${readings("keys")} />
+      <${Figure} label="Keys" value=${number(status.keys)} note=${!cluster.leader && status.applied_index < status.last_index ? "so far; the rest of the log is applied once there is a leader" : "in the whole store"} readings=${readings("keys")} />
     </dl>
     <section aria-labelledby="members">
       <h2 id="members">Members</h2>
