@@ -180,7 +180,7 @@ class EtcdApi:
 
     def caller_of(self, context: CallContext) -> Access:
         """Identify the sender of a call without admitting it, for the log."""
-        return self._authorizer.access_of(context.peer, _credentials(context))
+        return self._authorizer.access_of(context.peer, _credentials(context), namespace=None)
 
     def admit_large(
         self, method: str, size_bytes: int, context: CallContext, done: Callable[[EtcdError | None], None]

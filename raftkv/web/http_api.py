@@ -187,7 +187,7 @@ class Api:
         right, headers, namespace = method.right, exchange.headers, DEFAULT_NAMESPACE
         if exchange.path.startswith(NAMESPACE_PATH):
             if right == "etcd":
-                raise NotFound("etcd's API only serves the namespace default, without /ns/NAME")
+                raise NotFound("etcd's API serves the etcd_namespace of the user, without /ns/NAME")
             namespace, exchange.path = split_namespace(exchange.path)
         if right != "etcd":
             has_credentials = b"authorization" in headers or (b"cookie" in headers and right != "public")

@@ -11,7 +11,7 @@ from raftkv.offline.accounts_file import initial_commands
 from raftkv.simulation.ports.grpc_client import ClientConnection
 from tests.etcd.etcd_model import BY_NAME
 from tests.etcd.simulated_etcd import ALL_KEYS
-from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, bearer
+from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, bearer
 
 DENIED = "7 permission denied"
 MOVED = "9 the etcd_namespace of the user has changed"
@@ -270,6 +270,17 @@ class CallTests(TenantTestCase):
             self.advance(1)
             self.assertEqual([each.outcomes for each in calls], [[MOVED]] * 3)
         self.assertEqual(len(self.leader.replica.state()), 0)
+
+    def test_restart(self):
+        """A node whose snapshot has a user's former namespace serves its first call in the present one."""
+        name = self.node.config.node_id
+        self.expect(200, "POST /v1/snapshots", peer=CONTROL)
+        self.change("a", roles=["b"], etcd_namespace="b")
+        self.advance(0.5)
+        self.cluster.crash(name, power_loss=True)
+        self.cluster.start(name)
+        self.node = self.nodes[name]
+        self.assertIn("header", self.call("a", "Put", key=b"k"))
 
     def test_permissions(self):
         """The permissions of etcd's roles are those in the caller's namespace."""
