@@ -147,7 +147,7 @@ class Store:
         This does not change the state. Applying entries frees some, too.
         """
         # Not during an entry: a failing transaction could put back a tombstone that would then never be freed.
-        return self.is_applying or self._records.tidy(limit)
+        return not self._is_discarded and (self.is_applying or self._records.tidy(limit))
 
     # -- status ------------------------------------------------------------------------------------------------------
 

@@ -145,7 +145,8 @@ class SupervisedTests(MixedClusterTestCase):
         for node in (first, restarted):
             self.call(node, "POST", f"/v1/leases/{lease}/keepalive")
             self.call(node, "POST", "/v3/maintenance/defragment", {})  # a snapshot, and the end of the old log
-        self.assertGreater(len(self.call(first, "GET", "/v1/snapshots/latest").body), MIB)
+        backup = self.folder / "data" / "backup"
+        subprocess.run([*RAFTKV, "snapshot", "save", backup, "-a", first.url], env=environment(), check=True)
         self.report("snapshots and a backup")
         absent.start()
         self.wait_ready(absent)

@@ -279,3 +279,11 @@ class ScanTests(SynchronousTestCase):
         while self.store.discard(2):
             portions += 1
         self.assertEqual((self.store.key_count, self.store.session_count, portions), (0, 0, 4))
+
+    def test_tidy_during_discard(self) -> None:
+        """The node's ticks can still tidy and count a store while its records are being freed."""
+        keys = [b"%d" % number for number in range(3000)]
+        apply(self.store, *[put(key, b"") for key in keys], *map(delete, keys))
+        while self.store.discard_records(500):
+            self.assertFalse(self.store.tidy(2000))
+        self.assertEqual((self.store.key_count, self.store.retained_bytes), (0, 0))

@@ -43,6 +43,14 @@ class PathsTestCase(ServedClusterTestCase):
         self.wait(lambda: outcomes)
         return outcomes[0]
 
+    def fill_disks(self):
+        for node in self.cluster.nodes.values():
+            node.disk.capacity_bytes = node.disk.used_bytes()
+        statuses = (self.ask("PUT /v1/kv/app/c", self.header, body=bytes(900)).status for _ in range(200))
+        self.assertIn(507, statuses)
+        self.leader = self.nodes[self.cluster.leader()]
+        self.node = next(node for node in self.nodes.values() if node is not self.leader)
+
     def paths(self):
         """Yield each path of the leader and of a follower, which have admitted the user."""
         for node in (self.leader, self.node):

@@ -178,14 +178,6 @@ class RefusalTests(PathsTestCase):
                 self.assertEqual(path.outcomes(case.refused, case.harmless), expected[::-1], where)
             self.assertIn(case.names, path.messages[-1], where)
 
-    def fill_disks(self):
-        for node in self.cluster.nodes.values():
-            node.disk.capacity_bytes = node.disk.used_bytes()
-        statuses = (self.ask("PUT /v1/kv/app/c", self.header, body=bytes(900)).status for _ in range(200))
-        self.assertIn(507, statuses)
-        self.leader = self.nodes[self.cluster.leader()]
-        self.node = next(node for node in self.nodes.values() if node is not self.leader)
-
 
 for _name, _case in CASES.items():
 

@@ -492,8 +492,8 @@ class Watches:
         try:
             self._near.step()
             self._far.step()
-        except BaseUnreadable:
-            self.interrupt(BaseUnreadable)
+        except BaseUnreadable as error:
+            self.interrupt(type(error))
 
     def _stop_timers(self) -> None:
         """Stop all timers, since there are no watches."""
