@@ -21,7 +21,7 @@ with quick_imports():
     from raftkv.config import Address, NodeConfig, load_config
     from raftkv.config.live_config import LiveConfig
     from raftkv.daemon.garbage_collector import freeze_long_lived
-    from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose, set_level
+    from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, choose, is_journal, set_level, with_priority
     from raftkv.daemon.node_process import (
         exclude_unused_libraries,
         install_reactor,
@@ -84,7 +84,7 @@ class Options(usage.Options):
             else:
                 config = load_config(self["config"])
         except ConfigurationError as error:
-            raise SystemExit(f"raftkv: {error}") from None
+            raise _refusal(error, self) from None
         self.live = LiveConfig(config, self["config"], tls_dir=self["tls-dir"])
         self.config = self.live.current
         self.pidfile = None
@@ -151,9 +151,14 @@ def makeService(options: Options) -> IService:
         with options.user.effective():
             service = compose(options.live, reactor, pidfile=options.pidfile)
     except (ConfigurationError, StorageError) as error:
-        raise SystemExit(f"raftkv: {error}") from None
+        raise _refusal(error, options) from None
     freeze_long_lived()
     return service
+
+
+def _refusal(error: Exception, options: Options) -> SystemExit:
+    text = f"raftkv: {error}"
+    return SystemExit(with_priority("error", text) if is_journal(sys.stderr) and not options["json"] else text)
 
 
 def _single_node(data_dir: str, http_addr: str) -> NodeConfig:

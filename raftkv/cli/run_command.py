@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from collections.abc import Callable
 
 import click
@@ -49,12 +48,8 @@ def run(
     try:
         run_node([*given, "--json"] if as_json else given, logfile or "-")
     except SystemExit as ended:
-        from raftkv.daemon.log_output import is_journal, with_priority
-
         if as_json and isinstance(ended.code, str):
             raise click.ClickException(ended.code.removeprefix("raftkv: ")) from None
-        if is_journal(sys.stderr) and isinstance(ended.code, str):
-            raise SystemExit(with_priority("error", ended.code)) from None
         raise
 
 
