@@ -1,7 +1,7 @@
 """Simulates one node more than ``discovery.expect``, with a source that shows each node another, changing part (B96).
 
-There may never be two clusters. After the faults there has to be one, which then survives a lost disk and a change of
-all addresses (B94). The nodes use their real protocols on the Raft port.
+There may never be two clusters. After the faults there has to be one, which then survives a lost disk, a change of
+all addresses (B94), and new machines under new names. The nodes use their real protocols on the Raft port.
 """
 
 from __future__ import annotations
@@ -14,17 +14,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
-from twisted.logger import Logger
-
 from raftkv.config import NodeConfig
-from raftkv.discovery.source_model import usable_addresses
-from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
-from raftkv.membership.discovery_services import LATER_QUERY_SECONDS, MemberSearch, NodeFinder
+from raftkv.interfaces import FoundingReport, Identity, Joined
+from raftkv.membership.discovery_services import LATER_QUERY_SECONDS
 from raftkv.protocols.framing import FrameLimits
-from raftkv.protocols.raft_port.state_probe import EmptyNodePort, probe_state
-from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.server.bootstrap import Report, SearchEnvironment, Services
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
@@ -32,17 +26,17 @@ from raftkv.server.node_identity import has_begun
 from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
+from raftkv.simulation.fault_schedule import independent_rng
 from raftkv.simulation.features.address_changes import with_real_transport
+from raftkv.simulation.features.machine_replacements import simulated_finder, start_search
 from raftkv.simulation.outcome import Outcome, outcome_of, paused_collector
 from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import ClusterSettings, Life, SimulatedNode
 from raftkv.testing.network import NetworkSettings, ProcessConnections
-from raftkv.testing.streams import StreamNetwork
 from raftkv.testing.transport import SimulatedForwarder
 
 _FAULT_SECONDS: Final = 20.0
-_log = Logger()
 
 
 class DiscoveringCluster(CheckedCluster):
@@ -62,7 +56,6 @@ class DiscoveringCluster(CheckedCluster):
         )
         self.counts: Counter[str] = Counter()
         self.adapt = self._with_discovery
-        self._streams = StreamNetwork(self.network)
         self._hosts = {name: name for name in self.names}
         self._views = dict.fromkeys(self.names, self.names)  # the nodes that the source shows to each
         self._cluster_id = ""
@@ -97,6 +90,25 @@ class DiscoveringCluster(CheckedCluster):
         self.lose_disk(self.random.choice(self.names))
         self.start_all()
         self._require(self._is_complete, "all nodes are voters at their new addresses")
+        for _ in range(self.random.randint(1, 4)):
+            self._replace_machine()
+
+    def _replace_machine(self) -> None:
+        """Start a new machine and end an old one, in any order, and with a fault of the source or of a link."""
+        rng, new = self.random, f"n{len(self.nodes) + 1}"
+        old = rng.choice((self.leader(), None)) or rng.choice(self.names)
+        self.counts["replaced machines"] += 1
+        self.nodes[new] = SimulatedNode(new, settings=self.settings, random=independent_rng(rng), is_founder=True)
+        self._hosts[new] = new
+        self.names = [*self.names, new]
+        self._views = dict.fromkeys(self.nodes, self.names)
+        self.clock.callLater(rng.uniform(0, 4), self.start, new)
+        self.clock.callLater(rng.uniform(0, 6), rng.choice((self.stop, partial(self.crash, power_loss=True))), old)
+        self.clock.callLater(rng.uniform(0, 6), rng.choice((self._garble_view, self._cut_link)), rng.choice(self.names))
+        self.clock.run_until(self.clock.seconds() + 6)
+        self.names = [name for name in self.names if name != old]
+        self._views = dict.fromkeys(self.nodes, self.names)
+        self._require(self._is_complete, f"{new} votes instead of {old}")
 
     def _hide_one(self, hidden: str) -> None:
         self._views = {name: [each for each in self.names if each != hidden] for name in self.names}
@@ -137,19 +149,19 @@ class DiscoveringCluster(CheckedCluster):
             self.clock.run_until(self.clock.seconds() + 0.5)
 
     def _is_complete(self) -> bool:
-        configuration = self.committed_configuration()
+        configuration, nodes = self.committed_configuration(), [self.nodes[name] for name in self.names]
         voters = {
             (each.raft_addr, each.incarnation) for each in map(configuration.members.__getitem__, configuration.voters)
         }
         return (
-            voters == {(self._address_of(name), node.incarnation) for name, node in self.nodes.items()}
-            and all(node.raft is not None and node.raft.configuration == configuration for node in self.nodes.values())
+            voters == {(self._address_of(node.name), node.incarnation) for node in nodes}
+            and all(node.raft is not None and node.raft.configuration == configuration for node in nodes)
             and not configuration.is_joint
             and self._has_one_history()
         )
 
     def _has_one_history(self) -> bool:
-        lives = (node.life for node in self.nodes.values())
+        lives = (self.nodes[name].life for name in self.names)
         ids = {life.replica.leadership().history_id if life and life.replica else "" for life in lives}
         return len(ids) == 1 and "" not in ids
 
@@ -171,7 +183,7 @@ class DiscoveringCluster(CheckedCluster):
         def raft_port(report: Report) -> Services:
             port = EmptyNodePort(
                 identity=identity,
-                endpoint=self._streams.server(identity.raft_addr, life.clock),
+                endpoint=self.streams.server(identity.raft_addr, life.clock),
                 clock=life.clock,
                 limits=FrameLimits(),
                 report=partial(self._report, node.name, report),
@@ -183,7 +195,7 @@ class DiscoveringCluster(CheckedCluster):
             client_ports=lambda waiting: (),
             raft_port=raft_port,
             make_client=lambda: SimulatedForwarder(self.network, process),
-            make_finder=lambda: self._finder(identity, life.clock),
+            make_finder=lambda: simulated_finder(self, identity, life.clock, self._listed),
             found=partial(self._begin, node.name),
         )
 
@@ -196,26 +208,12 @@ class DiscoveringCluster(CheckedCluster):
         self._cluster_id = joined.cluster_id
 
     def _assemble(self, config: NodeConfig, environment: Environment) -> Replica:
-        node, clock = assemble(config, with_real_transport(environment, self._streams)), environment.clock
-        assert isinstance(clock, NodeClock)
-        finder = self._finder(replace(node.identity, cluster_id=""), clock)
-        MemberSearch(cluster_id=self._cluster_id, transport=node.transport, finder=finder, clock=clock).startService()
+        node = assemble(config, with_real_transport(environment, self.streams))
+        start_search(self, node, environment, self._listed)
         return node
 
-    def _finder(self, identity: Identity, clock: NodeClock) -> NodeFinder:
-        warnings = RateLimitedLog(_log, clock=clock)
-
-        def look_up() -> Deferred[tuple[str, ...]]:
-            listed = [self._address_of(name) for name in self._views[identity.node_id]]
-            return deferLater(clock, self.random.uniform(0, 0.3), usable_addresses, listed)
-
-        def ask(address: str) -> Deferred[Standing]:
-            endpoint = self._streams.client(address, clock)
-            return probe_state(
-                endpoint, peer=None, identity=identity, clock=clock, limits=FrameLimits(), warnings=warnings
-            )
-
-        return NodeFinder("simulated", look_up=look_up, ask=ask, clock=clock)
+    def _listed(self, asker: str) -> list[str]:
+        return self._views[asker]
 
     def _address_of(self, name: str, port: int = 8082) -> str:
         return f"{self._hosts[name]}:{port}"
@@ -226,6 +224,7 @@ class DiscoveringCluster(CheckedCluster):
             peers={},
             discovery_source="simulated",
             discovery_expect=self._expect,
+            discovery_voters=0 if self.settings.nodes % 2 else self.settings.nodes,
             raft_advertised_addr=self._address_of(config.node_id),
             rpc_advertised_addr=self._address_of(config.node_id, 8081),
         )

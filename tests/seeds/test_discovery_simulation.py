@@ -5,7 +5,9 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership.discovered_founding import FoundingAgreement
+from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.simulation.discovery_simulation import run_discovery_seed
+from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
 
 
@@ -26,6 +28,20 @@ class DiscoverySimulationTests(SynchronousTestCase):
         """The simulator finds two clusters if nodes found one as soon as all report the same set."""
         self.patch(FoundingAgreement, "_collect_promises", lambda agreement, survey: agreement._found())
         assert_caught(self, run_discovery_seed, "two clusters", start=20)
+
+    def test_without_replacement(self) -> None:
+        """The simulator notices if replaced machines keep their votes."""
+        self.patch(MemberReplacement, "_take_vote", lambda replacement: False)
+        assert_caught(self, run_discovery_seed, "no progress", start=2)
+
+    def test_replacements_with_clients(self) -> None:
+        """Members become former members while clients work and other faults occur, and return."""
+        for seed in range(11, 50):
+            outcome = run_seed(seed, features=["replacements"])
+            self.assertEqual(outcome.details, "")
+            if outcome.operations.get("former_members"):
+                return
+        self.fail("no member was replaced")
 
     def test_same_story(self) -> None:
         """The same seed gives the same run."""

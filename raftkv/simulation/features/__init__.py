@@ -21,6 +21,7 @@ from raftkv.simulation.features.leader_priorities import Priorities
 from raftkv.simulation.features.link_faults import Links
 from raftkv.simulation.features.lock_holders import Locks
 from raftkv.simulation.features.long_commands import LongCommands
+from raftkv.simulation.features.machine_replacements import Replacements
 from raftkv.simulation.features.port_clients import Ports
 from raftkv.simulation.features.wrong_snapshots import WrongSnapshots
 
@@ -41,6 +42,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "backups": Backups,
     "wrong-snapshots": WrongSnapshots,
     "priorities": Priorities,
+    "replacements": Replacements,
 }
 
 

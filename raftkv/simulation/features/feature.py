@@ -7,6 +7,7 @@ from typing import ClassVar, Protocol
 
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.simulation.checked_cluster import CheckedCluster
+from raftkv.simulation.churn import Churn
 from raftkv.simulation.corruption import Corruption
 from raftkv.simulation.fault_schedule import FaultSchedule
 from raftkv.simulation.final_checks import LoggedFailures
@@ -36,6 +37,7 @@ class Run(Protocol):
     workload: Workload
     watchers: Watchers
     features: dict[str, Feature]
+    churn: Churn
     corruption: Corruption
     liveness: Liveness
     logged: LoggedFailures
