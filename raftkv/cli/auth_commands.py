@@ -124,7 +124,7 @@ def callers(calls: ClusterCalls, user: str | None) -> None:
             problems.append((name, failure_of(error)))
     if len(problems) < len(urls):
         calls.show_rows(rows, ("node", "user", "how", "address", "requests", "refused", "last"))
-    if others := [member.id for member in cluster.members if member.id not in urls]:
+    if others := [member.id for member in cluster.members if member.id not in urls and not member.former]:
         calls.note(f"The callers of {', '.join(others)} are not included; ask there too.")
     if problems:
         names, first = ", ".join(name for name, _ in problems), problems[0][1]

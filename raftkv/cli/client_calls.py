@@ -231,7 +231,11 @@ class ClusterCalls:
 
     def member_urls(self, cluster: Cluster) -> dict[str, str]:
         """Return the URLs that members advertise, by id. They may lead elsewhere; see :meth:`verified_url`."""
-        return {member.id: f"{self.scheme}://{member.http_addr}" for member in cluster.members if member.http_addr}
+        return {
+            member.id: f"{self.scheme}://{member.http_addr}"
+            for member in cluster.members
+            if member.http_addr and not member.former
+        }
 
     def verified_url(self, name: str, advertised: str) -> str:
         """Return a URL that leads to a member: the advertised one if it shows the cluster's history, or a given one.

@@ -57,7 +57,7 @@ def _print_nodes(cluster: Cluster, nodes: Mapping[str, NodeStatus | None]) -> No
         rows.append(
             [
                 member.id,
-                node["role"] if node else member.role,
+                node["role"] if node else "former" if member.former else member.role,
                 member.http_addr,
                 *own,
                 member.leader_priority,
@@ -190,6 +190,8 @@ def _show(calls: ClusterCalls, cluster: Cluster) -> None:
 
 
 def _role(each: Member) -> str:
+    if each.former:
+        return "former"
     if each.leader:
         return f"{each.role}, leader"
     return f"{each.role}, to be promoted" if each.promoting else each.role
@@ -238,7 +240,7 @@ def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -
 
     url = calls.member_urls(cluster).get(name)
     if url is None:
-        return "its HTTP address is unknown"
+        return f"it has no known HTTP address; if it is gone for good, run raftkv member remove {name}"
     calls.note(f"{name} takes a snapshot …")
     try:
         url = calls.verified_url(name, url)

@@ -210,6 +210,7 @@ class Member:
     :ivar promoting: whether it is a learner that becomes a voter once it has caught up.
     :ivar leader_priority: its ``raft.leaderPriority``; ``None`` if the leader does not know it.
     :ivar round_trip: seconds from a heartbeat of the leader to its response; ``None`` for the leader, or if unknown.
+    :ivar former: whether it is a learner whose machine has been replaced.
     """
 
     id: str
@@ -224,6 +225,7 @@ class Member:
     promoting: bool = False
     leader_priority: int | None = None
     round_trip: float | None = None
+    former: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

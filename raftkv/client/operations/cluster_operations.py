@@ -139,6 +139,7 @@ def _read_member(body: Fields) -> Member:
         healthy=body.boolean("healthy") if body.has("healthy") else None,
         last_contact=body.number("last_contact") if body.has("last_contact") else None,
         promoting=body.raw.get("promoting") is True,
+        former=body.raw.get("former") is True,
         leader_priority=body.integer("leader_priority") if body.has("leader_priority") else None,
         round_trip=body.number("round_trip") if body.has("round_trip") else None,
     )

@@ -54,6 +54,7 @@ function Figure({ label, value, unit, note, readings }) {
 
 /** Return the state of a member in a word, and how serious it is. */
 function healthOf(member, status) {
+  if (member.former) return ["", "Replaced"];
   if (!status) {
     const silent = member.healthy === false ? ` for ${duration(member.last_contact)}` : "";
     return ["bad", `No answer${silent}`];
@@ -153,7 +154,7 @@ function SlowRequests({ statuses }) {
 
 /** The most important things in one line. */
 function Summary({ cluster, statuses }) {
-  const levels = cluster.members.map((member) => healthOf(member, statuses[member.id])[0]);
+  const levels = cluster.members.filter((member) => !member.former).map((member) => healthOf(member, statuses[member.id])[0]);
   const running = levels.filter((level) => level !== "bad").length;
   const level = ["bad", "warning"].find((one) => levels.includes(one)) ?? "good";
   const all = levels.length === 1 ? "The only member is" : `All ${levels.length} members are`;
