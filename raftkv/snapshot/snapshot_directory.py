@@ -19,6 +19,7 @@ from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_file import (
+    CheckedFrames,
     SnapshotInfo,
     SnapshotReader,
     SnapshotReceiver,
@@ -61,6 +62,7 @@ class SnapshotDirectory:
         self._unreadable = unreadable
         self._pinned: Counter[str] = Counter()
         self._read_back = ""  # name of the file that was verified last
+        self._checked_at_start: dict[str, CheckedFrames] | None = None  # by digest; None before that check
 
     def beside(self, folder: str) -> SnapshotDirectory:
         """Return another folder of the node with files of the same format."""
@@ -127,12 +129,15 @@ class SnapshotDirectory:
 
         :param before: only one that ends before this index; 0 for any.
         """
+        checked: dict[str, CheckedFrames] = {}
+        if self._checked_at_start is None:
+            self._checked_at_start = checked
         for name in self._names():
             if before and name >= snapshot_name(before, 0):
                 continue
             try:
                 with closing(self._open(name)) as reader:
-                    reader.verify_unchanged()
+                    checked[reader.info.digest] = reader.verify_unchanged()
                 return reader.info
             except CorruptData as error:
                 self._unreadable(error)
@@ -159,6 +164,13 @@ class SnapshotDirectory:
         :raises raftkv.errors.CorruptData: its head or tail is damaged.
         """
         return self._open(info.name)
+
+    def open_for_restore(self, info: SnapshotInfo) -> SnapshotReader:
+        """Like :meth:`open`. The first restore does not compute the digest again that the first :meth:`newest` has."""
+        checked, self._checked_at_start = self._checked_at_start or {}, {}
+        reader = self.open(info)
+        reader.checked = checked.get(reader.info.digest, ())
+        return reader
 
     def open_at(self, meta: SnapshotMeta) -> SnapshotReader:
         """Open the snapshot with this index and term, like :meth:`open`."""

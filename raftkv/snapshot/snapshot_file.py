@@ -7,7 +7,7 @@ name was complete when it was written.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple, TypeVar
@@ -84,6 +84,7 @@ class FramePlace(NamedTuple):
     context: bytes
 
 
+CheckedFrames = Sequence[tuple[FramePlace, FrameHead]]  #: all frames of a file that has matched its digest
 Install = Callable[[str, SnapshotInfo], SnapshotInfo]  #: renames a verified temporary file
 
 
@@ -132,8 +133,8 @@ class FramedFile:
         :raises raftkv.errors.CorruptData: a frame is damaged.
         :raises raftkv.errors.KeyUnavailable: its key is missing or wrong.
         """
-        for (offset, _), compressed, raw_length in self._compressed_frames(digest):
-            yield offset, decompress(compressed, raw_length, self.path, offset)
+        for (offset, _), compressed, head in self._compressed_frames(digest):
+            yield offset, decompress(compressed, head.raw_length, self.path, offset)
 
     @cached_property
     def _cipher(self) -> FileCipher:
@@ -144,7 +145,7 @@ class FramedFile:
             raise CorruptData(self.path, place.offset, "the file was changed after its encryption")
         return compressed
 
-    def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[FramePlace, bytes, int]]:
+    def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[FramePlace, bytes, FrameHead]]:
         cipher = self._cipher
         digest.update(self.read_raw(0, self._first_frame))
         offset, read = self._first_frame, self._reading_ahead()
@@ -153,7 +154,7 @@ class FramedFile:
             place = _place(offset, cipher, digest)
             digest.update(fixed)
             digest.update(data)
-            yield place, self._unsealed(data, place), head.raw_length
+            yield place, self._unsealed(data, place), head
             offset += FRAME.size + len(data)
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
@@ -189,11 +190,14 @@ class SnapshotReader(FramedFile):
     :param file: closed by :meth:`close`.
     :param path: for errors.
     :param name: as in :class:`SnapshotInfo`.
+    :ivar checked: a result of :meth:`verify_unchanged` from a moment ago. Chunks are then compared with its checksums
+        instead of the digest, which would take a quarter of a start.
     :raises raftkv.errors.CorruptData: head or tail is damaged.
     """
 
     def __init__(self, file: IFile, *, path: str, name: str, keyring: Keyring = NO_KEYS, size_bytes: int = 0) -> None:
         super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size, keyring=keyring, size_bytes=size_bytes)
+        self.checked: CheckedFrames = ()
         self._expected = decode_tail(self.tail, path, self.tail_offset)
         self.info = describe(name, decode_head(self.head), self._expected, self.size_bytes, key_id_of(self.label))
 
@@ -206,16 +210,24 @@ class SnapshotReader(FramedFile):
 
     def placed_chunks(self) -> Iterator[tuple[FramePlace, bytes]]:
         """Yield the same with their places."""
-        for place, compressed, raw_length in self._checked_frames():
-            yield place, decompress(compressed, raw_length, self.path, place.offset)
+        for place, compressed, head in self._frames_again() if self.checked else self._checked_frames():
+            yield place, decompress(compressed, head.raw_length, self.path, place.offset)
 
-    def _checked_frames(self) -> Iterator[tuple[FramePlace, bytes, int]]:
+    def _frames_again(self) -> Iterator[tuple[FramePlace, bytes, FrameHead]]:
+        read = self._reading_ahead()
+        for place, expected in self.checked:
+            _, head, data = self._frame_at(place.offset, read)
+            if head != expected:
+                raise CorruptData(self.path, place.offset, "the file has changed since it was checked")
+            yield place, self._unsealed(data, place), head
+
+    def _checked_frames(self) -> Iterator[tuple[FramePlace, bytes, FrameHead]]:
         digest = new_digest()
         count, raw_bytes = 0, 0
-        for place, compressed, raw_length in self._compressed_frames(digest):
+        for place, compressed, head in self._compressed_frames(digest):
             count += 1
-            raw_bytes += raw_length
-            yield place, compressed, raw_length
+            raw_bytes += head.raw_length
+            yield place, compressed, head
         if SnapshotTail(chunks=count, raw_bytes=raw_bytes, digest=digest.digest()) != self._expected:
             raise CorruptData(self.path, self.tail_offset, "the content does not match the end of the snapshot")
 
@@ -235,10 +247,9 @@ class SnapshotReader(FramedFile):
         for _chunk in self.chunks():
             pass
 
-    def verify_unchanged(self) -> None:
+    def verify_unchanged(self) -> CheckedFrames:
         """Do the same in half the time, without decompressing, for a file that was verified when it got its name."""
-        for _frame in self._checked_frames():
-            pass
+        return [(place, head) for place, _, head in self._checked_frames()]
 
 
 def open_reader(reader: Callable[..., Reader], disk: IDisk, file: str, keyring: Keyring = NO_KEYS) -> Reader:

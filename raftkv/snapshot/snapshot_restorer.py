@@ -80,7 +80,7 @@ class SnapshotRestorer:
             damaged, or with the error of the sink.
         """
         restoring = _Restoring(self._clock, self._calls, sink, self._settings, lambda done: progress(done, info.chunks))
-        return restoring.begin(partial(self._directory.open, info))
+        return restoring.begin(partial(self._directory.open_for_restore, info))
 
 
 class _Restoring(Generic[T]):

@@ -10,13 +10,15 @@ from functools import partial
 import zstandard
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv import checksums
 from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.kvstore.snapshot_chunks import SnapshotError
 from raftkv.kvstore.store_restorer import Restorer
 from raftkv.raft.messages import Entry, EntryKind
+from raftkv.snapshot import snapshot_file
 from raftkv.snapshot.log_archive import decode_entries, encode_entries
 from raftkv.snapshot.snapshot_file import COMPRESSION_LEVEL
-from raftkv.snapshot.snapshot_format import FIXED_BYTES, HeadFormat, encode_frame
+from raftkv.snapshot.snapshot_format import FIXED_BYTES, HeadFormat, encode_frame, new_digest
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from tests.snapshot.snapshot_test_case import CHUNKS, SnapshotTestCase, meta_at
 
@@ -162,9 +164,29 @@ class DamageTests(SnapshotTestCase):
         self.assertEqual(self.directory.newest(), older)
         self.assertIn(newer.name, str(self.unreadable[0]))
 
+    def test_one_digest_at_start(self) -> None:
+        """The check and the restore of a start compute one digest; a later restore computes its own."""
+        info, digests = self.take(9), []
+        self.patch(snapshot_file, "new_digest", lambda: digests.append(1) or new_digest())
+        self.directory.newest()
+        for expected in (1, 3):
+            with contextlib.closing(self.directory.open_for_restore(info)) as reader:
+                self.assertEqual(([*reader.chunks()], len(digests)), (CHUNKS, expected))
+            self.directory.newest()
+
+    def test_damage_with_valid_checksum(self) -> None:
+        """A start finds a change that no CRC-32C can see, a multiple of its polynomial."""
+        value = random.Random(1).randbytes(100)
+        changed = (int.from_bytes(value, "little") ^ 0x105EC76F1).to_bytes(100, "little")
+        self.assertEqual(checksums.value(value), checksums.value(changed))
+        older, file = self.take(5), f"snapshots/{self.take(9, [value]).name}"
+        self.disk.replace(file, self.disk.read(file).replace(value, changed))
+        self.assertEqual(self.directory.newest(), older)
+
     def test_exchanged_frames(self) -> None:
-        """Frames that are intact but out of order are found at the start, although it does not decompress them."""
+        """Frames that are intact but out of order are found by the check of a start, and after it by the restore."""
         older, newer = self.take(5), self.take(9, [b"first", b"other", b"third"])
+        self.assertEqual(self.directory.newest(), newer)
         reader = self.directory.open(newer)
         first, second, third = (place.offset for place, _ in reader.placed_chunks())
         exchanged = reader.read_raw(second, third - second) + reader.read_raw(first, second - first)
@@ -172,6 +194,8 @@ class DamageTests(SnapshotTestCase):
         file = self.disk.open(f"snapshots/{newer.name}")
         file.write_at(first, exchanged)
         file.close()
+        with contextlib.closing(self.directory.open_for_restore(newer)) as reader:
+            self.assertIn("has changed", str(self.assertRaises(CorruptData, list, reader.chunks())))
         self.assertEqual(self.directory.newest(), older)
 
     def test_foreign_cluster(self) -> None:
