@@ -41,7 +41,7 @@ class EngineTable(Protocol):
 
     reads_in_parallel: bool
 
-    def get(self, key: bytes) -> bytes | None:
+    def get(self, key: bytes, /) -> bytes | None:
         """Return the value of a key, or ``None``."""
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:

@@ -57,11 +57,8 @@ class SealedTable:
         self.stored = stored
         self.reads_in_parallel = stored.reads_in_parallel
         self._unseal = cipher.unseal
-        self._path = path
-
-    def get(self, key: bytes) -> bytes | None:
-        sealed = self.stored.get(key)
-        return None if sealed is None else self._unseal(sealed, key) or self._refuse()
+        self._refuse = partial(_refuse, path)
+        self.get = cipher.unsealing(stored.get, self._refuse)
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         found, unseal = zip(keys, self.stored.get_many(keys), strict=True), self._unseal
@@ -71,9 +68,10 @@ class SealedTable:
         found, unseal = self.stored.items(start, end, reverse=reverse), self._unseal
         return ((key, unseal(sealed, key) or self._refuse()) for key, sealed in found)
 
-    def _refuse(self) -> NoReturn:
-        # The label has shown that the key is right, and a packed record is never empty.
-        raise CorruptData(self._path, 0, "a record was changed after its encryption")
+
+def _refuse(path: str) -> NoReturn:
+    # The label has shown that the key is right, and a packed record is never empty.
+    raise CorruptData(path, 0, "a record was changed after its encryption")
 
 
 class SealedEngine:

@@ -11,7 +11,7 @@ import hashlib
 import struct
 from collections.abc import Callable, Iterable
 from itertools import count
-from typing import Final
+from typing import Final, NoReturn
 
 from raftkv.errors import InvariantViolation, KeyUnavailable
 from raftkv.persistence.key_file import KEY_BYTES, MAX_ID_BYTES, NO_KEY, MasterKeys
@@ -27,6 +27,10 @@ _COUNTER_MASK: Final = 256**_COUNTER_BYTES - 1
 _NONCE_END: Final = b"\xff"
 _NONCE_BYTES: Final = _COUNTER_BYTES + len(_NONCE_END)
 SEAL_BYTES: Final = 16 + _NONCE_BYTES  #: added to each payload: tag and nonce
+_NONCE: Final = slice(-_NONCE_BYTES, None)
+_BEFORE_NONCE: Final = slice(-_NONCE_BYTES)
+
+Lookup = Callable[[bytes], bytes | None]  #: returns the payload for a context, or ``None``
 
 
 class FileCipher:
@@ -53,6 +57,13 @@ class FileCipher:
 
     def unseal(self, stored: bytes, context: bytes) -> bytes | None:
         """Return the payload; ``None`` if it was changed or moved."""
+        return stored
+
+    def unsealing(self, stored: Lookup, refuse: Callable[[], NoReturn]) -> Lookup:
+        """Return a function that looks a payload up and unseals it, in less time than two calls take.
+
+        :param refuse: called if the payload was changed or moved.
+        """
         return stored
 
 
@@ -83,9 +94,21 @@ class _GcmCipher(FileCipher):
         if len(stored) < SEAL_BYTES:
             return None
         try:
-            return self._aes.decrypt(stored[-_NONCE_BYTES:], stored[:-_NONCE_BYTES], context)
+            return self._aes.decrypt(stored[_NONCE], stored[_BEFORE_NONCE], context)
         except self._invalid_tag:
             return None
+
+    def unsealing(self, stored: Lookup, refuse: Callable[[], NoReturn]) -> Lookup:
+        decrypt, errors = self._aes.decrypt, (self._invalid_tag, ValueError)  # the latter if it is shorter than a nonce
+
+        def get(context: bytes) -> bytes | None:
+            sealed = stored(context)
+            try:
+                return None if sealed is None else decrypt(sealed[_NONCE], sealed[_BEFORE_NONCE], context)
+            except errors:
+                refuse()
+
+        return get
 
 
 def key_id_of(label: bytes) -> str:

@@ -16,6 +16,7 @@ from raftkv.errors import CorruptData, KeyUnavailable
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete, put
 from raftkv.kvstore.commit_chunks import OverlayRecords
+from raftkv.offline.archive_replay import StoredFile, read_snapshot
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from tests.engine.engine_stores import Commits
 from tests.kvstore.helpers import apply, snapshot
@@ -90,6 +91,16 @@ class RocksTests(SynchronousTestCase):
             self.assertEqual(snapshot(store), snapshot(twin))
         self.commits.ingest(self.commits.export())
         self.assertEqual(snapshot(self.commits.open()), snapshot(twin))
+
+    def test_restore(self) -> None:
+        """The temporary table of a restore or a recovery is encrypted."""
+        store = Store(OverlayRecords)
+        apply(store, put(b"a", CANARY))
+        self.commits.commit(store)
+        disk = self.engine.disk
+        place = StoredFile(disk=disk, file=f"snapshots/{self.commits.export().name}", keyring=self.engine.keyring)
+        self.assertEqual(read_snapshot(place, lambda *_: None, self.stored)[1].get(b"a"), store.get(b"a"))
+        self.assertEqual([*map(self.has_canary, disk.names("engine"))], [False, False])
 
     def test_child(self) -> None:
         """A child process reads and writes with the keys."""

@@ -8,12 +8,20 @@ BUCKETS = "raftkv/engine/lmdb_buckets.py"
 DIRECTORY = "raftkv/engine/engine_directory.py"
 LMDB = "raftkv/engine/lmdb_engine.py"
 ROCKSDB = "raftkv/engine/rocksdb_engine.py"
+SEALED = "raftkv/engine/sealed_engine.py"
 SNAPSHOTTER = "raftkv/server/snapshots/snapshotter.py"
 
 LMDB_TABLES = ("tests.engine.test_lmdb_engine",)
 NODES = ("tests.engine.test_engine_nodes",)
 
 MUTANTS = (
+    Mutant(
+        name="engine-changes-key-in-place",
+        rule="A table with another encryption key shares no files with the previous one.",
+        reference="B99",
+        edits=(Edit(SEALED, 'changes), ""', "changes), previous"),),
+        hints=("tests.engine.test_sealed_engine",),
+    ),
     Mutant(
         name="engine-keeps-failed-commit",
         rule="The next table lacks the changes of a failed commit.",
