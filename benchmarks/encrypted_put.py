@@ -2,6 +2,9 @@
 
 ``python -m benchmarks.encrypted_put [--json]``. Two clusters take turns under the load of ``raftkv bench``. Times are
 the CPU time of all three nodes per put, as the median of many short rounds.
+
+With ``--engine``, each cluster is one node, and each request is for a key that has to be read from the engine. The
+puts include the child processes for a commit and a snapshot.
 """
 
 from __future__ import annotations
@@ -11,9 +14,13 @@ import json
 import secrets
 import tempfile
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 
+from benchmarks.load.sized_node import take_snapshot
 from benchmarks.peers.cluster import Cluster, running
 from benchmarks.peers.raftkv import RaftKVCluster
 from raftkv.bench.generator_process import LocalMonitor
@@ -27,6 +34,12 @@ CASES = {
     "HTTP, 64 clients": ("http", 64, 64, 256, 1000),
     "RPC, 256 outstanding": ("rpc", 1, 256, 256, 5000),
     "RPC, values of 16 KiB": ("rpc", 1, 16, 16_384, 200),
+}
+#: Operation, protocol, connections, outstanding requests, and requests in a round; 0 for one on each key.
+ENGINE_CASES = {
+    "put, RPC": ("put", "rpc", 1, 256, 0),
+    "get, RPC": ("get", "rpc", 1, 256, 0),
+    "get, HTTP": ("get", "http", 64, 64, 5000),
 }
 
 
@@ -50,19 +63,66 @@ def put_microseconds(cluster: Cluster, case: str) -> float:
         keys=1000,
     )
     before = _cpu_seconds(cluster)
-    if errors := run_closed_loop(load, LocalMonitor(lambda: None)).errors:
-        raise RuntimeError(f"puts have failed: {dict(errors)}")
+    _send(load)
     return 1e6 * (_cpu_seconds(cluster) - before) / requests
 
 
-def measure(folder: Path, case: str, rounds: int) -> dict[str, float]:
-    """Return the microseconds of a put in both clusters, and the added percent."""
-    plain, encrypted, keys = RaftKVCluster(folder / "plain", 3), RaftKVCluster(folder / "sealed", 3), folder / "keys"
-    keys.write_text(key_line("k1", secrets.token_bytes(KEY_BYTES)))
-    for path in (folder / "sealed").glob("*.yaml"):
-        path.write_text(f"{path.read_text()}encryption.keyFile: {keys}\n")
-    with running(plain), running(encrypted):
-        pairs = [(put_microseconds(plain, case), put_microseconds(encrypted, case)) for _ in range(rounds + 1)][1:]
+def _send(load: Load) -> None:
+    if errors := run_closed_loop(load, LocalMonitor(lambda: None)).errors:
+        raise RuntimeError(f"requests have failed: {dict(errors)}")
+
+
+def engine_microseconds(cluster: Cluster, case: str, *, keys: int, value_bytes: int) -> float:
+    """Run one round on a node with an engine, and return the CPU time for each request."""
+    operation, protocol, connections, outstanding, requests = ENGINE_CASES[case]
+    load = Load(
+        generator="closed",
+        protocol=protocol,
+        operation=operation,
+        addresses=((cluster.http_address if protocol == "http" else cluster.native_address)(0),),
+        connections=connections,
+        outstanding=outstanding,
+        value_bytes=value_bytes,
+        random_values=True,
+        requests=min(requests or keys, keys),
+        keys=keys,
+    )
+    seconds = cluster.servers[0].cpu_seconds if operation == "put" else partial(_cpu_seconds, cluster)
+    before = seconds()
+    _send(load)
+    if operation == "put":
+        take_snapshot(cluster.http_address(0))
+    return 1e6 * (seconds() - before) / load.requests
+
+
+@contextmanager
+def _clusters(nodes: int, engine: str = "") -> Iterator[tuple[Cluster, Cluster]]:
+    """Run a cluster without encryption, and one with it."""
+    with tempfile.TemporaryDirectory() as folder:
+        plain, encrypted = (RaftKVCluster(Path(folder, name), nodes, engine=engine) for name in ("plain", "sealed"))
+        keys = Path(folder, "keys")
+        keys.write_text(key_line("k1", secrets.token_bytes(KEY_BYTES)))
+        for path in Path(folder, "sealed").glob("*.yaml"):
+            path.write_text(f"{path.read_text()}encryption.keyFile: {keys}\nencryption.readableKeyNames: true\n")
+        with running(plain), running(encrypted):
+            yield plain, encrypted
+
+
+def _results(options: argparse.Namespace) -> Iterator[tuple[str, dict[str, float]]]:
+    if options.engine:
+        with _clusters(1, options.engine) as clusters:
+            for case in ENGINE_CASES:
+                run = partial(engine_microseconds, case=case, keys=options.keys, value_bytes=options.value_bytes)
+                yield case, measure(clusters, run, options.rounds or (5 if case.startswith("put") else 25))
+        return
+    for case in CASES:
+        with _clusters(3) as clusters:
+            yield case, measure(clusters, partial(put_microseconds, case=case), options.rounds or 51)
+
+
+def measure(clusters: tuple[Cluster, Cluster], run: Callable[[Cluster], float], rounds: int) -> dict[str, float]:
+    """Return the microseconds of a request in both clusters, and the added percent."""
+    pairs = [[run(cluster) for cluster in clusters] for _ in range(rounds + 1)][1:]
     return {
         "plain": round(median(pair[0] for pair in pairs), 1),
         "encrypted": round(median(pair[1] for pair in pairs), 1),
@@ -74,13 +134,16 @@ def main() -> None:
     """Measure, and print a table or JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true", help="print a line of JSON for each case")
-    parser.add_argument("--rounds", type=int, default=51, choices=range(1, 100), metavar="N", help="(default: 51)")
+    parser.add_argument(
+        "--rounds", type=int, choices=range(1, 100), metavar="N", help="(default: 51; fewer with --engine)"
+    )
+    parser.add_argument("--engine", choices=("rocksdb", "lmdb"), help="measure gets and puts with this engine")
+    parser.add_argument("--keys", type=int, default=50_000, help="in the engine (default: 50000)")
+    parser.add_argument("--value-bytes", type=int, default=256, help="of its values (default: 256)")
     options = parser.parse_args()
     if not options.json:
-        print(f"{'µs per put':24}{'plain':>11}{'encrypted':>11}{'added %':>11}", flush=True)
-    for case in CASES:
-        with tempfile.TemporaryDirectory() as folder:
-            found = measure(Path(folder), case, options.rounds)
+        print(f"{'µs per request':24}{'plain':>11}{'encrypted':>11}{'added %':>11}", flush=True)
+    for case, found in _results(options):
         row = f"{case:24}" + "".join(f"{value:11.1f}" for value in found.values())
         print(json.dumps({"case": case, **found}) if options.json else row, flush=True)
 

@@ -24,7 +24,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater, react
 
 from benchmarks.load.generator import Generator
-from benchmarks.load.sized_node import PATIENCE_SECONDS, RAFTKV, SizedNode, memory_of
+from benchmarks.load.sized_node import PATIENCE_SECONDS, RAFTKV, SizedNode, memory_of, take_snapshot
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.processes import http_get, wait_until
@@ -196,17 +196,23 @@ async def _load_and_read(steps: Steps, count: int) -> None:
     steps.remove_nodes()
 
 
+async def _write_during(reactor: Any, node: SizedNode, count: int, work: Coroutine[Any, Any, None]) -> int:
+    """Add 100 keys a second to so many until some work ends; return the new number."""
+    working = Deferred.fromCoroutine(work)
+    while not working.called:
+        pause: Deferred[None] = deferLater(reactor, 0.25)
+        await node.write(range(count, count + 25), _VALUE_BYTES)
+        count += 25
+        await pause
+    await working
+    return count
+
+
 async def _join_and_restore(reactor: Any, steps: Steps, count: int) -> None:
     first, backup = await _load(steps, count), steps.folder / "backup"
     second = steps.node("second", engine="rocksdb", join=[first.rpc])
     with steps.step("a second node joins under writes"):
-        joining = Deferred.fromCoroutine(second.start())
-        while not joining.called:
-            pause: Deferred[None] = deferLater(reactor, 0.25)
-            await first.write(range(count, count + 25), _VALUE_BYTES)
-            count += 25
-            await pause
-        await joining
+        count = await _write_during(reactor, first, count, second.start())
     await second.verify(range(count - 1, 0, -20), _VALUE_BYTES)
     with steps.step("save a backup"):
         steps.raftkv("snapshot", "save", backup, "-a", first.http)
@@ -287,8 +293,47 @@ def gigabytes(scale: float, only: str | None) -> None:
             await _load_and_read(steps, round(9e9 * scale / _VALUE_BYTES))
         if only != "read":
             await _join_and_restore(reactor, steps, round(4e9 * scale / _VALUE_BYTES))
-        if steps.peak_memory_bytes > _MAX_MEMORY_BYTES:
-            raise RuntimeError(f"a node took more than {_MAX_MEMORY_BYTES // MIB} MiB")
+        _check_memory(steps)
+
+    Steps.run(scenario)
+
+
+def _check_memory(steps: Steps) -> None:
+    if steps.peak_memory_bytes > _MAX_MEMORY_BYTES:
+        raise RuntimeError(f"a node took more than {_MAX_MEMORY_BYTES // MIB} MiB")
+
+
+@main.command()
+@click.option("--scale", type=click.FloatRange(0.001), default=1.0, show_default=True, help="Factor for the size.")
+@click.option("--engine", type=click.Choice(["rocksdb", "lmdb"]), default="rocksdb", show_default=True)
+def rotation(scale: float, engine: str) -> None:
+    """Load 2 GB into an encrypted engine, change the key during 100 puts a second, and read all values.
+
+    It needs 15 GB of disk space, and fails if the node takes more than 1.5 GiB without the page cache.
+    """
+
+    async def scenario(reactor: Any, steps: Steps) -> None:
+        node, key_file = steps.node("only", engine=engine), steps.folder / "keys"
+        encryption = {"keyFile": str(key_file), "readableKeyNames": True}
+        node.config.write_text(json.dumps({**json.loads(node.config.read_text()), "encryption": encryption}))
+        steps.raftkv("keys", "create", key_file)
+        steps.raftkv("keys", "add", key_file)
+        await node.start()
+        count = round(2e9 * scale / _VALUE_BYTES)
+        with steps.step(f"load {2 * scale:g} GB"):
+            await node.write(range(count), _VALUE_BYTES)
+
+        def has_rotated() -> bool:
+            take_snapshot(node.http)
+            return bool(node.status()["encryption"]["in_use"] == ["k2"])
+
+        with steps.step("change the key under writes"):
+            steps.raftkv("keys", "use", "k2", key_file)
+            steps.raftkv("reload", "-a", node.http)
+            count = await _write_during(reactor, node, count, node.until(has_rotated))
+        with steps.step("read all values"):
+            await node.verify(range(count), _VALUE_BYTES)
+        _check_memory(steps)
 
     Steps.run(scenario)
 

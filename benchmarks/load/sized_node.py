@@ -8,7 +8,8 @@ import random
 import shutil
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -53,6 +54,14 @@ def memory_of(pid: int) -> tuple[int, int]:
     """Return the bytes of a process without the page cache: alone, and with the children of its engine."""
     own = _anonymous_bytes(pid)
     return own, own + sum(map(_anonymous_bytes, _children(pid)))
+
+
+def take_snapshot(address: str) -> None:
+    """Let the node at an HTTP address take a snapshot, and wait for it."""
+    with closing(HTTPConnection(address, timeout=PATIENCE_SECONDS)) as connection:
+        connection.request("POST", "/v1/snapshots")
+        if (response := connection.getresponse()).status >= 300:
+            raise RuntimeError(f"the snapshot has failed: {response.read().decode()}")
 
 
 class SizedNode:

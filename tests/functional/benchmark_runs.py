@@ -18,12 +18,13 @@ SHORT_RUNS = {
 #: ``make acceptance`` runs these: they take ten seconds or more.
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
-    "encrypted_put": ["--rounds 1"],
+    "encrypted_put": ["--rounds 1", "--rounds 1 --engine lmdb --keys 1000"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
     "growth": [
         "keys --nodes 1 --first 1000 --last 1000",
         "clients --last 1",
         "gigabytes --scale 0.001",
+        "rotation --scale 0.001",
         "crash --keys 10000",
     ],
     "http_workers": ["--workers 1 --clients 2 --rounds 1 --seconds 1"],  # a round includes its TLS handshakes
