@@ -20,11 +20,12 @@ import dns.rdatatype
 import dns.rrset
 
 from raftkv.client.native import NativeClient
-from raftkv.mirror.etcd_endpoint import RemoteEndpoint
+from raftkv.mirror.etcd_endpoint import RemoteEndpoint, _GrpcChannel
 from raftkv.tls import ClientTls
 from tests.client.flavour_drivers import DRIVERS
 from tests.dialing.hosts import silent_port
 from tests.functional.processes import FunctionalTestCase, environment
+from tests.released.programs import released_program
 
 HOSTS = {f"n{number}": f"127.0.0.1{number}" for number in (1, 2, 3)}
 SERVERS = ("127.0.0.51", "127.0.0.52")
@@ -132,6 +133,8 @@ class NameServerTests(FunctionalTestCase):
         mirror = RemoteEndpoint(urls.split(","), tls=ClientTls(ca=self.ca))
         self.addCleanup(mirror.close)
         mirror.connect(b"k")
+        mirror._reopen(_GrpcChannel)  # as for an etcd without the gateway
+        self.assertEqual(mirror.call("Range", key=b"k").count, 1)
 
     def assert_locks_survive(self, names, fault):
         locks = [
@@ -179,7 +182,10 @@ class NameServerTests(FunctionalTestCase):
 
     @isolated
     def test_empty_node(self):
-        """A node that has lost its data joins while the first name server is silent."""
+        """A node that has lost its data joins while the first name server is silent, beside one of 0.3.0."""
+        self.nodes[0].stop()
+        self.nodes[0].start(first_path=released_program("d4a9355"))
+        self.wait_for_voters()
         self.silent = SERVERS[:1]
         self.nodes[2].kill()
         shutil.rmtree(self.nodes[2].data_dir)
