@@ -10,7 +10,7 @@ import msgpack
 from raftkv.kvstore.snapshot_chunks import AUTHORS, CHUNK_NUMBERS, HISTORY, LEASES, RECORDS, SESSIONS, TICKETS
 
 # Of the Python objects of one item, besides its bytes in the snapshot; by the kind of its chunk.
-_ITEM_BYTES: Final = {RECORDS: 260, HISTORY: 65, LEASES: 450, TICKETS: 550, SESSIONS: 500, AUTHORS: 150}
+_ITEM_BYTES: Final = {RECORDS: 230, HISTORY: 65, LEASES: 350, TICKETS: 550, SESSIONS: 500, AUTHORS: 150}
 _PREVIOUS_RECORD_BYTES: Final = 200
 
 

@@ -187,7 +187,16 @@ class Restorer:
         _check_namespace(namespace)
         if self._history_restorer is not None:
             raise SnapshotError("records follow the history of the snapshot")
-        self._records.extend(keys, records)
+        # With an object for each number, small records would take an eighth more memory than before the restart.
+        numbers: dict[int, int] = {}
+        same = numbers.setdefault
+        self._records.extend(
+            keys,
+            [
+                (value, same(created, created), same(modified, modified), version, lease)
+                for value, created, modified, version, lease in records
+            ],
+        )
 
     def _feed_sessions(self, sessions: tuple[Any, ...]) -> None:
         for session in sessions:

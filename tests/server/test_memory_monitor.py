@@ -159,6 +159,22 @@ class MemoryTests(TrioTestCase):
         self.run_for(10)
         self.assert_all_serve()
 
+    def test_offer_after_slow_snapshot(self):
+        """A long snapshot for a full follower does not delay the one after a delete."""
+        self.memories[self.follower].size_bytes = LIMIT_BYTES // 3
+        self.run_for(11)
+        self.add_keys(18)
+        _, _, snapshot_worker = self.cluster.nodes[self.leader].life.workers
+        self.run_for(5)
+        snapshot_worker.stall()
+        self.call(delete(b"0"))
+        self.run_for(20)
+        snapshot_worker.resume()
+        self.run_for(2)
+        self.delete_all()
+        self.run_for(10)
+        self.assert_all_serve()
+
     def test_missed_entries(self):
         """An exhausted follower accepts the deletes that it has missed, but not the puts."""
         self.use(0.9, [self.follower])

@@ -21,7 +21,8 @@ from raftkv.server.snapshots.engine_state_store import EngineStateStore
 from raftkv.server.snapshots.snapshotter import Snapshotter
 
 _IDLE_COMMITS: Final = 4  # in a row that free nothing; LMDB frees pages only with the third one
-_OFFER_PAUSE_FACTOR: Final = 10  # snapshots for full members take at most a tenth of the time
+_OFFER_PAUSE_FACTOR: Final = 10  # snapshots for full members take a tenth of the time,
+_MAX_OFFER_PAUSE_SECONDS: Final = 300.0  # unless the pause would be longer, or the state has shrunk
 _SPARE_SHARE: Final = 8  # of the records' size, for the error of the estimate
 
 
@@ -61,6 +62,8 @@ class SpaceReclaimer:
         self._working = DeferredLock()
         self._next_seconds = 0.0
         self._next_offer_seconds = 0.0
+        self._pause_end_seconds = 0.0  # after a long snapshot for an offer
+        self._offered_keys = 0
         self._seen_count = 0  # of saved states
         self._finished_count = -1  # the same, when no more could be freed
 
@@ -79,9 +82,15 @@ class SpaceReclaimer:
             return
         if self._has_shrunk() or (self._is_wasteful() and snapshotter.taken != self._finished_count):
             self._working.run(lambda: ensureDeferred(self._reclaim())).addErrback(self._not_reclaimed)
-        elif now >= self._next_offer_seconds and self._may_help_spared():
+        elif now >= self._next_offer_seconds and self._may_help_spared() and not self._pauses_offers():
             self._next_offer_seconds = now + self._settings.interval_seconds
             self._working.run(lambda: ensureDeferred(self._offer_state())).addErrback(self._not_reclaimed)
+
+    def _pauses_offers(self) -> bool:
+        return self._seconds() < self._pause_end_seconds and self._held_keys() >= 0.9 * self._offered_keys
+
+    def _held_keys(self) -> int:
+        return self._store().key_count + self._store().records.tombstones.size
 
     def _may_help_spared(self) -> bool:
         """A member that lacks memory decides itself whether a snapshot fits."""
@@ -95,10 +104,10 @@ class SpaceReclaimer:
     async def _offer_state(self) -> None:
         """Send the present state to full followers. They get no entries, so no delete reaches them."""
         if self._store().applied_index > self._node.snapshot_index:
-            began = self._seconds()
+            began, self._offered_keys = self._seconds(), self._held_keys()
             await self._snapshotter.save_again()
             pause_seconds = _OFFER_PAUSE_FACTOR * (self._seconds() - began)
-            self._next_offer_seconds = max(self._next_offer_seconds, began + pause_seconds)
+            self._pause_end_seconds = began + min(pause_seconds, _MAX_OFFER_PAUSE_SECONDS)
         if self._may_help_spared():
             self._snapshotter.send_at_least(self._node.snapshot_index)
             self._node.offer_snapshot_to_spared(to_full_disks=self._fits_into_reserve())
@@ -120,7 +129,7 @@ class SpaceReclaimer:
     async def _reclaim(self) -> None:
         try:
             await self._save_until_lean()
-            self._finished_count = self._snapshotter.taken
+            self._finished_count, self._pause_end_seconds = self._snapshotter.taken, 0.0
             await self._replace_export()
         finally:
             self._next_seconds = self._seconds() + self._settings.retry_seconds
