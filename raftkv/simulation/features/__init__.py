@@ -22,6 +22,7 @@ from raftkv.simulation.features.link_faults import Links
 from raftkv.simulation.features.lock_holders import Locks
 from raftkv.simulation.features.long_commands import LongCommands
 from raftkv.simulation.features.machine_replacements import Replacements
+from raftkv.simulation.features.memory_limits import MemoryLimits
 from raftkv.simulation.features.port_clients import Ports
 from raftkv.simulation.features.wrong_snapshots import WrongSnapshots
 
@@ -42,6 +43,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "backups": Backups,
     "wrong-snapshots": WrongSnapshots,
     "priorities": Priorities,
+    "memory": MemoryLimits,
     "replacements": Replacements,
 }
 
