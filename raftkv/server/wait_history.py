@@ -33,6 +33,8 @@ class Cause(NamedTuple):
 _DISK: Final = Cause("disk", "the node's disk, to write the log")
 _BLOCKED: Final = Cause("node", "the node's own work: its process was busy, or did not get a processor")
 _WORK: Final = Cause("node", "the node's own work, on this request or on others")
+# Forwarded writes have their own connection, whose delays do not show in the state of Raft.
+_WORK_OF_FOLLOWER: Final = Cause("node", "the node's own work, or for its connection to the leader")
 _UNKNOWN: Final = Cause("unknown", "an unknown cause: the wait was too short to observe")
 
 
@@ -86,7 +88,8 @@ class WaitHistory:
         for start, end, cause in periods:
             if end > began:
                 by_cause[cause] += end - max(start, began)
-        rest = _WORK if duration_seconds >= _RESOLUTION_TICKS * self._tick_seconds else _UNKNOWN
+        work = _WORK if self._node.role is Role.LEADER else _WORK_OF_FOLLOWER
+        rest = work if duration_seconds >= _RESOLUTION_TICKS * self._tick_seconds else _UNKNOWN
         by_cause[rest] = duration_seconds - sum(by_cause.values())
         by_kind: dict[str, float] = defaultdict(float)
         for cause, seconds in by_cause.items():
