@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Callable
@@ -178,6 +179,14 @@ class AlertTests(PrometheusTestCase):
         self.expect("Alarm", "RequestsFailing")
         self.write = lambda: self.first.request("DELETE", f"/v1/leases/{lease}")
         self.expect()
+
+    def test_memory(self) -> None:
+        """Little memory is reported while all writes still succeed."""
+        used_bytes = self.third.status()["machine"]["memory_used_bytes"]
+        for limit_bytes, alerts in ((int(used_bytes / 0.64), ["Alarm"]), (0, [])):
+            self.third.configure(limits={"maxMemoryBytes": limit_bytes})
+            self.third.signal(signal.SIGHUP)
+            self.expect(*alerts)
 
     def test_full_disks(self) -> None:
         """Little space is reported first, then a follower without space, then a majority without space."""
