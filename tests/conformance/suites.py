@@ -67,16 +67,27 @@ def build(suite: str) -> None:
     if suite == "aetcd":
         _fetch_aetcd()
         return
+    _fetch_go()
+    run_go(["test", "-c", "-vet=off", f"-overlay={_overlay()}"], _program(suite), _GO_SUITES[suite][0])
+
+
+def _fetch_go() -> None:
     if not _DEBIAN.exists():
         subprocess.run([HERE / "unpack_suites.sh", _DEBIAN], check=True)
     found = versions()
     if not found["golang-etcd-server-dev"].startswith(f"{found['etcd']}-"):
         raise SystemExit(f"etcd and its tests have different versions, {found}; delete {FOLDER}")
+
+
+def run_go(command: list[str], program: str | Path, source: str) -> None:
+    """Compile a package or a file that may import those of etcd and Kubernetes."""
+    _fetch_go()
     go = {"GOROOT": str(_DEBIAN / "usr/lib/go"), "GOPATH": str(_SOURCES.parent), "GOCACHE": str(FOLDER / "go-cache")}
     go |= {"GO111MODULE": "off", "CGO_ENABLED": "0", "GOTOOLCHAIN": "local"}
-    quick = ("-vet=off", "-gcflags=all=-l -dwarf=false", "-ldflags=-s")
-    command = (f"{go['GOROOT']}/bin/go", "test", "-c", *quick, f"-overlay={_overlay()}", "-o", _program(suite))
-    subprocess.run([*command, _GO_SUITES[suite][0]], env=os.environ | go, cwd=FOLDER, check=True)
+    quick = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s")
+    subprocess.run(
+        [f"{go['GOROOT']}/bin/go", *command, *quick, "-o", program, source], env=os.environ | go, cwd=FOLDER, check=True
+    )
 
 
 def tests_of(suite: str) -> Iterator[Test]:

@@ -1,0 +1,138 @@
+"""Measures small jobs beside much other data, for raftkv and etcd: ``python -m benchmarks.costs``.
+
+Each job gets a new cluster. A time is the CPU time of all its servers.
+"""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Callable
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import grpc
+
+from benchmarks.peers.cluster import Cluster, running
+from benchmarks.peers.etcd import EtcdCluster
+from benchmarks.peers.raftkv import RaftKVCluster
+from benchmarks.processes import http_get, settle
+from raftkv.client.sync import KVClient
+from raftkv.etcd.etcd_messages import METHODS
+
+_KEYS: Final = {"key": b"k/", "range_end": b"k0"}
+
+
+class Jobs:
+    """The jobs, on one cluster. Each returns its result as text."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.channels = [grpc.insecure_channel(cluster.http_address(each)) for each in range(len(cluster.servers))]
+        self._streams: list[Any] = []
+
+    def _call(self, name: str, node: int = 0, **fields: Any) -> Any:
+        method = METHODS[f"/etcdserverpb.KV/{name}"]
+        return self.channels[node].unary_unary(method.path, method.request.encode, method.response.decode)(fields)
+
+    def _put(self, prefix: bytes, count: int, value: bytes = b"v", together: int = 125) -> int:
+        puts = [{"request_put": {"key": b"%b%07d" % (prefix, number), "value": value}} for number in range(count)]
+        responses = [self._call("Txn", success=puts[at : at + together]) for at in range(0, count, together)]
+        return int(responses[-1].header.revision)
+
+    def _timed(self, job: Callable[[], object], expected: object) -> str:
+        servers = self._cluster.servers
+        settle(servers, 120)
+        before = sum(each.cpu_seconds() for each in servers)
+        if job() != expected:
+            raise RuntimeError("a response is wrong")
+        settle(servers, 120)
+        return f"{(sum(each.cpu_seconds() for each in servers) - before) * 1000:,.0f} ms"
+
+    def _watch(self, count: int) -> int:
+        """Open watches, a thousand on each stream, and return how many were accepted."""
+        method, accepted = METHODS["/etcdserverpb.Watch/Watch"], 0
+        begin = self.channels[0].stream_stream(method.path, method.request.encode, method.response.decode)
+        for first in range(0, count, 1000):
+            self._streams.append(begin({"create_request": {"key": b"w/%d" % n}} for n in range(first, first + 1000)))
+            accepted += sum(not each.canceled for each in islice(self._streams[-1], 1000))
+        return accepted
+
+    def versions(self) -> str:
+        """1,000 keys at an old revision, each written 1,800 times"""
+        revision = min(self._put(b"k/", 1000, b"%d" % number) for number in range(1800))
+        return self._timed(
+            lambda: [kv.value for kv in self._call("Range", 0, revision=revision, **_KEYS).kvs], [b"0"] * 1000
+        )
+
+    def pages(self) -> str:
+        """150,000 keys in pages from three nodes, after 20,000 changes"""
+        revision = self._put(b"k/", 150_000)
+        self._put(b"other/", 20_000, together=10)
+
+        def counts() -> list[int]:
+            found, start = [], _KEYS["key"]
+            for number in range(300):
+                page = self._call("Range", number % 3, **{**_KEYS, "key": start}, limit=500, revision=revision)
+                found.append(page.count)
+                start = page.kvs[-1].key + b"\0"
+            return found
+
+        return self._timed(counts, [*range(150_000, 0, -500)])
+
+    def delete(self) -> str:
+        """deleting 300 unwatched keys beside 50,000 watches"""
+        self._put(b"k/", 300)
+        if self._watch(50_000) != 50_000:
+            raise RuntimeError("watches were refused")
+        return self._timed(lambda: self._call("DeleteRange", 0, **_KEYS).deleted, 300)
+
+    def watches(self) -> str:
+        """accepted of 101,000 watches, and the server's memory"""
+        return f"{self._watch(101_000):,}, {self._cluster.servers[0].memory_bytes() >> 20} MiB"
+
+    def sessions(self) -> str:
+        """sessions left by 1,000 clients in a row"""
+        if not isinstance(self._cluster, RaftKVCluster):
+            return "-"
+        url = f"http://{self._cluster.http_address(0)}"
+        for _ in range(1000):
+            with KVClient(url) as client:
+                client.set("k", "v")
+        return str(int(re.findall(rb"\nraftkv_sessions (\d+)", http_get(f"{url}/metrics", None, 10) or b"")[0]))
+
+
+_JOBS: Final = {job.__name__: job for job in (Jobs.versions, Jobs.pages, Jobs.delete, Jobs.watches, Jobs.sessions)}
+
+
+def measure(name: str, *, is_etcd: bool) -> str:
+    """Return the result of one job for one system."""
+    with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=".") as path:
+        folder, nodes = Path(path).resolve(), 3 if name == "pages" else 1
+        cluster = EtcdCluster(folder, nodes, tls=False, with_v2=False) if is_etcd else RaftKVCluster(folder, nodes)
+        for file in folder.glob("*.yaml"):  # enough history, and no snapshot during a job
+            file.write_text(f"{file.read_text()}history.maxBytes: 1GiB\nraft.snapshotThreshold: 1GiB\n")
+        with running(cluster):
+            jobs = Jobs(cluster)
+            try:
+                return _JOBS[name](jobs)
+            finally:
+                for channel in jobs.channels:
+                    channel.close()
+
+
+@click.command()
+@click.argument("names", nargs=-1, type=click.Choice([*_JOBS]))
+@click.option("--etcd/--no-etcd", default=True, help="Whether to measure etcd too.")
+def main(names: tuple[str, ...], etcd: bool) -> None:
+    """Run the named jobs, or all."""
+    click.echo(f"{'':62}{'raftkv':>18}{'etcd' * etcd:>18}")
+    for name in names or _JOBS:
+        ours, theirs = measure(name, is_etcd=False), measure(name, is_etcd=True) if etcd else ""
+        click.echo(f"{_JOBS[name].__doc__:62}{ours:>18}{theirs:>18}")
+
+
+if __name__ == "__main__":
+    main()
