@@ -166,7 +166,7 @@ class SnapshotDirectory:
         return self._open(info.name)
 
     def open_for_restore(self, info: SnapshotInfo) -> SnapshotReader:
-        """Like :meth:`open`. The first restore does not compute the digest again that the first :meth:`newest` has."""
+        """Like :meth:`open`. The first restore relies on the check of the whole file by the first :meth:`newest`."""
         checked, self._checked_at_start = self._checked_at_start or {}, {}
         reader = self.open(info)
         reader.checked = checked.get(reader.info.digest, ())

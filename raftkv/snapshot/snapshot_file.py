@@ -26,6 +26,7 @@ from raftkv.snapshot.snapshot_format import (
     LABEL_FIELD,
     MAX_CHUNK_BYTES,
     TAIL,
+    FileChecksum,
     FrameHead,
     HeadFormat,
     SnapshotHead,
@@ -84,7 +85,7 @@ class FramePlace(NamedTuple):
     context: bytes
 
 
-CheckedFrames = Sequence[tuple[FramePlace, FrameHead]]  #: all frames of a file that has matched its digest
+CheckedFrames = Sequence[tuple[FramePlace, FrameHead]]  #: all frames of a file that was found intact
 Install = Callable[[str, SnapshotInfo], SnapshotInfo]  #: renames a verified temporary file
 
 
@@ -147,14 +148,19 @@ class FramedFile:
 
     def _compressed_frames(self, digest: hashlib.blake2b) -> Iterator[tuple[FramePlace, bytes, FrameHead]]:
         cipher = self._cipher
-        digest.update(self.read_raw(0, self._first_frame))
+        for offset, head, data in self._stored_frames(digest.update):
+            place = _place(offset, cipher, digest)
+            yield place, self._unsealed(data, place), head
+
+    def _stored_frames(self, passed: Callable[[bytes], None]) -> Iterator[tuple[int, FrameHead, bytes]]:
+        """Yield each frame, after ``passed`` was called with all bytes before it."""
+        passed(self.read_raw(0, self._first_frame))
         offset, read = self._first_frame, self._reading_ahead()
         while offset < self.tail_offset:
             fixed, head, data = self._frame_at(offset, read)
-            place = _place(offset, cipher, digest)
-            digest.update(fixed)
-            digest.update(data)
-            yield place, self._unsealed(data, place), head
+            yield offset, head, data
+            passed(fixed)
+            passed(data)
             offset += FRAME.size + len(data)
         if offset != self.tail_offset:
             raise CorruptData(self.path, self.tail_offset, "the last frame overlaps the end of the file")
@@ -191,7 +197,7 @@ class SnapshotReader(FramedFile):
     :param path: for errors.
     :param name: as in :class:`SnapshotInfo`.
     :ivar checked: a result of :meth:`verify_unchanged` from a moment ago. Chunks are then compared with its checksums
-        instead of the digest, which would take a quarter of a start.
+        instead of the digest, which is slow.
     :raises raftkv.errors.CorruptData: head or tail is damaged.
     """
 
@@ -248,7 +254,14 @@ class SnapshotReader(FramedFile):
             pass
 
     def verify_unchanged(self) -> CheckedFrames:
-        """Do the same in half the time, without decompressing, for a file that was verified when it got its name."""
+        """Do the same faster, without decompressing, for a file that was verified when it got its name."""
+        if (tail := self._expected).file_checksum and not self.label:
+            checksum = FileChecksum()
+            frames = [(FramePlace(offset, b""), head) for offset, head, _ in self._stored_frames(checksum.update)]
+            checksum.update(tail.digest)
+            found = (checksum.value, len(frames), sum(head.raw_length for _, head in frames))
+            if found == (tail.file_checksum, tail.chunks, tail.raw_bytes):
+                return frames
         return [(place, head) for place, _, head in self._checked_frames()]
 
 
@@ -314,6 +327,7 @@ class SnapshotWriter:
         self._install = install
         self._compressor = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL)
         self._digest = new_digest()
+        self._checksum = FileChecksum()
         self._offset = 0
         self._chunks = 0
         self._raw_bytes = 0
@@ -356,7 +370,9 @@ class SnapshotWriter:
 
         :raises raftkv.errors.StorageError: the file cannot be written, or its content differs.
         """
-        tail = SnapshotTail(chunks=self._chunks, raw_bytes=self._raw_bytes, digest=self._digest.digest())
+        self._checksum.update(digest := self._digest.digest())
+        checksum = 0 if self._cipher.label else self._checksum.value
+        tail = SnapshotTail(chunks=self._chunks, raw_bytes=self._raw_bytes, digest=digest, file_checksum=checksum)
         self._put(encode_tail(tail))
         with storage_errors("fdatasync", self._path):
             self._file.sync()
@@ -383,6 +399,8 @@ class SnapshotWriter:
             raise
         self._offset += len(data)
         self._digest.update(data)
+        if not self._cipher.label:
+            self._checksum.update(data)
 
 
 class SnapshotReceiver:

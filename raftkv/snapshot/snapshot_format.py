@@ -6,8 +6,8 @@ A file consists of a head, frames and a tail. Numbers are little endian, checksu
   of its entry, and revision.
 * **Frames**: mark, length of the data, length before compression, checksum of these fields and the data. The data is
   one chunk of the state machine, compressed with zstandard independently of the others.
-* **Tail**: mark, number of chunks, size before compression, BLAKE2b digest of all bytes before the tail, checksum of
-  the tail. The digest identifies the content, and is equal for all copies.
+* **Tail**: mark, :class:`FileChecksum`, number of chunks, size before compression, BLAKE2b digest of all bytes before
+  the tail, checksum of the tail. The digest identifies the content, and is equal for all copies.
 
 In an encrypted file, the head has the next format version and the label of the key, and the data of each frame is
 encrypted after its compression. Checksums and digest cover the encrypted bytes.
@@ -17,8 +17,9 @@ from __future__ import annotations
 
 import hashlib
 import struct
+import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgpack
@@ -33,7 +34,7 @@ from raftkv.raft.messages import SnapshotMeta
 MAX_CHUNK_BYTES: Final = 64 * 1024 * 1024  # maximum size of a chunk, before and after compression
 DIGEST_BYTES: Final = 16
 FRAME: Final = struct.Struct("<4sIII")  # mark, length, length before compression, checksum
-TAIL: Final = struct.Struct(f"<4sIQQ{DIGEST_BYTES}sI")  # mark, reserved, chunks, raw bytes, digest, checksum
+TAIL: Final = struct.Struct(f"<4sIQQ{DIGEST_BYTES}sI")  # mark, file checksum, chunks, raw bytes, digest, checksum
 FRAME_MARK: Final = b"CHNK"
 TAIL_MARK: Final = b"TAIL"
 _FIXED: Final = struct.Struct("<8sIII")  # magic, version, length of the body, checksum of the body
@@ -122,11 +123,13 @@ class SnapshotTail:
     :ivar chunks: number of chunks.
     :ivar raw_bytes: size of all chunks before compression.
     :ivar digest: BLAKE2b of everything before the tail.
+    :ivar file_checksum: 0 if the file has none. Release 0.3.0 and earlier ones write 0, and ignore it.
     """
 
     chunks: int
     raw_bytes: int
     digest: bytes
+    file_checksum: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,6 +139,20 @@ class FrameHead:
     length: int
     raw_length: int
     checksum: int
+
+
+class FileChecksum:
+    """CRC-32 of the bytes before the tail and of the digest, which a start checks in a fifth of the digest's time.
+
+    Its polynomial is not that of the frames' CRC-32C, so damage to a frame has to pass 64 bits of checks. An encrypted
+    file has none, since its frames cannot be read without the digest.
+    """
+
+    value = 0
+
+    def update(self, data: bytes) -> None:
+        """Add the next bytes."""
+        self.value = zlib.crc32(data, self.value)
 
 
 def new_digest() -> hashlib.blake2b:
@@ -218,7 +235,7 @@ def decompress(data: bytes, raw_length: int, path: str, offset: int) -> bytes:
 
 
 def encode_tail(tail: SnapshotTail) -> bytes:
-    fields = (TAIL_MARK, 0, tail.chunks, tail.raw_bytes, tail.digest)
+    fields = (TAIL_MARK, tail.file_checksum, tail.chunks, tail.raw_bytes, tail.digest)
     return TAIL.pack(*fields, checksums.value(TAIL.pack(*fields, 0)))
 
 
@@ -229,7 +246,7 @@ def decode_tail(data: bytes, path: str, offset: int) -> SnapshotTail:
     """
     if len(data) != TAIL.size or data[:4] != TAIL_MARK:
         raise CorruptData(path, offset, "the end of the snapshot is missing")
-    _mark, _reserved, chunks, raw_bytes, digest, checksum = TAIL.unpack(data)
+    _mark, file_checksum, chunks, raw_bytes, digest, checksum = TAIL.unpack(data)
     if checksums.value(data[:-4] + bytes(4)) != checksum:
         raise CorruptData(path, offset, "the end of the snapshot is damaged")
-    return SnapshotTail(chunks=chunks, raw_bytes=raw_bytes, digest=digest)
+    return SnapshotTail(chunks=chunks, raw_bytes=raw_bytes, digest=digest, file_checksum=file_checksum)

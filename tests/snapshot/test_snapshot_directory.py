@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import random
 import struct
+from dataclasses import replace
 from functools import partial
 
 import zstandard
@@ -18,7 +19,15 @@ from raftkv.raft.messages import Entry, EntryKind
 from raftkv.snapshot import snapshot_file
 from raftkv.snapshot.log_archive import decode_entries, encode_entries
 from raftkv.snapshot.snapshot_file import COMPRESSION_LEVEL
-from raftkv.snapshot.snapshot_format import FIXED_BYTES, HeadFormat, encode_frame, new_digest
+from raftkv.snapshot.snapshot_format import (
+    FIXED_BYTES,
+    TAIL,
+    HeadFormat,
+    decode_tail,
+    encode_frame,
+    encode_tail,
+    new_digest,
+)
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from tests.snapshot.snapshot_test_case import CHUNKS, SnapshotTestCase, meta_at
 
@@ -164,15 +173,35 @@ class DamageTests(SnapshotTestCase):
         self.assertEqual(self.directory.newest(), older)
         self.assertIn(newer.name, str(self.unreadable[0]))
 
-    def test_one_digest_at_start(self) -> None:
-        """The check and the restore of a start compute one digest; a later restore computes its own."""
-        info, digests = self.take(9), []
+    def change_tail(self, name: str, **fields: object) -> None:
+        data = self.disk.read(f"snapshots/{name}")
+        tail = replace(decode_tail(data[-TAIL.size :], name, 0), **fields)
+        self.disk.replace(f"snapshots/{name}", data[: -TAIL.size] + encode_tail(tail))
+
+    def digests_of_restore(self) -> int:
+        """Check and read the newest snapshot, and return how many digests that computes."""
+        digests = []
         self.patch(snapshot_file, "new_digest", lambda: digests.append(1) or new_digest())
-        self.directory.newest()
-        for expected in (1, 3):
-            with contextlib.closing(self.directory.open_for_restore(info)) as reader:
-                self.assertEqual(([*reader.chunks()], len(digests)), (CHUNKS, expected))
-            self.directory.newest()
+        with contextlib.closing(self.directory.open_for_restore(self.directory.newest())) as reader:
+            self.assertEqual([*reader.chunks()], CHUNKS)
+        return len(digests)
+
+    def test_no_digest_at_start(self) -> None:
+        """A start computes no digest, but a later restore does."""
+        self.take(9)
+        self.assertEqual([self.digests_of_restore(), self.digests_of_restore()], [0, 1])
+
+    def test_released_tail(self) -> None:
+        """For a file without the checksum of its whole content, a start computes the digest once."""
+        self.change_tail(self.take(9).name, file_checksum=0)
+        self.assertEqual(self.digests_of_restore(), 1)
+
+    def test_tail_of_other_content(self) -> None:
+        """A start finds an intact tail that does not describe the frames."""
+        older = self.take(5)
+        for fields in ({"digest": bytes(16)}, {"chunks": 2}, {"raw_bytes": 1}):
+            self.change_tail(self.take(9).name, **fields)
+            self.assertEqual(self.directory.newest(), older)
 
     def test_damage_with_valid_checksum(self) -> None:
         """A start finds a change that no CRC-32C can see, a multiple of its polynomial."""
