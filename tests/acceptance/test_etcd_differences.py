@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.functional.beside_etcd import BesideEtcdFollowerTestCase, BesideEtcdTestCase
+from tests.functional.beside_etcd import BesideEtcdFollowerTestCase, BesideEtcdTenantTestCase, BesideEtcdTestCase
 
 
 class DifferenceTests(BesideEtcdTestCase):
@@ -14,6 +14,10 @@ class DifferenceTests(BesideEtcdTestCase):
         """Random calls and watches over gRPC have the same responses, errors and events."""
         for seed in range(1, 21):
             self.compare_seed(seed, rounds=15)
+
+
+class TenantDifferenceTests(BesideEtcdTenantTestCase, DifferenceTests):
+    """The same inside a namespace."""
 
 
 class FollowerDifferenceTests(BesideEtcdFollowerTestCase):

@@ -18,6 +18,7 @@ from h2.connection import H2Connection
 
 from tests.etcd.etcd_model import BY_NAME, KEYS, RandomRequests
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, etcd_program, free_port
+from tests.support.served_cluster import cheap_hash
 from tests.web.grpc_test_case import ClientStream, message, request_headers
 
 _LEASES = (1001, 2**63 - 1, 0, 5)  # the last two never exist
@@ -36,10 +37,11 @@ class BlockingClient:
         self._h2 = H2Connection(H2Configuration(header_encoding="ascii"))
         self._h2.initiate_connection()
         self._streams: dict[int, ClientStream] = {}
+        self._metadata = {"te": "trailers", **node.headers}
 
     def open(self, name: str, **metadata: str) -> ClientStream:
         stream = ClientStream(self._h2.get_next_available_stream_id(), BY_NAME[name].path)
-        self._h2.send_headers(stream.number, request_headers(stream.path, {"te": "trailers", **metadata}))
+        self._h2.send_headers(stream.number, request_headers(stream.path, self._metadata | metadata))
         self._streams[stream.number] = stream
         return stream
 
@@ -241,6 +243,34 @@ class BesideEtcdTestCase(FunctionalTestCase):
                 ("Txn", {"compare": [{**keys, "target": choice(range(5)), "result": choice(range(4))}]}),
             )
         )
+
+
+class BesideEtcdTenantTestCase(BesideEtcdTestCase):
+    """The client of raftkv has an ``etcd_namespace``, between two namespaces with the same keys."""
+
+    def start_servers(self) -> list[Node]:
+        node, etcd = super().start_servers()
+        grant = {"namespace": "own", "prefix": "", "rights": ["read", "write"]}
+        for method, path, body in (
+            *(("PUT", f"/v1/namespaces/{name}", {}) for name in ("own", "other")),
+            ("PUT", "/v1/auth/roles/own", {"grants": [grant], "cluster": ["operate"]}),
+            ("PUT", "/v1/auth/users/root", {"roles": ["admin"], "password_hash": cheap_hash()}),
+            ("POST", "/v1/auth/close", {}),
+            ("PUT", "/v1/auth/users/own", {"roles": ["own"], "etcd_namespace": "own"}),
+            *(("PUT", f"/ns/{name}/v1/kv/{key}", b"foreign") for name in ("default", "other") for key in "abc"),
+        ):
+            self.assertEqual(node.control(method, path, body).status, 200, path)
+        node.headers = {"token": node.control("POST", "/v1/auth/tokens", {"user": "own"}).json["token"]}
+        # Revisions are shared. etcd takes as many for a key that it deletes again, and both discard that history.
+        for method in ("put", "put", "put", "put", "deleterange"):
+            etcd.request("POST", f"/v3/kv/{method}", {"key": "YQ=="})
+        return [node, etcd]
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.seed = 0
+        self.compare("Put", {"key": b"round"})
+        self.compare("Compact", {"revision": self.state.revision})
 
 
 class BesideEtcdFollowerTestCase(BesideEtcdTestCase):

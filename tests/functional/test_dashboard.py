@@ -136,8 +136,10 @@ class LoginTests(DashboardTestCase):
         self.click("Save", "Users", "New user", "clerk")
         self.fill("Name", "bob")
         self.fill("Password", PASSWORD)
+        self.fill("Namespace for etcd", "shop")
         self.click("Save")
         self.see("The user bob was saved.")
+        self.assertEqual(self.administer("GET", "/v1/auth/users/bob")["etcd_namespace"], "shop")
         for key in ("cart/1", "motd", "salaries"):
             self.administer("PUT", f"/ns/shop/v1/kv/{key}", b"first value")
         for name in ("cart/checkout", "salaries"):
