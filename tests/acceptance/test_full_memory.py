@@ -150,7 +150,7 @@ class SupervisedTests(MixedClusterTestCase):
         self.report("snapshots and a backup")
         absent.start()
         self.wait_ready(absent)
-        self.assertIn("frees its state first", absent.log())
+        self.assertIn("n3: restored the snapshot up to", absent.log())
         self.fill(write, self.nodes)
         self.restart(restarted)
         self.fill(write, self.nodes)
@@ -180,7 +180,7 @@ class SupervisedTests(MixedClusterTestCase):
 
     def outgrow_one_node(self, write: Write) -> None:
         first, second, small = self.start(512, 512, 160, snapshotInterval=5)
-        self.fill(write, [first, second], lambda: first.status(60)["machine"]["memory_used_bytes"] > 260 * MIB)
+        self.fill(write, [first, second], lambda: first.status(60)["machine"]["memory_used_bytes"] > 220 * MIB)
         self.assertEqual(["memory_full" in self.alarms(node) for node in self.nodes], [False, False, True])
         self.wait_until(lambda: "which is too much for n3" in small.log(), "a refused snapshot")
         self.report("outgrown")

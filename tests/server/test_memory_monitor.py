@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from dataclasses import replace
 from itertools import count
 
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.errors import DiskFull, NoLeader, StateBehind
 from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
+from raftkv.kvstore.store_restorer import StartRestorer
+from raftkv.server.state import leader_tasks
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings
 from tests.server.trio import NAMES, TrioTestCase
@@ -23,12 +27,15 @@ class MemoryTests(TrioTestCase):
     def setUp(self):
         self.memories = {name: SimulatedMemory(size_bytes=LIMIT_BYTES) for name in NAMES}
         self.numbers = count()
+        self.patch(leader_tasks, "_UNDO_SECONDS", 10)
+        self.patch(leader_tasks, "_NEXT_PAGE_SECONDS", 1)
         super().setUp()
         self.leader = self.stabilize()
         self.follower, self.other = (name for name in NAMES if name != self.leader)
 
     def _compose(self, config, world):
-        config = replace(config, limits=replace(config.limits, max_memory_bytes=self.setting_bytes))
+        limits = replace(config.limits, max_memory_bytes=self.setting_bytes)
+        config = replace(config, limits=limits, history_max_bytes=LIMIT_BYTES // 4)
         return self.memories[config.node_id].compose(super()._compose, config, world)
 
     def call(self, command, name=None):
@@ -103,6 +110,30 @@ class MemoryTests(TrioTestCase):
         self.run_for(2)
         self.assert_all_serve()
         self.assertEqual(self.replica(self.leader).state().ticket_count, 0)
+
+    def test_without_operator(self):
+        """Writes also resume when the time for undoing the delete is over, and not before."""
+        self.add_keys(30)
+        self.call(delete_range(b"", b""))
+        self.run_for(8)
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+        self.run_for(6)
+        self.assert_all_serve()
+
+    def test_cancelled_load(self):
+        """A state that is half loaded when another snapshot arrives is freed without the garbage collector."""
+        self.add_keys(8)
+        self.run_for(5)
+        restorers = weakref.WeakSet()
+        self.patch(StartRestorer, "feed", lambda restorer, chunk: restorers.add(restorer))
+        self.cluster.crash(self.follower, power_loss=False)
+        gc.disable()
+        self.addCleanup(gc.enable)
+        self.cluster.start(self.follower)
+        self.assertTrue(self.cluster.clock.run_while(lambda: not restorers, limit_seconds=5))
+        self.run_in(self.follower, self.replica(self.follower).state_machine.suspend)
+        self.run_for(0.1)
+        self.assertEqual(len(restorers), 0)
 
     def test_children(self):
         """Child processes count as use."""

@@ -72,7 +72,7 @@ function healthOf(member, status) {
 /** Older nodes do not report their memory, and others may have no limit. */
 function memoryOf({ memory_used_bytes: used, memory_limit_bytes: limit }) {
   if (!used) return "–";
-  return limit ? `${Math.round((100 * used) / limit)} % of ${bytes(limit)}` : bytes(used);
+  return limit ? html`<span title="${bytes(used)} of ${bytes(limit)}">${Math.round((100 * used) / limit)} %</span>` : bytes(used);
 }
 
 function Members({ status: own, cluster, statuses }) {
