@@ -9,6 +9,7 @@ from twisted.internet import reactor
 from twisted.internet.task import deferLater
 
 from tests.functional.load import Load
+from tests.functional.processes import free_port
 from tests.released.programs import MixedClusterTestCase
 
 
@@ -50,4 +51,24 @@ class PreferredLeaderTests(MixedClusterTestCase):
             members = old.request("GET", "/v1/cluster").json["members"]
             return [(each["leader_priority"], bool(each["round_trip"])) for each in members]
 
-        self.wait_until(lambda: reported() == [(None, True), (50, True), (80, False)], "priorities and round trips")
+        self.wait_until(lambda: reported() == [(50, True), (50, True), (80, False)], "priorities and round trips")
+
+    def test_closed_rpc_port(self) -> None:
+        """A preferred node of the release leads only after its RPC port can be reached, and passes leadership back."""
+        self.release = "d4a9355"
+        old, leader, _ = nodes = self.make_mixed_cluster(electionTimeout=1.0, heartbeatInterval=0.1)
+        self.make_leader(leader)
+        raft = old.settings["raft"]
+        old.configure(raft={**raft, "leaderPriority": 100}, rpcAdvertisedAddr=f"127.0.0.1:{free_port()}")
+        self.restart_with(old, self.release)
+        self.wait_until(lambda: old.status()["uptime"] > 10, "twice the usual wait")
+        self.assertIsNot(self.leader(nodes), old)
+        self.assertIn("cannot reach its RPC port", self.leader(nodes).log())
+        self.assertIn("n1 follows, but its RPC port", str(self.leader(nodes).status()["unreachable"]))
+        self.make_leader(old)
+        old.configure(raft={**raft, "leaderPriority": 0})
+        old.process.send_signal(signal.SIGHUP)
+        self.wait_until(lambda: self.leader(nodes) is not old, "the way back")
+        old.configure(raft={**raft, "leaderPriority": 100}, rpcAdvertisedAddr=old.settings["rpcAddr"])
+        self.restart_with(old, self.release)
+        self.wait_until(lambda: self.leader(nodes) is old, "the preferred leader")

@@ -1,0 +1,64 @@
+"""Real nodes that are replaced under new names, also beside release 0.3.0."""
+
+from __future__ import annotations
+
+from tests.functional.discovering import DiscoveryTestCase
+from tests.functional.processes import Node
+from tests.released.programs import MixedClusterTestCase, released_program
+
+
+class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
+    timeout = 900
+
+    def voters(self) -> set[str]:
+        leader = self.leader([node for node in self.ports if node.is_running and node.status()])
+        return {each["id"] for each in leader.request("GET", "/v1/cluster").json["members"] if each["role"] == "voter"}
+
+    def wait_for_voters(self, *nodes: Node) -> None:
+        names = {node.name for node in nodes}
+        self.wait_until(lambda: self.voters() == names, f"the voters {sorted(names)}", limit_seconds=120)
+
+    def test_ten_replacements(self) -> None:
+        """With an etcd source, a cluster tolerates a failure after stops and crashes, and its first node can return."""
+        nodes = self.make_nodes(f"etcd:{self.start_etcd().url}/kv", 13)
+        self.start(*nodes[:3])
+        for number, (old, new) in enumerate(zip(nodes, nodes[3:], strict=False)):
+            self.call(f"incr n -a {old.url}")
+            self.start(new)
+            self.wait_until(lambda new=new: new.name in self.voters(), "the new voter")
+            if number % 5 == 4:
+                old.kill()
+                self.wait_for_voters(*nodes[number + 1 : number + 4])
+            else:
+                self.assertEqual(old.stop(), 0)
+        self.wait_until(lambda: self.call(f"member list -a {new.url}").count("former") == 10, "the former members")
+        self.assertIn("all 3 nodes answer", self.raftkv("doctor", "-a", new.url).stdout)
+        nodes[10].kill()
+        self.assertEqual(self.call(f"incr n -a {new.url} --timeout 30").strip(), "11")
+        self.start(nodes[0])
+        self.wait_for_voters(nodes[0], *nodes[11:])
+        self.assertNotIn("Traceback", "".join(node.log() for node in nodes))
+
+    def test_beside_release(self) -> None:
+        """The release follows a replacement, gives a vote back as leader, and opens the data of a former member."""
+        kept, replaced, leader, new = nodes = self.make_nodes(self.names.source, 4)
+        self.publish(nodes[:3])
+        for node in (kept, replaced):
+            node.start(first_path=released_program("d4a9355"))
+        self.start(leader)
+        self.call(f"set k v -a {leader.url}")
+        self.publish(nodes)
+        self.start(new)
+        self.wait_for_voters(*nodes)
+        for gone in (replaced, new):
+            self.make_leader(leader)
+            rest = [node for node in nodes if node is not gone]
+            gone.kill()
+            self.publish(rest)
+            self.wait_for_voters(*rest)
+            self.call(f"member transfer {kept.name} -a {leader.url}")
+            self.publish(nodes)
+            gone.start(first_path=released_program("d4a9355"))
+            self.wait_for_voters(*nodes)
+        self.restart_with(leader, "d4a9355")
+        self.assertEqual([(node.get("k"), node.status()["feature_level"]) for node in nodes], [("v", 0)] * 4)
