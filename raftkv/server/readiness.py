@@ -30,6 +30,7 @@ class Reachability:
     """Checks the connections to the other members at each election timeout; called in the driver's turns.
 
     :param join_addresses: ``raft.join``, the RPC addresses of members.
+    :param former_members: returns those that are expected to be unreachable.
     """
 
     _log = Logger()
@@ -44,6 +45,7 @@ class Reachability:
         newer_configuration: NewerConfiguration,
         join_addresses: Sequence[str],
         election_ticks: int,
+        former_members: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         self._node = node
         self._directory = directory
@@ -51,6 +53,7 @@ class Reachability:
         self._forwarder = forwarder
         self._newer_configuration = newer_configuration
         self._join_addresses = join_addresses
+        self._former_members = former_members
         self._election_ticks = election_ticks
         self._ticks = 0
         self._failed_checks = 0
@@ -67,7 +70,7 @@ class Reachability:
         if node.role is Role.LEADER:
             return ""
         if node.leader is None:
-            return "; ".join((_NO_LEADER, *self._transport.problems().values()))
+            return "; ".join((_NO_LEADER, *self._member_problems().values()))
         address = self._directory.addresses(node.leader).rpc_addr
         reason = self._forwarder.problem(address) if address else "its address is not known"
         return reason and f"{node.leader} leads, but its RPC port cannot be reached (rpcAddr): {reason}"
@@ -75,7 +78,11 @@ class Reachability:
     def problems(self) -> list[str]:
         """Return a sentence for each missing connection."""
         problem = self.problem() if self._node.leader is not None else ""
-        return [*self._transport.problems().values(), *filter(None, (problem,))]
+        return [*self._member_problems().values(), *filter(None, (problem,))]
+
+    def _member_problems(self) -> dict[str, str]:
+        former = self._former_members()
+        return {name: text for name, text in self._transport.problems().items() if name not in former}
 
     def error(self) -> NoLeader:
         """Return the error for requests that did not find a leader in time."""
@@ -103,7 +110,7 @@ class Reachability:
     def _check(self) -> None:
         problems, leader = self.problems(), self._node.leader
         # A member that is connected needs no newer address.
-        unreached = [peer for peer, why in self._transport.problems().items() if PROCESS_SILENT not in why]
+        unreached = [peer for peer, why in self._member_problems().items() if PROCESS_SILENT not in why]
         if unreached and (leader in (None, self._node.node_id) or leader in unreached):
             self._ask()
         if leader is None and problems:

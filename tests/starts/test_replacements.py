@@ -66,7 +66,7 @@ class ReplacementTests(SynchronousTestCase):
             self.join(f"n{number + 3}")
             machines.stop(f"n{number}")
             self.wait_until_replaced()
-        self.assertEqual(self.doctor(), [])
+        self.assertEqual((self.doctor(), self.leader().status()["unreachable"]), ([], []))
         machines.stop(machines.leader())
         machines.write(self.leader().identity.node_id, "last")
         self.join("n1")
