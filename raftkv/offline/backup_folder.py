@@ -39,6 +39,7 @@ class BackupFolder:
         self._free_percent = free_percent
         self._is_valid = cache(_is_valid)
         self._excess_bytes = 0  # what the new backup takes of the free share
+        self._may_grow = False  # by less than one backup, although the share is taken
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -84,12 +85,14 @@ class BackupFolder:
             if share_bytes and not replaces:
                 reason += f", and {self._free_percent:g} % of the file system stay free (--leave-free)"
             raise NoRoom("write", str(self._path), reason)
-        if replaces and needed_bytes <= 0:
-            self._excess_bytes = min(size_bytes, missing_bytes + share_bytes)
+        excess_bytes = min(size_bytes, missing_bytes + share_bytes)
         for path, freed_bytes in spare.items():
             if needed_bytes > 0:
                 self._delete(path)
                 needed_bytes -= freed_bytes
+                excess_bytes -= freed_bytes
+        self._excess_bytes = max(excess_bytes, 0)
+        self._may_grow = spare_bytes < free
 
     def keep(self, count: int) -> None:
         """After a new backup was saved, delete the oldest ones that it replaces, and those beyond a number."""
@@ -97,8 +100,8 @@ class BackupFolder:
         if not surplus:
             return
         for position, (path, size_bytes) in enumerate(self._spare().items()):
-            # Rounded down: otherwise each backup of a growing store would replace two.
-            if position >= surplus and size_bytes > self._excess_bytes:
+            # If rounded up, each backup of a growing store replaces two. That only helps if the folder is large.
+            if position >= surplus and self._excess_bytes < (size_bytes if self._may_grow else 1):
                 break
             self._delete(path)
             self._excess_bytes -= size_bytes

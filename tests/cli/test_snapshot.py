@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, ClassVar
@@ -24,6 +25,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import backup_download, first_node, main
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import pack_batch, put
+from raftkv.offline.backup_folder import BackupFolder
 from raftkv.persistence.data_directory import load_meta
 from raftkv.persistence.disk import LocalDisk
 from raftkv.raft.configuration import Configuration, Member
@@ -347,6 +349,21 @@ class RotateTests(DownloadTestCase):
         self.old[0].write_bytes(self.image[:-10])
         self.assertEqual(self.rotate("--leave-free=20").exit_code, 0)
         self.assert_left(1, 2, 3)
+
+    def test_growing_store(self) -> None:
+        """Backups that keep growing do not fill the disk after other files have taken a little of the share."""
+        self.capacity = 100
+        others, size_bytes = self.volume / "other", len(self.image) * 2
+        for _ in range(70):
+            size_bytes += size_bytes // 75
+            others.write_bytes(bytes(size_bytes * 4))
+            backups = BackupFolder(str(self.volume), free_percent=20)
+            backups.make_room(size_bytes)
+            Path(backups.next_path(datetime(2002, 1, 1, tzinfo=UTC))).write_bytes(bytes(size_bytes))
+            backups.keep(28)
+            total, _, free = self.usage(self.volume)
+            self.assertGreater(free / total, 0.19)
+        self.assertGreater(len([*self.volume.glob("2002*")]), 4)
 
     def test_share_stops_growth(self) -> None:
         """A backup that has no older one to replace does not take the share."""

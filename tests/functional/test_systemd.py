@@ -90,9 +90,9 @@ class SystemdTests(FunctionalTestCase):
         self.assertEqual(self.run_lines("raftkv-backup.service", "ExecStart"), 0)
         kept, saved = sorted(volume.glob("2*")), metric(b"last")
         self.assertEqual((len(kept), metric(b"failed")), (3, 0))
-        node.request("PUT", "/v1/kv/b", Random(2).randbytes(200_000))
+        node.request("PUT", "/v1/kv/b", Random(2).randbytes(400_000))
         self.assertEqual(self.run_lines("raftkv-backup.service", "ExecStart"), 1)
-        self.assertEqual((sorted(volume.glob("2*")), metric(b"last")), (kept[1:], saved))
+        self.assertEqual((sorted(volume.glob("2*")), metric(b"last")), (kept, saved))
         self.assertGreater(metric(b"failed"), 0)
 
     def test_reload(self) -> None:
