@@ -213,6 +213,11 @@ class Dialing:
         self.address, self.step = address, NO_HANDSHAKE
         self.is_remembered = host.resolved_at < self._began - _CURRENT_SECONDS or address not in host.addresses
 
+    @property
+    def has_moved(self) -> bool:
+        """Whether the connected address was only remembered, and DNS has named others since."""
+        return self.is_remembered and self.address not in self._host.addresses
+
     def failed(self, error: Exception) -> None:
         """Note why an address was not connected. A failed handshake says more, and stays the reason."""
         if not self.address or self._error is None:

@@ -85,6 +85,15 @@ class NameTests(FlavouredTestCase):
         threading.Timer(0.4, self.dns.answers.set).start()
         self.assertEqual(self.write(connect_timeout=60, attempt_timeout=60), 1)
 
+    def test_name_has_moved(self):
+        """A connection to the last known address ends when DNS names another, although the old cluster still serves."""
+        self.write()
+        self.dns.addresses = []
+        self.run_call(lambda: self.client.set("k", "v"))
+        self.dns.addresses = ["127.0.0.4"]
+        self.reason()  # its lookup stands for the slow one of that connection
+        self.fails(RequestTimeout, lambda: self.client.set("k", "v", timeout=0.3))
+
     def test_failed_steps(self):
         """An error names a failed lookup, and a handshake without a response."""
         self.dns.addresses = []
