@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
+from time import time as wall_seconds
 from types import MethodType
 from typing import Final
 from weakref import WeakMethod, ref
@@ -24,6 +25,8 @@ from raftkv.tls import ClientTls
 SESSION_WINDOW: Final = 1024  # responses that servers record for each client: part of the protocol
 _ID_BYTES: Final = 16
 _MAX_CLOSED: Final = 256
+# Copies of a process from one memory image have its pid and its closed sessions. Only the wall clock shows the pause.
+_MAX_CLOSED_SECONDS: Final = 30.0
 
 
 def session_owner(cluster: tuple[object, ...], credentials: ClientCredentials, tls: ClientTls | None) -> object:
@@ -66,10 +69,12 @@ class ClientSession:
         self.is_doubtful = False
         self._owner = owner if entropy is os.urandom else None
         self._closed = this_process().closed_sessions  # after a fork, no new client reads this one
-        for client_id, (other, _) in reversed(self._closed.copy().items()):
+        for client_id, (other, _, closed_at) in reversed(self._closed.copy().items()):
+            if abs(wall_seconds() - closed_at) > _MAX_CLOSED_SECONDS:
+                break
             # Only one thread's pop succeeds. Its number counts: another client may have used the session meanwhile.
             if other == self._owner and (taken := self._closed.pop(client_id, None)):
-                self.client_id, (_, self._next) = client_id, taken
+                self.client_id, (_, self._next, _) = client_id, taken
                 break
         self._lowest = self._next  # all lower numbers are released
         self._under_way: set[int] = set()
@@ -85,7 +90,7 @@ class ClientSession:
             return
         # A late call of the closed client must not use the numbers of the next one.
         client_id, self.client_id = self.client_id, os.urandom(_ID_BYTES).hex()
-        self._closed[client_id] = owner, self._next
+        self._closed[client_id] = owner, self._next, wall_seconds()
         for oldest in list(self._closed)[:-_MAX_CLOSED]:
             self._closed.pop(oldest, None)
 

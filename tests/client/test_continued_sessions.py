@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import ssl
+import time
 
-from raftkv.client import process
+from raftkv.client import process, session
 from raftkv.errors import OutcomeUnknown
 from tests.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
@@ -63,6 +64,12 @@ class SessionTests(FlavouredTestCase):
         self.run_call(client.close)
         self.block()
         self.assertEqual(len({seen.number[0] for seen in self.cluster.seen}), 3)
+
+    def test_restored_process(self):
+        """Copies of a process that are restored from an image do not continue the session in that image."""
+        first, _ = self.block()
+        self.patch(session, "wall_seconds", lambda: time.time() + 60)
+        self.assertNotEqual(self.block()[0], first)
 
     def test_fork(self):
         """A child gets neither the parent's closed sessions, nor those of inherited clients that it closes."""
