@@ -69,7 +69,7 @@ components: ## Install programs that some tests need (as root)
 
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites: upgrades, other programs, browsers
 	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
-	@$(APT_INSTALL) debootstrap iproute2 nftables postgresql wine wine64 >/dev/null
+	@$(APT_INSTALL) debootstrap e2fsprogs iproute2 nftables postgresql qemu-system-common wine wine64 xfsprogs >/dev/null
 	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=3.11
