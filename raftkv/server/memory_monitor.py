@@ -59,7 +59,7 @@ class MemoryGauge(Protocol):
 
 
 class _RefusedSnapshot(NamedTuple):
-    index: int
+    last_index: int
     file_bytes: int
     state_bytes: int
     seconds: float
@@ -171,7 +171,7 @@ class MemoryMonitor:
 
         counted_bytes = resident_bytes - min(self._reusable_bytes, _REUSABLE_SHARE * limit)
         refused = self._refused
-        if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.index):
+        if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.last_index):
             self._refused = None
         level = Memory.AMPLE
         if self._refused or reaches(resident_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED):

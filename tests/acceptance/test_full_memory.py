@@ -176,7 +176,7 @@ class SupervisedTests(MixedClusterTestCase):
 
     def test_scattered_delete(self) -> None:
         """Writes resume after a delete of half of the small values, although Python keeps their memory."""
-        self.fill_and_recover(write_small, SMALL_KEYS, 256, deleted="data/0/")
+        self.fill_and_recover(write_small, SMALL_KEYS, 192, deleted="data/0/")
 
     def outgrow_one_node(self, write: Write) -> None:
         first, second, small = self.start(512, 512, 160, snapshotInterval=5)
