@@ -59,13 +59,17 @@ class LeadTests(ClientTestCase):
 
     def test_longer_than_the_lease(self) -> None:
         """The work starts again, although the cluster has kept the lease, whose time stood still."""
-        leading = self.lead_through_outage(12)
+        self.assert_starts_again(self.lead_through_outage(12))
+
+    def test_shorter_than_the_lease(self) -> None:
+        """The work starts again after a pause, although the leadership was never in doubt."""
+        leading = self.lead_through_outage(9)
+        self.assert_starts_again(leading)
+
+    def assert_starts_again(self, leading: Deferred[Any]) -> None:
+        self.clock.advance(1)
         self.assertNoResult(leading)
         self.treq.last.answer(200, {**GRANT, "token": 10})
         self.treq.last.answer(200, {"revision": 11})
         self.treq.last.answer(200, {"released": True, "revision": 12})
         self.assertEqual(self.successResultOf(leading).revision, 11)
-
-    def test_shorter_than_the_lease(self) -> None:
-        """The leadership was never in doubt, so the error of the write ends the work."""
-        self.error_of(self.lead_through_outage(9), errors.RequestTimeout)

@@ -32,7 +32,7 @@ from raftkv.client.programs.grants import give_back, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
-from raftkv.client.results import CertificateRefused, Record, name_bytes
+from raftkv.client.results import CertificateRefused, Record, StaleCache, name_bytes
 from raftkv.client.retry import check_timeout, worth_retrying
 from raftkv.client.runtime import Stopped, seconds_or_forever
 from raftkv.client.validation import lease_number, seconds_number
@@ -288,12 +288,9 @@ class LockProgram:
 
     async def _outlast(self, error: RaftKVError, *, is_last: bool) -> None:
         """Pause if one of the requests of a long wait has failed in an outage; otherwise raise its error."""
-        engine = self._engine
-        if is_last or engine.closing.is_set or not worth_retrying(error) or isinstance(error, CertificateRefused):
+        if is_last or self._engine.closing.is_set or not _is_temporary(error):
             raise error
-        message = "the wait for {what} continues after {reason}"
-        engine.reporter.warn(engine.runtime.now(), message, what=self._lock_name, reason=str(error))
-        await engine.runtime.wait(engine.closing, _OUTAGE_PAUSE_SECONDS)
+        await _pause(self._engine, "the wait for {what} continues", self._lock_name, error)
 
     async def _keep(self, held: HeldLock, *, sent: float, persists: bool) -> bool:
         """Start to keep the lock alive; return whether it is still held.
@@ -397,7 +394,13 @@ class ElectionProgram:
                 try:
                     result: T = await self._engine.runtime.interruptible(partial(work, handle), lock.keeper.lost)
                 except Exception as error:
-                    if not _is_of_client(error) or not await lock.release_after_work(has_failed=True):
+                    if not _each_is(_is_of_client, error):
+                        raise
+                    was_lost = await lock.release_after_work(has_failed=True)
+                    # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
+                    if _each_is(_is_temporary, error):
+                        await _pause(self._engine, "the elected work of {what} starts again", lock.fence.name, error)
+                    elif not was_lost:
                         raise
                 else:
                     if not await lock.release_after_work(has_failed=False):
@@ -503,11 +506,27 @@ class ObserveProgram(Iteration[Leader | None]):
         return _leader_of(page.records[0] if page.records else None)
 
 
+def _each_is(test: Callable[[Exception], bool], error: Exception) -> bool:
+    """Return whether an error, or each error of a group, passes a test."""
+    return all(_each_is(test, each) for each in error.exceptions) if isinstance(error, ExceptionGroup) else test(error)
+
+
 def _is_of_client(error: Exception) -> bool:
-    """Return whether an error, or each error of a group, was raised by the client and not by the user's code."""
-    if isinstance(error, ExceptionGroup):
-        return all(map(_is_of_client, error.exceptions))
     return isinstance(error, RaftKVError | Stopped)
+
+
+def _is_temporary(error: Exception) -> bool:
+    """Return whether an error says that the cluster was unavailable."""
+    if not isinstance(error, RaftKVError) or isinstance(error, CertificateRefused):
+        return False
+    return worth_retrying(error) or isinstance(error, StaleCache)
+
+
+async def _pause(engine: Engine, message: str, lock_name: str, error: Exception) -> None:
+    """Log an error that the caller does not receive, and pause before the next request."""
+    if not engine.closing.is_set:
+        engine.reporter.warn(engine.runtime.now(), message + " after {reason}", what=lock_name, reason=str(error))
+        await engine.runtime.wait(engine.closing, _OUTAGE_PAUSE_SECONDS)
 
 
 def _leader_of(record: Record | None) -> Leader | None:
