@@ -20,6 +20,7 @@ Twisted is imported only when :class:`KVClient` or :class:`NativeClient` is used
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from raftkv.client.call_hook import CallReport
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import (
     Counter,
@@ -103,6 +104,7 @@ __all__ = [
     "AnswerNotKept",
     "BadRequest",
     "CacheSnapshot",
+    "CallReport",
     "CertificateRefused",
     "ClientClosed",
     "ClientCounters",

@@ -30,6 +30,7 @@ from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.iteration import ItemIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
+from raftkv.client.programs.semaphore_program import SemaphoreProgram
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.results import (
@@ -231,6 +232,28 @@ class Calls(KeyCalls):
             ttl=ttl,
             lease=lease,
             timeout=timeout,
+        )
+
+    def semaphore(
+        self,
+        name: str | bytes,
+        limit: int,
+        *,
+        ttl: float = 10.0,
+        wait: float | None = 60.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> LockProgram:
+        """Make a lock that several callers can hold at a time. The keywords are those of :meth:`lock`.
+
+        Slots are granted in the order of the requests. The keys and locks below ``NAME.semaphore/`` are its queue.
+
+        :param limit: the maximum number of holders.
+        :raises raftkv.errors.Conflict: (when it is acquired) a holder or waiter has given another limit.
+        """
+        label = self._label if label is None else label
+        return SemaphoreProgram(
+            self._engine, name, limit, ttl=ttl, wait_seconds=seconds_or_forever(wait), label=label, timeout=timeout
         )
 
     async def lock_info(self, name: str | bytes, *, timeout: float | None = None) -> LockInfo:

@@ -16,6 +16,7 @@ from functools import partial, update_wrapper
 from random import Random
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
+from raftkv.client.call_hook import OnCall
 from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.discovered_route import ClientSource, Discovery, client_source
@@ -36,7 +37,7 @@ from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 Program = TypeVar("Program")
-Made = TypeVar("Made")
+Made = TypeVar("Made", bound="Handle[Any]")
 Method = TypeVar("Method", bound=Callable[..., Any])
 Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
 
@@ -50,7 +51,9 @@ def returns(
     """
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Made:
-        return kind(self._engine, method(self._program, *args, **kwargs))
+        made = kind(self._engine, method(self._program, *args, **kwargs))
+        made._operation_prefix = f"{method.__name__}."
+        return made
 
     return documented(call, method, getattr(kind, "__name__", "{}"))
 
@@ -72,6 +75,8 @@ class Handle(Generic[Program]):
 
     :param engine: runs the program in the blocking flavour.
     """
+
+    _operation_prefix = ""  # before the names of its methods, for the hook
 
     def __init__(self, engine: Any, program: Program) -> None:
         self._engine = engine
@@ -250,6 +255,8 @@ class LockHandle(Handle[LockProgram]):
 class LeadershipHandle(LockHandle):
     """The part of a leadership that does not wait."""
 
+    _operation_prefix = "campaign."
+
     def __init__(self, engine: Any, tenure: LockProgram, name: str | bytes | None = None) -> None:
         """:param name: the election; accepted because it was required once, and known from ``tenure``."""
         super().__init__(engine, tenure)
@@ -305,6 +312,7 @@ class ClientHandle(CallsHandle):
         namespace: str | None = None,
         lock: FenceLike | None = None,
         label: str | None = None,
+        on_call: OnCall | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -320,6 +328,7 @@ class ClientHandle(CallsHandle):
             max_connections=max_connections,
             follow_leader=follow_leader,
             credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
+            on_call=on_call,
             random=random,
             entropy=entropy,
             transport=(self._runtime_class, client_tls),
@@ -345,6 +354,7 @@ def make_engine(
     random: Random | None,
     entropy: Callable[[int], bytes],
     write: WriteLine = write_to_logging,
+    on_call: OnCall | None = None,
     source: ClientSource | None = None,
     transport: tuple[object, ClientTls] | None = None,
 ) -> Engine:
@@ -375,4 +385,5 @@ def make_engine(
         max_running=max_connections,
         entropy=entropy,
         write=write,
+        on_call=on_call,
     )

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 import math
 from dataclasses import dataclass
+from inspect import iscoroutinefunction
 from typing import Any, Final, Protocol
 
+from raftkv.client.call_hook import OnCall
 from raftkv.client.results import CertificateRefused
 from raftkv.errors import Forbidden, Unauthenticated
 
@@ -67,7 +69,10 @@ class Reporter:
     :ivar node: the address that the calls use; ``None`` before the first response.
     """
 
-    def __init__(self, write: WriteLine) -> None:
+    def __init__(self, write: WriteLine, on_call: OnCall | None = None) -> None:
+        if on_call is not None and (not callable(on_call) or iscoroutinefunction(on_call)):
+            raise ValueError(f"on_call: found {on_call!r}, expected a function that is not async")
+        self.on_call: OnCall | None = on_call
         self.counters = ClientCounters()
         self._write = write
         self._lines: dict[str, _Lines] = {}  # by message

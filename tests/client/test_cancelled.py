@@ -88,6 +88,7 @@ class AsyncioCancelTests(SynchronousTestCase):
             "watch": lambda: client.watch("n").ready(),
             "pages": lambda: client.pages().__anext__(),
             "lock": lambda: self.lock(client),
+            "semaphore": lambda: self.semaphore(client),
             "cache": lambda: self.cache(client),
             "lead": lambda: client.election(self.name()).lead(lambda _: client.get("n"), "me"),
         }
@@ -109,6 +110,10 @@ class AsyncioCancelTests(SynchronousTestCase):
 
     async def lock(self, client: aio.KVClient) -> None:
         async with client.lock(self.name()):
+            await client.get("n")
+
+    async def semaphore(self, client: aio.KVClient) -> None:
+        async with client.semaphore(self.name(), 1):
             await client.get("n")
 
     async def cache(self, client: aio.KVClient) -> None:

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from raftkv.client.aio.runtime import AsyncioRuntime
+from raftkv.client.call_hook import hooked
 from raftkv.client.calls import Calls
 from raftkv.client.handles import (
     CacheHandle,
@@ -40,7 +41,7 @@ def coroutine(
     """Make a method that runs a coroutine of the object's program."""
 
     async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await method(self._program, *args, **kwargs)
+        return await hooked(self, method.__name__, method)(self._program, *args, **kwargs)
 
     return documented(call, method, "{}")
 
@@ -51,7 +52,7 @@ def coroutine_self(
     """Likewise, but the method returns its object."""
 
     async def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
-        await method(self._program, *args, **kwargs)
+        await hooked(self, method.__name__, method)(self._program, *args, **kwargs)
         return self
 
     return documented(call, method, "Self")
@@ -65,7 +66,7 @@ class _Iterator(Generic[T]):
 
     async def __anext__(self) -> T:
         program: Iteration[T] = self._program
-        return await program.take()
+        return await hooked(self, "next", program.take)()
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):
@@ -123,7 +124,7 @@ class Registration(Handle[RegistrationProgram]):
 
 
 class Lock(LockHandle):
-    """A lock that is held during an ``async with`` block."""
+    """A lock, or a slot of a semaphore, that is held during an ``async with`` block."""
 
     acquire = coroutine_self(LockProgram.acquire)
     release = coroutine(LockProgram.release)
@@ -166,6 +167,8 @@ class Election(ElectionHandle):
         """Run ``work`` as the leader: wait to be elected, run it, resign.
 
         If the leadership is lost, the work is cancelled, and started again after the next election.
+
+        It also runs again if one of its calls has failed because the cluster was unavailable.
 
         :param work: called with the leadership.
         :param value: the value to publish.
@@ -221,6 +224,7 @@ class KVClient(ClientHandle):
     leases = returns(Items[LeaseInfo], Calls.leases)
 
     lock = returns(Lock, Calls.lock)
+    semaphore = returns(Lock, Calls.semaphore)
     lock_info = coroutine(Calls.lock_info)
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = coroutine(Calls.unlock)

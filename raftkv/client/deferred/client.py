@@ -12,6 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred
 
+from raftkv.client.call_hook import OnCall, hooked
 from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.deferred.http_transport import Requester
@@ -53,7 +54,7 @@ def deferred(
 
     async def run(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         # The reference to `self` keeps the object open until the end: it is closed when it is garbage collected.
-        return await method(self._program, *args, **kwargs)
+        return await hooked(self, method.__name__, method)(self._program, *args, **kwargs)
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         return Deferred.fromCoroutine(run(self, *args, **kwargs))
@@ -67,7 +68,9 @@ def deferred_self(
     """Likewise, but the Deferred fires with the method's object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[S]:
-        return Deferred.fromCoroutine(method(self._program, *args, **kwargs)).addCallback(lambda _: self)
+        return Deferred.fromCoroutine(
+            hooked(self, method.__name__, method)(self._program, *args, **kwargs)
+        ).addCallback(lambda _: self)
 
     return documented(call, method, "Deferred[Self]")
 
@@ -83,7 +86,7 @@ class _Iterator(Generic[T]):
 
     async def _next(self) -> T:
         program: Iteration[T] = self._program
-        return await program.take()
+        return await hooked(self, "next", program.take)()
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):
@@ -141,7 +144,7 @@ class Registration(Handle[RegistrationProgram]):
 
 
 class Lock(LockHandle):
-    """A lock that is held during an ``async with`` block."""
+    """A lock, or a slot of a semaphore, that is held during an ``async with`` block."""
 
     acquire = deferred_self(LockProgram.acquire)
     release = deferred(LockProgram.release)
@@ -185,6 +188,8 @@ class Election(ElectionHandle):
 
         If the leadership is lost, the work is cancelled, and started again after the next election.
 
+        It also runs again if one of its calls has failed because the cluster was unavailable.
+
         :param work: called with the leadership.
         :param value: the value to publish.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
@@ -221,6 +226,7 @@ class KVClient(CallsHandle):
     :param lock: a lock that must still be held for each write of keys that names no other one; not for
         ``register``.
     :param label: names this program as the holder of its locks; ``""``: no label; ``None``: host and process id.
+    :param on_call: called with a :class:`~raftkv.client.CallReport` at the end of each call, in the caller's context.
     :param treq_client: a treq client to send requests with, such as :class:`treq.testing.StubTreq` in tests.
     :param random: for the back-off.
     :param entropy: returns random bytes for the client ID, by which the servers recognise repeated writes.
@@ -251,6 +257,7 @@ class KVClient(CallsHandle):
         namespace: str | None = None,
         lock: FenceLike | None = None,
         label: str | None = None,
+        on_call: OnCall | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -271,6 +278,7 @@ class KVClient(CallsHandle):
             max_connections=max_connections,
             follow_leader=follow_leader and treq_client is None,  # only our own pool verifies its connections
             credentials=ClientCredentials(user=user, password=password, token=token, namespace=namespace),
+            on_call=on_call,
             random=random,
             entropy=entropy,
             transport=(self._runtime_class, client_tls) if treq_client is None else None,
@@ -313,6 +321,7 @@ class KVClient(CallsHandle):
     leases = returns(Items[LeaseInfo], Calls.leases)
 
     lock = returns(Lock, Calls.lock)
+    semaphore = returns(Lock, Calls.semaphore)
     lock_info = deferred(Calls.lock_info)
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = deferred(Calls.unlock)

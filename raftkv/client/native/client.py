@@ -7,13 +7,14 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from random import Random, SystemRandom
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 
 from raftkv.client.addresses import parse_rpc_addresses
+from raftkv.client.call_hook import OnCall, hooked
 from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
@@ -70,10 +71,10 @@ def listed(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         try:
-            result = method(self._program, *args, **kwargs)
+            result: Any = hooked(self, method.__name__, method)(self._program, *args, **kwargs)
         except Exception:
             return fail(Failure())
-        return result if type(result) is Deferred else Deferred.fromCoroutine(cast(Any, result))
+        return result if type(result) is Deferred else Deferred.fromCoroutine(result)
 
     return documented(shortcut or call, method, "Deferred[{}]")
 
@@ -97,8 +98,8 @@ class NativeClient:
     :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
     :param connect: makes an endpoint for a ``host:port``; ``None``: TCP.
     :param tls: ``True`` for TLS with the system's certificate authorities, or a context. ``ca`` and ``cert`` imply TLS.
-    :param ca: as for :class:`raftkv.client.KVClient`; likewise ``cert``, ``key``, ``user``, ``password``, ``token``
-        and ``namespace``.
+    :param ca: as for :class:`raftkv.client.KVClient`; likewise ``cert``, ``key``, ``user``, ``password``, ``token``,
+        ``namespace`` and ``on_call``.
     :param random: for the back-off.
     :param entropy: returns random bytes for the client ID, by which the servers recognise repeated writes.
     :raises ValueError: an address, a file or another argument is invalid.
@@ -124,6 +125,7 @@ class NativeClient:
         password: SecretSource | None = None,
         token: SecretSource | None = None,
         namespace: str | None = None,
+        on_call: OnCall | None = None,
         random: Random | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
@@ -134,7 +136,7 @@ class NativeClient:
         if source is not None and source.uses_tls:
             tls = tls or True
         client_tls = ClientTls(None if isinstance(tls, bool) else tls, ca=ca, cert=cert, key=key)
-        self._reporter = Reporter(write_to_twisted)
+        self._reporter = Reporter(write_to_twisted, on_call)
         policy = RetryPolicy(
             timeout_seconds=time_limit("timeout", timeout),
             attempt_timeout_seconds=time_limit("attempt_timeout", attempt_timeout),
@@ -161,7 +163,8 @@ class NativeClient:
             else session_owner((NativeClient, source and source.full_text, *sorted(given)), credentials, client_tls)
         )
         self._dispatcher = Dispatcher(make_pipeline, ClientSession(entropy=entropy, owner=owner))
-        self._program = _NativeCalls(self._dispatcher, without_global(reactor), policy, random)
+        self._program = _NativeCalls(self._dispatcher, without_global(reactor), policy, random, self._reporter)
+        self._engine = self._program  # has what the hook needs of an engine
 
     @property
     def counters(self) -> ClientCounters:
@@ -178,7 +181,7 @@ class NativeClient:
         self._program.updates.close()
         return closing
 
-    _engine = None  # the iterators of Twisted's flavour do not need one
+    _operation_prefix = ""
 
     get = listed(KeyCalls.get)
     get_bytes = listed(KeyCalls.get_bytes)
@@ -208,10 +211,12 @@ class NativeClient:
     lease_info = listed(KeyCalls.lease_info)
     leases = returns(Items[LeaseInfo], KeyCalls.leases)
 
+    _set_in_full = listed(KeyCalls.set)
+
     def _set(self, key: str | bytes, value: str | bytes, **options: Any) -> Deferred[Written]:
+        if options or self._reporter.on_call is not None:
+            return self._set_in_full(key, value, **options)
         try:
-            if options:
-                return cast("Deferred[Written]", self._program.set(key, value, **options))
             command = encoding.put_command(key_bytes(key), value_bytes(value))  # nearly all writes, in few steps
         except Exception:
             return fail(Failure())
@@ -234,7 +239,8 @@ class NativeClient:
             slices = slices_of_transactions([encoding.transaction_command(whole, fence) for whole in transactions])
         except Exception:
             return fail(Failure())
-        return self._dispatcher.submit_many(slices, None, self._dispatcher.transactions.read, timeout=timeout)
+        submit = hooked(self, "transact_many", self._dispatcher.submit_many)
+        return ensureDeferred(submit(slices, None, self._dispatcher.transactions.read, timeout=timeout))
 
 
 class _NativeCalls(KeyCalls):
@@ -246,7 +252,10 @@ class _NativeCalls(KeyCalls):
     _encoder = encoding
     _sender: Dispatcher
 
-    def __init__(self, dispatcher: Dispatcher, reactor: Any, policy: RetryPolicy, random: Random | None) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, reactor: Any, policy: RetryPolicy, random: Random | None, reporter: Reporter
+    ) -> None:
+        self.reporter = reporter
         self._sender = dispatcher
         self._reactor = reactor
         self._policy = policy
@@ -258,6 +267,8 @@ class _NativeCalls(KeyCalls):
 
     def _runtime(self) -> Runtime:
         return TwistedRuntime(self._reactor)
+
+    runtime = property(_runtime)
 
     def _retrying(self) -> tuple[RetryPolicy, Random]:
         return self._policy, self._random or SystemRandom()

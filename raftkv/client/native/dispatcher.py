@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
+from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.native.decoding import TransactionReader
 from raftkv.client.native.pipeline import CallRequest, NativeRequest, Pipeline
 from raftkv.client.process import this_process
@@ -243,6 +244,7 @@ class BulkCall:
         self._pipeline = pipeline
         self._results: list[Any] = [None] * total
         self._missing = total
+        self._attempts = ATTEMPTS.get()  # later requests are made outside the caller's context
         self._in_flight: set[NativeRequest] = set()
         self._is_over = False
         self._submit()
@@ -260,6 +262,7 @@ class BulkCall:
             self._max_stale,
             self._timeout_seconds,
         )
+        request.attempts = self._attempts
         self._in_flight.add(request)
         self._pipeline.submit(request)
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
+from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.native.decoding import is_refusal, refused
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.reporting import Reporter
@@ -60,7 +61,7 @@ class NativeRequest:
 
     __slots__ = (
         *("call", "commands", "connection", "consistency", "done", "is_admitted", "is_over", "items", "max_stale"),
-        *("login", "numbers", "results", "sent", "started", "timeout_seconds"),
+        *("attempts", "login", "numbers", "results", "sent", "started", "timeout_seconds"),
     )
 
     def __init__(
@@ -77,6 +78,7 @@ class NativeRequest:
         self.max_stale = max_stale
         self.timeout_seconds = timeout_seconds
         self.done = done
+        self.attempts = ATTEMPTS.get()
         self.started = self.sent = started
         self.is_over = False
         self.is_admitted = False
@@ -376,6 +378,8 @@ class Pipeline:
             return
         request.connection = connection
         address = self.connector.address
+        if request.attempts is not None and self._reporter.on_call is not None:
+            request.attempts.add(address)
         batch = self._batch
         if (
             request.call is None

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from raftkv.client.answers import Answer
+from raftkv.client.call_hook import ATTEMPTS, OnCall
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
@@ -70,6 +71,7 @@ class Engine:
         max_running: int,
         entropy: Callable[[int], bytes] = os.urandom,
         write: WriteLine = write_to_logging,
+        on_call: OnCall | None = None,
     ) -> None:
         if not isinstance(max_running, int) or max_running < 1:
             raise ValueError(f"max_connections: found {max_running!r}, expected at least 1")
@@ -78,12 +80,12 @@ class Engine:
         self._make_runtime = make_runtime
         self._max_running = max_running
         self._write = write
-        self.reporter = Reporter(write)
+        self.reporter = Reporter(write, on_call)
         # _here() checks these at the start of each operation. The rest uses them directly, to save a system call.
         self._parts = _Parts(make_core(entropy=entropy), make_runtime(), max_running, self.reporter)
 
     def __reduce__(self) -> tuple[Callable[..., Engine], tuple[object, ...]]:
-        make = partial(Engine, max_running=self._max_running, write=self._write)
+        make = partial(Engine, max_running=self._max_running, write=self._write, on_call=self.reporter.on_call)
         return make, (self._make_core, self._make_runtime)
 
     @property
@@ -303,6 +305,8 @@ class Engine:
             send = call.send(runtime.now())
             if isinstance(send, GiveUp):
                 raise send.error
+            if self.reporter.on_call is not None and (attempts := ATTEMPTS.get()):
+                attempts.add(call.address)
             verdict: Finished[Any] | RetryAfter | GiveUp | None
             try:
                 answer = await (wait.exchange(call.address, send, stop) if wait else runtime.exchange(send, stop))

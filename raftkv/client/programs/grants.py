@@ -47,7 +47,7 @@ async def take(
         except BaseException as error:
             if granted or (error.outcome == "unknown" if isinstance(error, RaftKVError) else call.is_doubtful):
                 returning = _give_back(engine, call.repeated(engine.runtime.now()), granted, give_back)
-                await _see_through(engine, returning)
+                await see_through(engine, returning)
             raise
         finally:
             engine.end(call)
@@ -62,7 +62,7 @@ async def give_back(engine: Engine, make: Callable[[], Operation[T]], *, timeout
         except (RaftKVError, GeneratorExit):
             raise
         except BaseException:
-            await _see_through(engine, engine.insist(call.repeated(engine.runtime.now())))
+            await see_through(engine, engine.insist(call.repeated(engine.runtime.now())))
             raise
         finally:
             engine.end(call)
@@ -79,7 +79,7 @@ async def _give_back(
         await engine.insist(engine.core.call(operation, now=engine.runtime.now()))
 
 
-async def _see_through(engine: Engine, program: Coroutine[Any, Any, Any]) -> None:
+async def see_through(engine: Engine, program: Coroutine[Any, Any, Any]) -> None:
     """Run a coroutine in the background, and wait up to two seconds for its end. Its errors are ignored."""
     ended = Flag()
 

@@ -157,8 +157,7 @@ class LeaseKeeper:
         try:
             kept = await self._engine.call(operations.keep_alive(self.id, queues=False), timeout_seconds=left)
         except LeaseNotFound:
-            self.is_gone = True
-            self._report()
+            self.lose()
             return False
         except RaftKVError as error:
             # Try again, whatever the error: only the time decides whether the lease is lost.
@@ -170,6 +169,11 @@ class LeaseKeeper:
         self._valid_until = max(self._valid_until, sent + kept.ttl)
         self._next_at = sent + kept.ttl / KEEPALIVES_PER_TTL
         return True
+
+    def lose(self) -> None:
+        """Report the loss, and send no more keepalives."""
+        self.is_gone = True
+        self._report()
 
     def _report(self) -> None:
         """Report the loss to the user's program, unless the program ended the lease itself."""

@@ -8,6 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
+from raftkv.client.call_hook import hooked
 from raftkv.client.calls import Calls
 from raftkv.client.handles import (
     CacheHandle,
@@ -36,6 +37,11 @@ S = TypeVar("S", bound=Handle[Any])
 T = TypeVar("T")
 
 
+def _hooked(handle: Any, name: str, make: Callable[[], Awaitable[T]]) -> Callable[[], Coroutine[Any, Any, T]]:
+    # The hook runs before the caller has the result, so that a lock is released if a signal interrupts the hook.
+    return hooked(handle, name, make, BlockingRuntime.call_in_caller)
+
+
 def blocking(
     method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], T]:
@@ -43,7 +49,9 @@ def blocking(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         context = copy_context()  # shows update() whether it is nested
-        return run(self._engine, lambda: context.run(method, self._program, *args, **kwargs))
+        return run(
+            self._engine, _hooked(self, method.__name__, lambda: context.run(method, self._program, *args, **kwargs))
+        )
 
     return documented(call, method, "{}")
 
@@ -54,7 +62,7 @@ def blocking_self(
     """Likewise, but the method returns its object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
-        run(self._engine, lambda: method(self._program, *args, **kwargs))
+        run(self._engine, _hooked(self, method.__name__, lambda: method(self._program, *args, **kwargs)))
         return self
 
     return documented(call, method, "Self")
@@ -66,7 +74,11 @@ def blocking_end(
     """Likewise, for the end of a ``with`` block: the coroutine runs even if its caller is interrupted before that."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return leave(self._engine, lambda: method(self._program, *args, **kwargs))
+        return leave(
+            self._engine,
+            lambda: method(self._program, *args, **kwargs),
+            lambda make: _hooked(self, method.__name__, make),
+        )
 
     return documented(call, method, "{}")
 
@@ -80,7 +92,7 @@ class _Iterator(Generic[T]):
 
     def __next__(self) -> T:
         program: Iteration[T] = self._program
-        return take(self._engine, program)
+        return take(self._engine, program.at_hand, _hooked(self, "next", program.fill))
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):
@@ -143,7 +155,7 @@ class Registration(Handle[RegistrationProgram]):
 
 
 class Lock(LockHandle):
-    """A lock that is held during a ``with`` block."""
+    """A lock, or a slot of a semaphore, that is held during a ``with`` block."""
 
     acquire = blocking_self(LockProgram.acquire)
     release = blocking(LockProgram.release)
@@ -187,6 +199,8 @@ class Election(ElectionHandle):
 
         If the leadership was lost when ``work`` returns, it runs again after the next election. It cannot be stopped
         from outside, so it should check ``lost`` now and then, and return.
+
+        It also runs again if one of its calls has failed because the cluster was unavailable.
 
         :param work: called with the leadership.
         :param value: the value to publish.
@@ -244,6 +258,7 @@ class KVClient(ClientHandle):
     leases = returns(Items[LeaseInfo], Calls.leases)
 
     lock = returns(Lock, Calls.lock)
+    semaphore = returns(Lock, Calls.semaphore)
     lock_info = blocking(Calls.lock_info)
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = blocking(Calls.unlock)

@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
@@ -124,6 +124,10 @@ class BlockingRuntime:
         if inspect.isawaitable(result):
             raise TypeError("the blocking client expects a function, got a coroutine")
         return result
+
+    def call_in_caller(self, function: Callable[[], None]) -> None:
+        """Call a function in the thread that waits for the current job, without waiting for it."""
+        self._job.call_in_caller(function)
 
     async def call_back(self, function: Callable[[], object]) -> None:
         errors: list[BaseException] = []
@@ -289,8 +293,11 @@ def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:
     return runtime.run(make)  # type: ignore[arg-type]  # the calls over HTTP return coroutines
 
 
-def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Run the coroutine that ends a ``with`` block, even if the caller is interrupted before it starts."""
+def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]], add_hook: Callable[[Any], Any]) -> T:
+    """Run the coroutine that ends a ``with`` block, even if the caller is interrupted before it starts.
+
+    :param add_hook: wraps ``make``. It is called here, since that call can be interrupted too.
+    """
     started: list[None] = []
     ended: list[None] = []
 
@@ -304,7 +311,7 @@ def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         ended.append(None)
 
     try:
-        return run(engine, make_noted)
+        return run(engine, add_hook(make_noted))
     except BaseException:
         if not started:
             try:
@@ -317,24 +324,10 @@ def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         raise
 
 
-class HasAtHand(Protocol[T]):
-    """An iteration, such as :class:`raftkv.client.programs.iteration.Iteration`."""
-
-    @property
-    def at_hand(self) -> deque[T]:
-        """The items that have arrived."""
-        ...
-
-    async def fill(self) -> None:
-        """Wait until an item has arrived."""
-        ...
-
-
-def take(engine: Engine, program: HasAtHand[T]) -> T:
+def take(engine: Engine, at_hand: deque[T], fill: Callable[[], Awaitable[None]]) -> T:
     """Return the next item of an iteration. An item that has arrived needs no worker."""
-    at_hand = program.at_hand
     while not at_hand:
-        run(engine, program.fill)
+        run(engine, fill)
     # No calls from here on, so neither another thread nor a signal handler can interfere.
     item = at_hand[0]
     del at_hand[0]

@@ -29,6 +29,7 @@ from types import BuiltinFunctionType, coroutine
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
+from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.process import on_fork, this_process
 from raftkv.client.reporting import write_to_logging
 from raftkv.client.runtime import monotonic_clock
@@ -300,6 +301,7 @@ class Job(Generic[T]):
         self.undo: Callable[[], Coroutine[Any, Any, object]] | None = None
         self._worker = worker
         self._make = make
+        self._attempts = ATTEMPTS.get()  # kept between the steps, since all jobs share the context of the worker
         self._at_end = at_end
         self._coroutine: Coroutine[Any, Any, T] | None = None
         self._has_caller = self._is_cancelled = False
@@ -405,6 +407,7 @@ class Job(Generic[T]):
 
     def _step(self, program: Coroutine[Any, Any, T]) -> None:
         self._worker.current = self
+        ATTEMPTS.set(self._attempts)
         try:
             until = program.send(None)
         except StopIteration as end:
@@ -415,6 +418,7 @@ class Job(Generic[T]):
             self._error = error
         else:
             if isinstance(until, float):
+                self._attempts = ATTEMPTS.get()
                 self._worker.paused[self] = until
                 return
             program.close()
