@@ -36,4 +36,11 @@ MUTANTS = (
         edits=(Edit("raftkv/client/key_calls.py", "lease=old.lease or None", "lease=None"),),
         hints=("tests.client.test_update",),
     ),
+    Mutant(
+        name="semaphore-admits-one-more",
+        rule="A waiter holds a slot only when fewer keys than the limit are older than its own.",
+        reference="our design",
+        edits=(Edit("raftkv/client/programs/semaphore_program.py", "len(older) >= ", "len(older) > "),),
+        hints=("tests.seeds.test_semaphore_simulation",),
+    ),
 )

@@ -82,7 +82,7 @@ class NodeConnections:
         return self._grpc
 
 
-class _Socket(FileDescriptor):
+class NodeSocket(FileDescriptor):
     """The node's transport; subclasses are the client. Twisted buffers the output, and this class is its reactor.
 
     What the client sends at one instant mostly arrives in one read.
@@ -167,7 +167,7 @@ class _Socket(FileDescriptor):
         self._event(self._close)
 
 
-class HttpClient(_Socket):
+class HttpClient(NodeSocket):
     """One connection of HTTP/1.1.
 
     :param stream: receives the chunks of a response as they arrive; without it, they are joined.
@@ -230,7 +230,7 @@ class HttpClient(_Socket):
             self.pending.popleft().errback(OutcomeUnknown("the connection was closed"))
 
 
-class RpcClient(_Socket):
+class RpcClient(NodeSocket):
     """One connection to the RPC port."""
 
     def __init__(self, node: NodeConnections) -> None:

@@ -1,0 +1,97 @@
+"""Real clients on a simulated cluster: semaphores under faults, planted bugs, and outages of chosen lengths."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.client.programs.lease_program import LeaseKeeper
+from raftkv.client.programs.semaphore_program import SemaphoreProgram
+from raftkv.simulation.semaphore_simulation import SemaphoreSimulation, run_semaphore_seed
+from tests.seeds.seed_search import assert_caught
+
+
+class SeedTests(SynchronousTestCase):
+    """Whole runs."""
+
+    def test_seeds(self) -> None:
+        """The limit and the order hold, every end of a wait occurs, and a seed repeats exactly."""
+        outcomes = [run_semaphore_seed(seed) for seed in (0, 1, 2, 0)]
+        self.assertEqual([each.details for each in outcomes], [""] * 4)
+        self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
+        counts = sum((Counter(each.operations) for each in outcomes), Counter())
+        self.assertLessEqual({"last_slots_held", "waits_cancelled", "waits_given_up"}, set(+counts))
+
+    def test_one_too_many(self) -> None:
+        """A client that does not count its own key is caught."""
+        join = SemaphoreProgram._join
+
+        async def miscount(*arguments):
+            return await join(*arguments) - 1
+
+        self.patch(SemaphoreProgram, "_join", miscount)
+        assert_caught(self, run_semaphore_seed, "^Violation: semaphore limit:")
+
+    def test_loss_is_not_reported(self) -> None:
+        """A holder that relies on its slot for too long is caught."""
+        self.patch(LeaseKeeper, "remaining_seconds", 2.0)
+        assert_caught(self, run_semaphore_seed, "^Violation: slot lost:")
+
+
+class OutageTests(SynchronousTestCase):
+    """All nodes pause."""
+
+    def setUp(self) -> None:
+        self.simulation = SemaphoreSimulation(0)
+        self.cluster, self.clock = self.simulation.cluster, self.simulation.cluster.clock
+        self.cluster.start_all()
+        self.clock.advance(2)
+
+    def pause(self, seconds: float) -> None:
+        for node in self.cluster.nodes.values():
+            node.life.clock.pause()
+            self.clock.callLater(seconds, node.life.clock.resume)
+        self.clock.advance(seconds)
+
+    def result(self, call):
+        self.clock.run_while(lambda: not call.called, limit_seconds=120)
+        return self.successResultOf(call)
+
+    def test_lead(self) -> None:
+        """Elected work completes, whichever of the outage, ``timeout`` and ``ttl`` is the longest."""
+        for timeout, ttl, outage in (2, 10, 3), (2, 10, 4), (2, 10, 14), (10, 30, 14), (10, 2, 4), (10, 10, 400):
+            client, end = self.simulation.machine(timeout=timeout).client, self.clock.seconds() + 2 + outage
+
+            async def job(leadership, client=client, end=end):
+                while self.clock.seconds() < end:
+                    await client.increment("n", lock=leadership)
+                    await deferLater(self.clock, 0.3)
+                return "complete"
+
+            leading = client.election("e").lead(job, "me", ttl=ttl)
+            self.clock.advance(1)
+            self.pause(outage)
+            self.assertEqual(self.result(leading), "complete")
+
+    def test_dead_holder(self) -> None:
+        """A holder that is cut off learns of its loss before the next waiter gets the slot."""
+        machines = [self.simulation.machine() for _ in range(2)]
+        first, second = (each.client.semaphore("s", 1, ttl=3) for each in machines)
+        lost = self.result(first.acquire()).when_lost()
+        machines[0].cut_until = self.clock.seconds() + 1000
+        waiting = second.acquire()
+        self.assertTrue(self.result(lost))
+        self.assertNoResult(waiting)
+        self.assertTrue(self.result(self.result(waiting).release()))
+
+    def test_waiter(self) -> None:
+        """A wait outlasts an outage that is longer than its lease and than the client's time limit."""
+        first, second = (self.simulation.machine().client.semaphore("s", 1, wait=None) for _ in range(2))
+        self.result(first.acquire())
+        waiting = second.acquire()
+        self.clock.advance(1)
+        self.pause(100)
+        self.result(first.release())
+        self.assertTrue(self.result(self.result(waiting).release()))
