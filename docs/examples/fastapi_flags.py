@@ -9,7 +9,7 @@ from raftkv.client.aio import KVClient
 
 @asynccontextmanager
 async def lifespan(app):
-    async with KVClient.from_env() as client, client.cache("flags/") as app.state.flags:
+    async with KVClient.from_env() as client, client.cache("shop/flags/") as app.state.flags:
         yield
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-import runpy
 import shutil
 import socket
 import subprocess
@@ -13,11 +11,9 @@ import tarfile
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from unittest import mock
 from urllib.request import ProxyHandler, build_opener
 
 from raftkv import __version__
-from raftkv.client.sync import KVClient
 from tests.functional.processes import ROOT, FunctionalTestCase, free_port
 
 EXAMPLES = ROOT / "docs" / "examples"
@@ -133,6 +129,9 @@ class ClientPackageTests(FunctionalTestCase):
         self.assertIn("raftkv is not on the path; install it", self.call(*pytest, status=1))
         self.variables["PATH"] += f":{Path(sys.executable).parent}"
         self.assertIn("ProcessCluster", self.call(*pytest))
+        self.call(
+            self.python, "-Bm", "pytest", "-pno:cacheprovider", "-c", os.devnull, str(EXAMPLES / "test_counters.py")
+        )
         self.call(*UV, "sync", "--no-dev")
         self.start(1)
         self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
@@ -191,27 +190,4 @@ class ClientPackageTests(FunctionalTestCase):
         self.wait_until(listens, "gunicorn to listen", 120)
         with ThreadPoolExecutor(10) as users:
             self.assertEqual(sorted(users.map(next_invoice, range(300))), list(range(1, 301)))
-        self.assertEqual([node.get("invoices/last") for node in self.nodes if node.is_running], ["300", "300"])
-
-
-class ExampleTests(FunctionalTestCase):
-    """The other examples, beside a node."""
-
-    def test_fastapi_and_celery(self) -> None:
-        """The application shows its flag, and the task writes under its lock."""
-        node = self.make_node()
-        node.start()
-        self.wait_ready(node)
-        self.enterContext(mock.patch.dict(os.environ, {"RAFTKV_ADDRESSES": node.url}))
-        client = self.enterContext(KVClient.from_env())
-        client.set("flags/dark", "on")
-        web, queue = (runpy.run_path(str(EXAMPLES / name)) for name in ("fastapi_flags.py", "celery_report.py"))
-        self.addCleanup(queue["client"].close)
-
-        async def theme() -> str:
-            async with web["app"].router.lifespan_context(web["app"]):
-                return str(await web["theme"]())
-
-        self.assertEqual(asyncio.run(theme()), "dark")
-        queue["make_report"].apply(["monday"], throw=True)
-        self.assertEqual(client.get("reports/last"), "monday")
+        self.assertEqual([node.get("shop/invoices/last") for node in self.nodes if node.is_running], ["300", "300"])

@@ -36,7 +36,7 @@ class ManualTests(SynchronousTestCase):
         self.patch(raftkv.client, "KVClient", lambda *_: self.driver.make(*self.cluster.addresses))
         for flavour in (raftkv.client.aio, raftkv.client.sync):
             made: Any = flavour.KVClient
-            self.patch(flavour, "KVClient", lambda *_, made=made: made(*self.cluster.addresses))
+            self.patch(flavour, "KVClient", lambda *_, made=made, **more: made(*self.cluster.addresses, **more))
         self.clock = Clock()
         network = RpcNetwork(self.clock)
         node = OneNode()

@@ -125,7 +125,7 @@ class ExampleTests(MemoryTestCase):
         example = self.load("feature_flags.py")
         with example.open_flags(self.client) as flags:
             self.assertFalse(example.is_enabled(flags, "dark", "ann"))
-            flags.wait_for(self.client.set("flags/dark", "30").revision)
+            flags.wait_for(self.client.set("shop/flags/dark", "30").revision)
             self.assertApproximates(sum(example.is_enabled(flags, "dark", user) for user in range(1000)), 300, 50)
 
     def test_service_discovery(self) -> None:
@@ -142,25 +142,40 @@ class ExampleTests(MemoryTestCase):
         """The rows of a file become counters."""
         with contextlib.redirect_stdout(io.StringIO()) as output:
             self.load("counters.py").load_stock(self.client, ["nails,5", "screws,7"])
-        self.assertEqual((self.client.increment("stock/screws", -1).value, output.getvalue()), (6, "2 of 2\n"))
+        self.assertEqual((self.client.increment("shop/stock/screws", -1).value, output.getvalue()), (6, "2 of 2\n"))
+
+    def test_daily_job(self) -> None:
+        """A job runs until it has succeeded today."""
+        run_daily = self.load("daily_job.py").run_daily
+        self.client.set("shop/daily/report", "2020-01-01")
+        self.assertRaises(ZeroDivisionError, run_daily, self.client, "report", lambda: 1 / 0)
+        self.assertEqual([run_daily(self.client, "report", list) for _ in range(2)], [True, False])
+
+    def test_typed_settings(self) -> None:
+        """Settings have their types and defaults, and a wrong type is refused."""
+        example = self.load("typed_settings.py")
+        self.client.set("shop/settings/is_open", "false")
+        with example.follow_settings(self.client) as settings:
+            self.assertEqual(settings(), example.Settings(page_size=20, is_open=False))
+        self.assertRaises(ValueError, example.parse, {"page_size": "true"})
 
     def test_job_scheduler(self) -> None:
         """When the leader ends, the other scheduler runs the next job."""
         example = self.load("job_scheduler.py")
 
         async def run() -> list[str]:
-            async with self.store.client(aio.KVClient) as client, client.watch(prefix="results/") as results:
+            async with self.store.client(aio.KVClient) as client, client.watch(prefix="shop/results/") as results:
                 schedulers = {
                     name: asyncio.create_task(example.schedule(client, name, lambda _, n=name: asyncio.sleep(0, n)))
                     for name in "ab"
                 }
                 workers = []
                 for number in range(2):
-                    await client.set(f"jobs/{number}", "work")
+                    await client.set(f"shop/jobs/{number}", "work")
                     workers.append((await anext(results)).record.text)
                     schedulers[workers[-1]].cancel()
                 await asyncio.wait(schedulers.values())
                 return workers
 
         self.assertEqual(sorted(asyncio.run(asyncio.wait_for(run(), GUARD_SECONDS))), ["a", "b"])
-        self.assertEqual(list(self.client.keys()), ["results/0", "results/1"])
+        self.assertEqual(list(self.client.keys()), ["shop/results/0", "shop/results/1"])

@@ -1,0 +1,32 @@
+"""Typed settings that follow the keys below ``shop/settings/``, whose values are JSON."""
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+
+
+@dataclass(frozen=True)
+class Settings:
+    page_size: int = 20
+    is_open: bool = True
+
+
+def parse(texts) -> Settings:
+    """Return the settings in a mapping, with defaults for missing keys."""
+    values = {}
+    for name, default in asdict(Settings()).items():
+        values[name] = json.loads(texts[name]) if name in texts else default
+        if type(values[name]) is not type(default):
+            raise ValueError(f"{name}: found {texts[name]}, expected {type(default).__name__}")
+    return Settings(**values)
+
+
+@contextmanager
+def follow_settings(client) -> Iterator[Callable[[], Settings]]:
+    """Provide a function that returns the latest valid settings, without a request."""
+    cache, latest = client.cache("shop/settings/"), {}
+    cache.on_change(lambda events: latest.update(settings=parse(cache.snapshot())))  # the client logs its errors
+    with cache:
+        latest.setdefault("settings", parse(cache.snapshot()))  # an invalid value prevents the start
+        yield lambda: latest["settings"]

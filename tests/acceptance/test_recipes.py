@@ -1,0 +1,240 @@
+"""Runs each recipe and example in three processes, of which one fails and one is killed.
+
+They use the account of the production guide on a closed cluster, and the times to live of the examples.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from raftkv.client.sync import KVClient
+from tests.functional.closed_node import ClosedNodeTestCase
+from tests.functional.commands import run_here
+from tests.functional.processes import ROOT, environment
+
+EXAMPLES = ROOT / "docs" / "examples"
+# Evaluates each line of its input, and prints the result. An exception ends it, through the blocks that it has entered.
+CALLER = """
+import asyncio, contextlib, sys, raftkv.client.aio, raftkv.client.sync
+client = raftkv.client.sync.KVClient.from_env()
+def step():
+    print(repr("working"))
+    return eval(input())
+with contextlib.ExitStack() as blocks:
+    enter = blocks.enter_context
+    exec(sys.argv[1])
+    while True:
+        print(repr(eval(input())))
+"""
+
+
+class Caller(subprocess.Popen):
+    """A process that runs an example."""
+
+    def send(self, expression: str) -> None:
+        self.stdin.write(expression.encode() + b"\n")
+
+    def result(self) -> Any:
+        assert select.select([self.stdout], [], [], 120)[0], "the caller is silent"
+        line = self.stdout.readline()
+        assert line, self.stderr.read().decode()
+        return ast.literal_eval(line.decode())
+
+    def ask(self, expression: str) -> Any:
+        self.send(expression)
+        return self.result()
+
+    def fail(self, expression: str = "1 / 0", error: str = "ZeroDivisionError") -> None:
+        self.send(expression)
+        output = self.communicate(timeout=120)[1].decode()
+        assert error in output.splitlines()[-1], output
+
+
+def next_working(callers: list[Caller]) -> Caller:
+    """Wait until exactly one of the callers has reached ``step()``, and remove it from the list."""
+    (ready,), _, _ = select.select([each.stdout for each in callers], [], [], 120)
+    caller = callers.pop([each.stdout for each in callers].index(ready))
+    assert caller.result() == "working"
+    return caller
+
+
+class RecipeTests(ClosedNodeTestCase):
+    """One test for each file of ``docs/examples``, and for each recipe within a page."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        self.variables = {"RAFTKV_ADDRESSES": node.url}
+        guide = (ROOT / "docs/production.md").read_text()
+        for command in re.findall(r"raftkv ((?:role|user|token) add shop[^>\n]*)", guide):
+            done = run_here(node.data_dir, *command.split(), "-a", "unix:control.sock")
+            self.assertEqual(done.returncode, 0, done.stderr)
+        self.variables["RAFTKV_TOKEN"] = done.stdout.strip()
+        self.close_cluster()
+        self.client = KVClient(node.url, token=self.variables["RAFTKV_TOKEN"])
+        self.addCleanup(self.client.close)
+
+    def processes(self, *command: str) -> list[Caller]:
+        options = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        variables = environment(self.variables, first_path=str(EXAMPLES))
+        callers = [Caller(command, env=variables, bufsize=0, start_new_session=True, **options) for _ in range(3)]
+        for caller in callers:
+            self.addCleanup(caller.__exit__, None, None, None)
+            self.addCleanup(caller.kill)
+        return callers
+
+    def start(self, *lines: str, then: str = "") -> list[Caller]:
+        """Start three callers of the example that the test is named after."""
+        name = self._testMethodName.removeprefix("test_")
+        imports = [f"from {name} import *"] if (EXAMPLES / f"{name}.py").exists() else []
+        callers = self.processes(sys.executable, "-Bc", CALLER, "\n".join([*imports, *lines]))
+        for caller in callers if then else ():
+            caller.send(then)
+        return callers
+
+    def last_in_turn(self, callers: list[Caller]) -> Caller:
+        """Let the first caller fail in its turn, kill the second, and return the third in its turn."""
+        next_working(callers).fail()
+        next_working(callers).kill()
+        return next_working(callers)
+
+    def survivor(self, callers: list[Caller], expression: str, expected: Any) -> Caller:
+        """Wait until all callers have a result. Then let one fail, kill one, and return the third."""
+        for caller in callers:
+            self.wait_for_result(caller, expression, expected)
+        callers[0].fail()
+        callers[1].kill()
+        return callers[2]
+
+    def wait_for_result(self, caller: Caller, expression: str, expected: Any) -> None:
+        self.wait_until(lambda: caller.ask(expression) == expected, f"{expression} to be {expected}", 120)
+
+    def test_all_are_tested(self) -> None:
+        """Each example has a test here, unless it is a test itself."""
+        names = [path.stem for path in EXAMPLES.glob("*.py") if not path.stem.startswith("test_")]
+        self.assertEqual([name for name in names if not hasattr(self, f"test_{name}")], [])
+
+    def test_daily_job(self) -> None:
+        """The third machine completes the job, and it does not run again."""
+        last = self.last_in_turn(self.start(then="run_daily(client, 'report', step)"))
+        self.assertEqual((last.ask("None"), last.ask("run_daily(client, 'report', step)")), (True, False))
+
+    def test_cron(self) -> None:
+        """The line for a shell starts its job once, also if that run fails or is killed."""
+        (line,) = re.findall(r"^raftkv set .* && make-report$", (ROOT / "docs/examples.md").read_text(), re.MULTILINE)
+        self.variables["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        for end, status in (("exit 77", 77), ("kill -9 $$", -signal.SIGKILL)):
+            callers = self.processes("sh", "-c", line.replace("make-report", end))
+            self.assertEqual([each.wait(120) for each in callers].count(status), 1)
+            self.assertEqual(self.client.delete_prefix("shop/").deleted, 1)
+
+    def test_semaphore(self) -> None:
+        """The slots of a failed and of a killed holder become free."""
+        first, second, third = self.start("take = lambda: enter(client.semaphore('shop/printers', 2)).lost")
+        self.assertEqual((first.ask("take()"), second.ask("take()")), (False, False))
+        third.send("take(), take()")
+        self.wait_until(lambda: self.client.count(prefix="shop/") == 3, "the third caller to wait", 120)
+        first.fail()
+        second.kill()
+        self.assertEqual((third.result(), self.client.count(prefix="shop/")), ((False, False), 2))
+
+    def test_job_scheduler(self) -> None:
+        """A failed job ends no scheduler, and the job of a killed scheduler runs again."""
+        job = "lambda _: asyncio.to_thread(step)"
+        callers = self.start(f"asyncio.run(schedule(raftkv.client.aio.KVClient.from_env(), 'me', {job}))")
+        self.client.put_many({"shop/jobs/1": "", "shop/jobs/2": ""})
+        leader = next_working(callers)
+        self.assertEqual(leader.ask("1 / 0"), "working")
+        leader.kill()
+        leader = next_working(callers)
+        leader.send("'done'")
+        self.wait_until(lambda: self.client.get("shop/results/2") == "done", "the result")
+        self.assertIn("failed: ZeroDivisionError", self.client.get("shop/results/1"))
+        self.client.set("shop/jobs/3", "")
+        self.assertEqual((leader.result(), callers[0].poll()), ("working", None))
+
+    def test_typed_settings(self) -> None:
+        """Changes arrive with their types, and an invalid one is logged and ignored."""
+        callers = self.start("settings = enter(follow_settings(client))")
+        self.client.set("shop/settings/page_size", "50")
+        last = self.survivor(callers, "settings().page_size", 50)
+        self.client.set("shop/settings/page_size", "true")
+        self.assertTrue(any(b"found true, expected int" in line for line in last.stderr))
+        self.assertEqual(last.ask("settings().page_size"), 50)
+        self.client.delete("shop/settings/page_size")
+        self.wait_for_result(last, "settings().page_size", 20)
+
+    def test_feature_flags(self) -> None:
+        """A flag reaches all callers, and a mistyped one is off."""
+        callers = self.start("flags = enter(open_flags(client))")
+        self.client.set("shop/flags/dark", "100")
+        last = self.survivor(callers, "is_enabled(flags, 'dark', 'ann')", True)
+        self.client.set("shop/flags/dark", "100%")
+        self.wait_for_result(last, "is_enabled(flags, 'dark', 'ann')", False)
+
+    def test_service_discovery(self) -> None:
+        """Only the surviving server remains in the directory."""
+        callers = self.start("directory = enter(open_directory(client, 'shop'))")
+        for port, caller in enumerate(callers, 1):
+            caller.ask(f"bool(enter(announce(client, 'shop', 'web:{port}')))")
+        last = self.survivor(callers, "len(directory)", 3)
+        self.wait_for_result(last, "len(directory), choose(directory)", (1, "web:3"))
+
+    def test_counters(self) -> None:
+        """The callers share one rate limit, and a load completes after others have ended within their files."""
+        load = "def load():\n with contextlib.redirect_stdout(None): load_stock(client, rows())"
+        rows = (
+            "def rows():\n yield 'nails,5'\n with contextlib.redirect_stdout(sys.__stdout__): row = step()\n yield row"
+        )
+        first, second, last = callers = self.start(load, rows)
+        self.assertEqual([each.ask("is_allowed(client, 'ann')") for each in callers * 2], [True] * 3 + [False] * 3)
+        self.assertEqual([each.ask("load()") for each in callers], ["working"] * 3)
+        first.fail("'malformed'", "ValueError")
+        second.kill()
+        last.ask("'screws,7'")
+        self.assertEqual([record.text for record in self.client.range(prefix="shop/stock/")], ["5", "7"])
+
+    def test_tracing(self) -> None:
+        """Each process records its own calls."""
+        callers = self.start(
+            "from opentelemetry.sdk.trace import SpanProcessor, TracerProvider",
+            "provider, processor, names = TracerProvider(), SpanProcessor(), []",
+            "processor.on_end = lambda span: names.append(span.name)",
+            "provider.add_span_processor(processor)",
+            "client = client.from_env(on_call=span_hook(provider.get_tracer('shop')))",
+        )
+        last = self.survivor(callers, "client.increment('shop/n').value and names", ["raftkv increment"])
+        self.assertEqual(last.ask("client.get('shop/n'), names[1:]"), ("3", ["raftkv get"]))
+
+    def test_django_counter(self) -> None:
+        """Requests that end under the lock use up no number."""
+        pause = "client.update = lambda *given, call=client.update, **more: step() or call(*given, **more)"
+        self.assertEqual(self.last_in_turn(self.start(pause, then="next_invoice(None).content")).ask("None"), b"1")
+
+    def test_celery_report(self) -> None:
+        """The task runs in one worker at a time, and is retried while the lock is held."""
+        pause = "client.set = lambda *given, call=client.set, **more: step() or call(*given, **more)"
+        self.last_in_turn(self.start(pause, then="make_report.apply(['monday']).get()")).ask("None")
+        self.assertEqual(self.client.get("shop/reports/last"), "monday")
+
+    def test_fastapi_flags(self) -> None:
+        """Each server follows the flag."""
+        callers = self.start(
+            "run, life = enter(asyncio.Runner()).run, app.router.lifespan_context(app)",
+            "run(life.__aenter__())",
+            "blocks.callback(lambda: run(life.__aexit__(None, None, None)))",
+        )
+        self.client.set("shop/flags/dark", "on")
+        last = self.survivor(callers, "run(theme())", "dark")
+        self.client.delete("shop/flags/dark")
+        self.wait_for_result(last, "run(theme())", "light")
