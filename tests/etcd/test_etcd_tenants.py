@@ -278,8 +278,11 @@ class CallTests(TenantTestCase):
         self.change("a", roles=["b"], etcd_namespace="b")
         self.advance(0.5)
         self.cluster.crash(name, power_loss=True)
+        self.isolate()
         self.cluster.start(name)
         self.node = self.nodes[name]
+        self.wait(lambda: self.node.authorizer.has_users)
+        self.cluster.network.heal()
         self.assertIn("header", self.call("a", "Put", key=b"k"))
 
     def test_permissions(self):
