@@ -54,7 +54,7 @@ function Figure({ label, value, unit, note, readings }) {
 
 /** Return the state of a member in a word, and how serious it is. */
 function healthOf(member, status) {
-  if (member.former) return ["", "Replaced"];
+  if (member.former) return ["", "Former"];
   if (!status) {
     const silent = member.healthy === false ? ` for ${duration(member.last_contact)}` : "";
     return ["bad", `No answer${silent}`];
