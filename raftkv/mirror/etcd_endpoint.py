@@ -37,6 +37,8 @@ TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call
 
 _PROBE_SECONDS: Final = 2.0
 _BY_NAME: Final = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
+_PROBE: Final = _BY_NAME["MemberList"]
+_UNIDENTIFIED: Final = "DNS does not answer, and the server at the last known address does not show its cluster"
 #: etcd sends some of these with the code UNKNOWN.
 _TEMPORARY_TEXTS: Final = ("too many requests", "context canceled", "deadline exceeded", "stopped", "proposal dropped")
 
@@ -126,11 +128,33 @@ def _cluster_of(decoded: Any, response: http.client.HTTPResponse) -> str:
     return response.headers.get("X-Raft-History") or str(decoded.header.cluster_id)
 
 
-def _check_cluster(url: str, dialing: Dialing, cluster: str) -> None:
-    """Refuse the response of another cluster at a remembered address. The checkpoint has kept a write from its keys."""
-    if dialing.is_remembered and dialing.cluster not in ("", cluster):
-        raise EndpointError(UNAVAILABLE, f"{url}: {NEW_OWNER}")
-    dialing.found(cluster)
+class _ClusterCheck:
+    """Keeps the mirror from another cluster at a remembered address."""
+
+    def __init__(self) -> None:
+        self._latest = ""  # for a name that has not responded yet
+
+    def _expected(self, dialing: Dialing) -> str:
+        return (dialing.cluster or self._latest) if dialing.is_remembered else ""
+
+    def connection(self, url: str, dialing: Dialing, probe: Callable[[], str]) -> None:
+        """Check a new connection, before it carries credentials or keys.
+
+        :param probe: asks the server for its cluster, without credentials; returns an empty text if it refuses.
+        """
+        if not self._expected(dialing):
+            return
+        if cluster := probe():
+            self.response(url, dialing, cluster)
+        elif not url.startswith("https:"):  # otherwise the server has a certificate for the name
+            raise EndpointError(UNAVAILABLE, f"{url}: {_UNIDENTIFIED}")
+
+    def response(self, url: str, dialing: Dialing, cluster: str) -> None:
+        """Check and note the cluster that a response names."""
+        if self._expected(dialing) not in ("", cluster):
+            raise EndpointError(UNAVAILABLE, f"{url}: {NEW_OWNER}")
+        dialing.found(cluster)
+        self._latest = cluster
 
 
 class _Connection(http.client.HTTPConnection):
@@ -159,8 +183,9 @@ class _Connection(http.client.HTTPConnection):
 class _GatewayChannel:
     """Calls to one node over HTTP/1.1 with JSON."""
 
-    def __init__(self, url: str, tls: ClientTls) -> None:
+    def __init__(self, url: str, tls: ClientTls, check: _ClusterCheck) -> None:
         self._url = url
+        self._check = check
         self._tls = tls
         self._connection = _Connection(self._url, self._tls)
 
@@ -176,6 +201,8 @@ class _GatewayChannel:
 
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
         with self._errors(self._connection):
+            if self._connection.sock is None:
+                self._connect(self._connection)
             self._post(self._connection, method, request, token)
             response = self._connection.getresponse()
             body = response.read()
@@ -185,13 +212,13 @@ class _GatewayChannel:
             if response.status == http.client.REQUEST_ENTITY_TOO_LARGE:  # a repeat would get the same answer
                 raise EndpointError(INVALID_ARGUMENT, f"{self._url}: the request is too large for a proxy") from None
             raise
-        _check_cluster(self._url, self.dialing, _cluster_of(decoded, response))
+        self._check.response(self._url, self.dialing, _cluster_of(decoded, response))
         return decoded
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
         connection = _Connection(self._url, self._tls)
         with self._errors(connection):
-            connection.connect()
+            self._connect(connection)
             sock = connection.sock
             self._post(connection, method, request, token)
         # A watch may be silent for a long time, so only the kernel can notice a lost connection.
@@ -206,7 +233,7 @@ class _GatewayChannel:
                 # Only here, since a proxy that buffers also holds back the head of the response.
                 response = connection.getresponse()
                 for decoded in (self._decode(method, line) for line in response if line.strip()):
-                    _check_cluster(self._url, connection.dialing, _cluster_of(decoded, response))
+                    self._check.response(self._url, connection.dialing, _cluster_of(decoded, response))
                     yield decoded
 
         def cancel() -> None:
@@ -222,6 +249,28 @@ class _GatewayChannel:
     def dialing(self) -> Dialing:
         """The attempt that has opened the connection for calls."""
         return self._connection.dialing
+
+    def _connect(self, connection: _Connection) -> None:
+        connection.connect()
+        try:
+            self._check.connection(self._url, connection.dialing, partial(self._probe, connection))
+        except Exception:
+            connection.close()
+            raise
+
+    def _probe(self, connection: _Connection) -> str:
+        self._post(connection, _PROBE, {}, "")
+        response = connection.getresponse()
+        body = response.read()
+        if connection.sock is None:  # the next connection may reach another server
+            connection.connect()
+            return ""
+        try:
+            return _cluster_of(self._decode(_PROBE, body), response)
+        except _NoGateway:
+            raise
+        except EndpointError:
+            return response.headers.get("X-Raft-History", "")
 
     def _post(
         self, connection: http.client.HTTPConnection, method: EtcdMethod, request: Mapping[str, Any], token: str
@@ -258,10 +307,11 @@ class _GatewayChannel:
 class _GrpcChannel:
     """Calls to one node with the optional package grpcio."""
 
-    def __init__(self, url: str, tls: ClientTls) -> None:
+    def __init__(self, url: str, tls: ClientTls, check: _ClusterCheck) -> None:
         import grpc
 
         self._url = url
+        self._check = check
         self._error_class = grpc.RpcError
         self.dialing = _dialing(url)
         self._channel: Any = None
@@ -284,7 +334,7 @@ class _GrpcChannel:
         responses = list(self._responses(self._start(method, request, token, TIMEOUT_SECONDS)))
         if not responses:
             raise EndpointError(UNAVAILABLE, f"{self._url}: the call has ended without a response")
-        _check_cluster(self._url, self.dialing, str(responses[0].header.cluster_id))
+        self._check.response(self._url, self.dialing, str(responses[0].header.cluster_id))
         return responses[0]
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
@@ -294,6 +344,7 @@ class _GrpcChannel:
     def close(self) -> None:
         if self._channel is not None:
             self._channel.close()
+            self._channel = None
 
     def _start(self, method: EtcdMethod, request: Mapping[str, Any], token: str, timeout: float | None) -> Any:
         if self._channel is None:  # grpcio gets an IP address, since its own resolver begins anew with each channel
@@ -303,8 +354,22 @@ class _GrpcChannel:
             except OSError as error:
                 raise EndpointError(UNAVAILABLE, f"{self._url}: {error.strerror or error}") from None
             self._channel = self._open(join_address(dialing.address, dialing.port))
+            try:
+                self._check.connection(self._url, dialing, self._probe)
+            except EndpointError:
+                self.close()
+                raise
         start = self._channel.unary_stream(method.path, method.request.encode, method.response.decode)
         return start(request, timeout=timeout, metadata=[("hasleader", "true"), *([("token", token)] if token else [])])
+
+    def _probe(self) -> str:
+        try:
+            responses = list(self._responses(self._start(_PROBE, {}, "", TIMEOUT_SECONDS)))
+        except EndpointError as error:
+            if error.is_temporary:
+                raise
+            return ""
+        return str(responses[0].header.cluster_id) if responses else ""
 
     def _responses(self, call: Any) -> Iterator[Any]:
         try:
@@ -328,8 +393,9 @@ class RemoteEndpoint:
         self._tls = tls or ClientTls()
         self._login = login
         self._token = ""
+        self._check = _ClusterCheck()
         self._channel_class: type[_GatewayChannel | _GrpcChannel] = _GatewayChannel
-        self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], self._tls)
+        self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], self._tls, self._check)
 
     def connect(self, key: bytes) -> None:
         """Find a node that answers, and its protocol, by reading a key."""
@@ -370,7 +436,8 @@ class RemoteEndpoint:
     def _compare_urls(self) -> None:
         """Refuse addresses of several raftkv clusters, since the failure of a node would move the mirror to another."""
         if len(self._urls) > 1:
-            by_history = {history: url for url in self._urls if (history := _GatewayChannel(url, self._tls).history())}
+            channels = {url: _GatewayChannel(url, self._tls, self._check) for url in self._urls}
+            by_history = {history: url for url, channel in channels.items() if (history := channel.history())}
             if len(by_history) > 1:
                 raise EndpointError(INVALID_ARGUMENT, f"{' and '.join(by_history.values())} lead to different clusters")
 
@@ -390,7 +457,7 @@ class RemoteEndpoint:
                 raise refusal if error.is_temporary or error.code == UNIMPLEMENTED else error from None
 
     def _reopen(self, channel_class: type[_GatewayChannel | _GrpcChannel]) -> None:
-        previous, self._channel = self._channel, channel_class(self._urls[0], self._tls)
+        previous, self._channel = self._channel, channel_class(self._urls[0], self._tls, self._check)
         self._channel_class = channel_class
         previous.close()
 

@@ -125,10 +125,10 @@ class ProgramTests(SynchronousTestCase):
         self.assertEqual(error.reasons, {self.url: "the lookup of the host name has not finished"})
 
     def test_mirror(self):
-        """While DNS fails, the mirror accepts the responses of the same cluster at the last address."""
+        """While DNS fails, the mirror uses the last address, but another cluster there gets no password or key."""
 
         def count():
-            endpoint = RemoteEndpoint([self.url])
+            endpoint = RemoteEndpoint([self.url], login=lambda: ("user", "password"))
             self.addCleanup(endpoint.close)
             return endpoint.call("Range", key=b"k").count
 
@@ -137,4 +137,6 @@ class ProgramTests(SynchronousTestCase):
         self.dns.addresses = []
         self.assertEqual(count(), 0)
         self.cluster.history = "theirs"
+        self.cluster.seen.clear()
         self.assertIn("not of this cluster", str(self.assertRaises(EndpointError, count)))
+        self.assertEqual([each.request.line for each in self.cluster.seen], ["POST /v3/cluster/member/list"])

@@ -10,8 +10,10 @@ from typing import Any
 from unittest import skipUnless
 
 from raftkv.client.discovered_route import Discovery, client_source
+from raftkv.dialing.host_names import SYSTEM_NAMES
 from raftkv.discovery.source_model import SourceFailed
-from raftkv.mirror.etcd_endpoint import RemoteEndpoint
+from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint, _GatewayChannel, _GrpcChannel
+from tests.dialing.hosts import FakeDns
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import RAFTKV, Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
@@ -147,6 +149,22 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         self.wait_until(lambda: f"at revision {last}, lag 0" in mirror.log(), "no lag", 60)
         self.assertEqual(mirror.stop(), 0)
         self.assertIn("no difference in 25 keys", self.check(*options))
+
+    def test_remembered_address(self) -> None:
+        """While DNS fails, etcd gets a write only if it shows the known cluster id, over the gateway and over gRPC."""
+        etcd, dns = self.start_etcd(), FakeDns(self)
+        url, clusters = etcd.url.replace("127.0.0.1", dns.name), SYSTEM_NAMES.host(dns.name).clusters
+        for channel in (_GatewayChannel, _GrpcChannel):
+            dns.addresses, endpoint = ["127.0.0.1"], RemoteEndpoint([url])
+            self.addCleanup(endpoint.close)
+            endpoint.connect(b"k")
+            dns.addresses = []
+            endpoint._reopen(channel)
+            endpoint.call("Put", key=b"k", value=b"ours")
+            clusters.update(dict.fromkeys(clusters, "another"))
+            endpoint._reopen(channel)
+            self.assertRaises(EndpointError, endpoint.call, "Put", key=b"k", value=b"theirs")
+            self.assertEqual(self.connect(etcd).call("Range", key=b"k").kvs[0].value, b"ours")
 
     def test_unreachable(self) -> None:
         """An address without a server is an error at once."""
