@@ -393,6 +393,7 @@ class RemoteEndpoint:
         self._tls = tls or ClientTls()
         self._login = login
         self._token = ""
+        self._has_logged_in = False  # or has found that authentication is off
         self._check = _ClusterCheck()
         self._channel_class: type[_GatewayChannel | _GrpcChannel] = _GatewayChannel
         self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], self._tls, self._check)
@@ -462,6 +463,9 @@ class RemoteEndpoint:
         previous.close()
 
     def _call_logged_in(self, method: EtcdMethod, request: Mapping[str, Any]) -> Any:
+        # Not only after a refusal: a call without a token may be allowed, but in another namespace than the user's.
+        if self._login is not None and not self._has_logged_in:
+            self._log_in(*self._login())
         try:
             return self._channel.call(method, request, self._token)
         except EndpointError as error:
@@ -470,6 +474,14 @@ class RemoteEndpoint:
             )
             if self._login is None or not needs_login:
                 raise
-        name, password = self._login()
-        self._token = self._channel.call(_BY_NAME["Authenticate"], {"name": name, "password": password}, "").token
+        self._log_in(*self._login())
         return self._channel.call(method, request, self._token)
+
+    def _log_in(self, name: str, password: str) -> None:
+        try:
+            self._token = self._channel.call(_BY_NAME["Authenticate"], {"name": name, "password": password}, "").token
+        except EndpointError as error:
+            if not str(error).endswith("authentication is not enabled"):
+                raise
+            self._token = ""
+        self._has_logged_in = True

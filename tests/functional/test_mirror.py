@@ -166,6 +166,22 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
             self.assertRaises(EndpointError, endpoint.call, "Put", key=b"k", value=b"theirs")
             self.assertEqual(self.connect(etcd).call("Range", key=b"k").kvs[0].value, b"ours")
 
+    def test_tenant(self) -> None:
+        """A login is accepted by an open etcd, and selects its namespace even if ``anonymous`` may use ``default``."""
+        etcd, node, login = self.start_etcd(), self.started(), self.folder / "login"
+        login.write_text("app:a long password")
+        self.connect(etcd).call("Put", key=b"k")
+        for method, path, body in (
+            ("PUT", "/v1/namespaces/own", {}),
+            ("PUT", "/v1/auth/roles/public", {"grants": [{"prefix": "", "rights": ["read", "write"]}]}),
+            ("PUT", "/v1/auth/users/app", {"roles": ["admin"], "password": "a long password"}),
+            ("PUT", "/v1/auth/users/anonymous", {"roles": ["public"]}),
+            ("PUT", "/v1/auth/users/app", {"etcd_namespace": "own"}),
+        ):
+            self.assertEqual(node.control(method, path, body).status, 200, path)
+        self.start_mirror("--from", etcd.url, "--from-auth", str(login), "--to", node.url, "--to-auth", str(login))
+        self.assertEqual([node.control("GET", f"/ns/{name}/v1/kv/k").status for name in ("own", "default")], [200, 404])
+
     def test_unreachable(self) -> None:
         """An address without a server is an error at once."""
         address = f"127.0.0.1:{free_port()}"
