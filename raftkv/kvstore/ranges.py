@@ -23,6 +23,7 @@ from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 Item = tuple[bytes, Record]
 
+_FEW_KEYS = 8  # are read quickly, whatever their values
 _CHANGES_AS_KEY = 8  # so many changes are counted in the time that a key is looked up,
 _CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk
 _AFTER = b"\x00"  # appended to a key, it gives the next possible key
@@ -245,7 +246,7 @@ def count(records: Records, start: bytes, end: bytes | None, revision: int, budg
     if not revision or revision >= records.revision + records.is_open:
         return found
     keys = found + records.tombstones.count(start, end)
-    changes_left = keys * (_CHANGES_AS_LARGE_KEY if records.reads_much else _CHANGES_AS_KEY)
+    changes_left = keys * (_CHANGES_AS_LARGE_KEY if records.reads_much and found > _FEW_KEYS else _CHANGES_AS_KEY)
     if records.revision - revision <= changes_left:
         for block in records.blocks_after(revision):
             changes_left -= (changes := len(block) // 3)

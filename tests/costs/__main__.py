@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import gc
+import re
 import sys
 
 import click
 
 from tests.costs.crowded_node import CROWDS, CrowdedNode
-from tests.costs.sweep import growing, reason_for
+from tests.costs.sweep import SNAPSHOTS, growing, reason_for
 
 
 @click.command()
@@ -25,6 +26,8 @@ def main(crowds: tuple[str, ...], count: int, engine: bool, only: str, turns: bo
             gc.collect()
             gc.disable()  # a real node limits the pauses of the collector
             work = CrowdedNode(name_of_engine).measure(crowd, count, only=only, counts_lines=False)
+            # The turns of a snapshot end by the clock, which stands still here; benchmarks.reactor_pause has them.
+            work = {name: each for name, each in work.items() if not re.search(SNAPSHOTS, name)}
             for name in sorted(work, key=lambda each: -work[each].turn_seconds)[:6]:
                 click.echo(f"{crowd:15}{name:48}{work[name].turn_seconds * 1000:7.0f} ms")
             continue

@@ -6,11 +6,12 @@ import re
 
 from tests.costs.crowded_node import CrowdedNode
 
+SNAPSHOTS = "[Ss]napshot|Defragment"
 _REVISIONS = "deleted_keys|versions|late_versions|later_changes|locks"  # each of these has a revision
 _PAST_RANGES = "prefix&revision|/v1/txn|Txn #2|Range #[47]|RPC range"
 #: The costs that may grow: patterns for the things and for the requests, and the reason.
 EXPECTED = (
-    (".*", "[Ss]napshot|Defragment", "it saves the whole state"),
+    (".*", SNAPSHOTS, "it saves the whole state"),
     ("leases|locks", r"GET /v1/leases(\?consistency)?$|LeaseLeases", "it returns them"),
     ("users", "GET /v1/auth/users$|UserList", "it returns them"),
     ("namespaces", "GET /v1/namespaces$|GET /metrics", "it returns them"),
@@ -18,6 +19,7 @@ EXPECTED = (
     (f"{_REVISIONS}|users|namespaces", "GET /v1/audit", "a page examines up to 5,000 changes"),
     (_REVISIONS, r"from_revision|Watch #2", "a watch of the past reads all later changes, in steps"),
     ("deleted_keys", _PAST_RANGES, "a range of the past passes its deleted keys until they are compacted, in steps"),
+    (_REVISIONS, "Range #7", "a count of the past examines the later changes or the range, whichever is less"),
     ("waiters", "Auth/|/auth/|/namespaces/", "a change of the accounts checks each wait, which may depend on a lease"),
 )
 
