@@ -63,6 +63,7 @@ class MemberReplacement:
         self._source_answers = False
         self._alarming: set[str] = set()
         self._size = self._lasting_size()  # the number of voters without those that have come as replacements
+        self._last_votes: dict[str, tuple[str, int]] = {}  # a member's incarnation and that size, when it last voted
 
     def surveyed(self, missing: AbstractSet[str], survey: NodeSurvey) -> None:
         """Note what the source lists.
@@ -80,11 +81,13 @@ class MemberReplacement:
             self._omitted = {name for name in absent if self._directory.addresses(name).raft_addr not in survey.silent}
 
     def former_members(self) -> frozenset[str]:
-        """Return the learners to promote whose machines are gone.
+        """Return the learners to promote whose machines are gone, if the cluster has enough voters without them.
 
         One with an open connection does not count, since only a handshake checks its feature level.
         """
         configuration = self._node.configuration
+        if len(configuration.voters) < self._wanted_size():
+            return frozenset()
         gone = frozenset(
             name
             for name in configuration.promoting & configuration.learners
@@ -126,7 +129,19 @@ class MemberReplacement:
             self._size = self._lasting_size()  # a new node passes through the configurations of the past
         elif silent.isdisjoint(voters):
             self._size = max(self._size, self._lasting_size())
-        self._size = min(self._size, len(voters))
+        self._limit_size()
+
+    def _limit_size(self) -> None:
+        """Follow a cluster that shrinks. A voter that is a learner while it fills a new disk keeps its place."""
+        configuration = self._node.configuration
+        members, voters = configuration.members, configuration.voters
+        waiting = {name: vote for name, vote in self._last_votes.items() if name in configuration.promoting}
+        sizes = [size for name, (incarnation, size) in waiting.items() if incarnation != members[name].incarnation]
+        self._size = min(max([self._size, *sizes]), len(voters) + len(sizes))
+        self._last_votes = waiting | {name: (members[name].incarnation, self._size) for name in voters}
+
+    def _wanted_size(self) -> int:
+        return max(MIN_VOTERS, self._config.discovery_voters or self._size)
 
     def _lasting_size(self) -> int:
         """An even number of voters is a replacement in progress, unless the cluster was founded with it."""
@@ -156,7 +171,7 @@ class MemberReplacement:
     def _take_vote(self) -> bool:
         node, voters = self._node, self._node.configuration.voters
         gone = self._longest_silent_first(set(filter(self._is_gone, voters)))
-        if not gone or len(voters) <= max(MIN_VOTERS, self._config.discovery_voters or self._size):
+        if not gone or len(voters) <= self._wanted_size():
             return False
         target = without_vote(gone[0], node.configuration)
         refuse_loss_of_quorum(target, voters - self._silent_ticks.keys())

@@ -139,6 +139,48 @@ class ReplacementTests(SynchronousTestCase):
         machines.stop("n1")
         self.assert_voters_stay(4)
 
+    def lose_vote_with_disk(self, name: str) -> None:
+        self.machines.wipe(name)
+        self.machines.start(config_of(name, "discovery"))
+        self.wait(lambda: self.members()[name] == "learner")
+
+    def test_learner_without_replacement(self) -> None:
+        """A member that fails while it refills a new disk was not replaced: it raises the alarm, and stays."""
+        self.patch(member_replacement, "ALARM_SECONDS", 8)
+        self.patch(member_replacement, "FORMER_SECONDS", 8)
+        for size in (3, 5):
+            machines = self.begin(size)
+            machines.make_leader("n2")
+            self.lose_vote_with_disk("n1")
+            machines.stop("n1")
+            machines.run(12)
+            self.assertEqual(self.members().get("n1"), "learner")
+            self.assertEqual(self.leader().status()["alarms"], ["member_silent"])
+            self.join("n6")
+            self.wait(lambda: "n1" not in self.members())
+
+    def test_new_disk_replaces_no_other_member(self) -> None:
+        """A voter that returns with a new disk does not take the vote of a silent one."""
+        machines = self.begin(5)
+        machines.make_leader("n2")
+        machines.stop("n5")
+        self.lose_vote_with_disk("n1")
+        self.wait(lambda: "n1" in self.voters())
+        self.assert_voters_stay(5)
+
+    def test_shrunk_by_operator(self) -> None:
+        """After two of five voters were removed, replacements leave three, also beside a former member."""
+        machines = self.begin(6)
+        machines.make_leader("n2")
+        machines.stop("n6")
+        self.wait_until_replaced()
+        machines.stop("n4", "n5")
+        machines.call("n2", lambda node: node.change_members({"remove": ["n4", "n5"]}))
+        self.assertEqual(self.members()["n6"], "former")
+        machines.stop("n1")
+        self.join("n7")
+        self.wait_until_replaced()
+
     def test_turned_off(self) -> None:
         """With ``discovery.replaceMembers: false``, the silent member keeps its vote."""
         self.begin(4, discovery_replace_members=False).stop("n1")
