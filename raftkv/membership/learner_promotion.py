@@ -86,7 +86,8 @@ class LearnerPromoter:
     def _promote(self) -> None:
         configuration = self._node.configuration
         # In an idle cluster, a learner keeps up even if it has no space for the next entry.
-        full = {name for name, peer in self._node.progress().items() if peer.room is Room.NONE}
+        peers, own_memory = self._node.progress(), self._node.memory
+        full = {name for name, peer in peers.items() if peer.room is Room.NONE or peer.memory > own_memory}
         ready = (configuration.promoting & self.caught_up()) - full
         if not ready or configuration.is_joint:
             return

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership import LearnerPromoter, MemberDirectory
 from raftkv.raft.configuration import Configuration, Member
-from raftkv.raft.disk_condition import Room
+from raftkv.raft.disk_condition import Memory, Room
 from raftkv.raft.progress import ProgressState, ProgressView
 from raftkv.raft.ready import Role, SoftState
 from tests.membership.identities import identity
@@ -22,6 +22,7 @@ class LeaderOnPaper:
     def __init__(self) -> None:
         self.role = Role.LEADER
         self.room = Room.AMPLE
+        self.memory = self.learner_memory = Memory.AMPLE
         self.commit_index = 5
         self.match_index = 5
         self.ticks_since_contact = 0
@@ -41,6 +42,7 @@ class LeaderOnPaper:
             recent_active=True,
             ticks_since_contact=self.ticks_since_contact,
             room=self.room,
+            memory=self.learner_memory,
         )
         return {"b": view}
 
@@ -83,6 +85,15 @@ class PromoterTests(SynchronousTestCase):
         self.rounds(5)
         self.assertEqual([], self.node.proposed)
         self.node.room = Room.SCARCE
+        self.rounds(1)
+        self.assertEqual({"a", "b"}, self.node.proposed[0].voters)
+
+    def test_full_memory(self) -> None:
+        """So does one with a full memory, unless the leader is as full: then its vote helps to commit deletes."""
+        self.node.learner_memory = Memory.FULL
+        self.rounds(5)
+        self.assertEqual([], self.node.proposed)
+        self.node.memory = Memory.FULL
         self.rounds(1)
         self.assertEqual({"a", "b"}, self.node.proposed[0].voters)
 
