@@ -35,7 +35,7 @@ class MemoryTests(TrioTestCase):
 
     def _compose(self, config, world):
         limits = replace(config.limits, max_memory_bytes=self.setting_bytes)
-        config = replace(config, limits=limits, history_max_bytes=LIMIT_BYTES // 4)
+        config = replace(config, limits=limits, history_max_bytes=LIMIT_BYTES // 4, history_ceiling_bytes=GIB)
         return self.memories[config.node_id].compose(super()._compose, config, world)
 
     def call(self, command, name=None):
@@ -118,6 +118,17 @@ class MemoryTests(TrioTestCase):
         self.run_for(8)
         self.assertIsInstance(self.add_keys(1), DiskFull)
         self.run_for(6)
+        self.assert_all_serve()
+
+    def test_client_that_compacts(self):
+        """Kubernetes needs a put to compact. So a full cluster does not leave the history to it."""
+        self.call(put(b"/registry/namespaces/kube-system", b""))
+        self.add_keys(15)
+        self.call(delete_range(b"0", b":"))
+        self.run_for(14)
+        self.assertLessEqual(self.replica(self.leader).state().compact_revision, 1)
+        self.add_keys(12)
+        self.run_for(5)
         self.assert_all_serve()
 
     def test_cancelled_load(self):
@@ -242,3 +253,23 @@ class MemoryTests(TrioTestCase):
         self.assertRaises(NoLeader, store.changes, store.revision, 1)
         self.assertRaises(NoLeader, list, store.read_transaction(transaction([], [])))
         self.assert_all_serve()
+
+    def test_elected_without_records(self):
+        """A node that becomes leader after it has freed its records reports its status, and serves after the load."""
+        self.call(grant(8000))
+        self.add_keys(18)
+        self.run_for(5)
+        store = self.state_during_catch_up()
+        _, _, snapshot_worker = self.cluster.nodes[self.follower].life.workers
+        snapshot_worker.stall()
+        self.run_for(1)
+        self.run_in(self.leader, lambda: self.cluster.nodes[self.leader].raft.transfer_leadership(self.follower))
+        self.run_for(1)
+        self.write(self.other, delete(b"1"))
+        self.run_for(15)
+        self.assertEqual((self.replica(self.follower).status()["role"], store.key_count), ("leader", 0))
+        self.assertIs(self.replica(self.follower).state(), store)
+        snapshot_worker.resume()
+        self.run_for(2)
+        self.assert_all_serve()
+        self.assertEqual(self.read(self.follower, b"0")[0], b"")

@@ -221,7 +221,7 @@ class Compaction(LeaderTask):
     nodes send; clients that read large ranges ask the leader.
 
     A client that compacts regularly through etcd's API relies on the revisions since its last call. Meanwhile, only the
-    ceiling applies.
+    ceiling applies, unless a full memory stops writes: Kubernetes needs a put before each compaction.
 
     :param max_revisions: number of past revisions that are kept; 0 for no limit, also in the others.
     :param max_bytes: approximate memory of the records that they have written, and likewise of those that they have
@@ -309,7 +309,10 @@ class Compaction(LeaderTask):
         """Set the limits in force, and return whether they are those of the ceiling."""
         ceiling, reached_ms = self._ceiling_bytes, self._ceiling_reached_ms
         is_left_to_client = (
-            ceiling > 0 and self._node.role is Role.LEADER and client_compaction.is_expected(store, self._now_ms())
+            ceiling > 0
+            and self._node.role is Role.LEADER
+            and not (self._node.short_of_memory and self._node.cluster_lacks_room)
+            and client_compaction.is_expected(store, self._now_ms())
         )
         limits = (max(1, ceiling // _REVISION_BYTES), ceiling, 0) if is_left_to_client else self._usual_limits
         self._max_revisions, self._max_bytes, self._max_age_ms = limits
