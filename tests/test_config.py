@@ -184,6 +184,7 @@ class MistakeTests(SynchronousTestCase):
         ("rpcAddr: ':8081'", "f, line 1: raft.nodeID: found nothing, expected a name of"),
         ("raft: no", "f, line 1: raft: found a boolean no, expected a mapping of settings"),
         (minimal("  nodeId: x"), "f, line 2: raft.nodeId: found an unknown key, expected a known one; did you mean"),
+        (minimal(top="limits: {maxMemoryBytes: 4096}"), "4096, expected 0, or at least 16MiB"),
         (minimal("  node_id: x"), "did you mean raft.nodeID?"),
         (minimal("  elektionTimeout: 1"), "did you mean raft.electionTimeout?"),
         (

@@ -159,6 +159,8 @@ def _check(config: NodeConfig, document: YamlDocument) -> None:
     _check_proportions(config, document)
     if config.encryption_gap and not config.readable_key_names:
         document.refuse("encryption.readableKeyNames", f"true, to accept that {config.encryption_gap}", "raft.engine")
+    if 0 < config.limits.max_memory_bytes < 16 * 2**20:  # a forgotten unit would stop all writes
+        document.refuse("limits.maxMemoryBytes", "0, or at least 16MiB")
     if config.has_tls and not config.tls_dir:
         document.refuse("tls.dir", f"the directory with the certificates, as tls.mode is {config.tls_mode}", "tls.dir")
     if config.tls_requires_client_cert and config.tls_mode != "required":
