@@ -262,7 +262,9 @@ class EngineJobs:
                 return result
 
             self._is_exporting = True
-            info = await Deferred.fromCoroutine(write()).addBoth(ended)
+            writing = Deferred.fromCoroutine(write())
+            writing.addBoth(ended)
+            info = await writing
             temporary = temporary_file(SNAPSHOT_FOLDER, job.name)
             return await self._calls.run(partial(self._saved.snapshots.install, temporary, info))
 
