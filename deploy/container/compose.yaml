@@ -12,22 +12,23 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
+# The configuration is mounted as a folder: the mount of a file keeps the old content if an editor replaces the file.
 services:
   node1:
     <<: *node
     hostname: node1
     ports: ["127.0.0.1:8080:8080"]
-    volumes: ["node1:/var/lib/raftkv", "./member.yaml:/etc/raftkv/node.yaml:ro,z"]
+    volumes: ["node1:/var/lib/raftkv", "./config:/etc/raftkv:ro,z"]
   node2:
     <<: *node
     hostname: node2
     ports: ["127.0.0.1:8180:8080"]
-    volumes: ["node2:/var/lib/raftkv", "./member.yaml:/etc/raftkv/node.yaml:ro,z"]
+    volumes: ["node2:/var/lib/raftkv", "./config:/etc/raftkv:ro,z"]
   node3:
     <<: *node
     hostname: node3
     ports: ["127.0.0.1:8280:8080"]
-    volumes: ["node3:/var/lib/raftkv", "./member.yaml:/etc/raftkv/node.yaml:ro,z"]
+    volumes: ["node3:/var/lib/raftkv", "./config:/etc/raftkv:ro,z"]
 
 volumes:
   node1:

@@ -9,6 +9,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import defaultdict
 from pathlib import Path
 from unittest import SkipTest
 
@@ -58,7 +59,14 @@ def _copy(source: Path, target: Path) -> None:
 
 
 class ImageTestCase(ContainerTestCase):
-    """Containers that see only the image, which is read-only, their volume, and their own ``/etc/raftkv``."""
+    """Containers that see only the image, which is read-only, and their volume.
+
+    :ivar mounts: for each container, the files and folders of the host that it also sees, by their paths in it.
+    """
+
+    def setUp(self) -> None:
+        self.mounts: defaultdict[str, dict[str, Path]] = defaultdict(dict)
+        super().setUp()
 
     def build(self) -> None:
         """Run all stages of the container file."""
@@ -86,14 +94,12 @@ class ImageTestCase(ContainerTestCase):
                 _copy(self.root / "image" / target[1:], folder)
 
     def _folders(self, name: str) -> dict[str, Path]:
-        return {path: self.root / name / path[1:] for path in (*instructions("VOLUME"), "/etc/raftkv")}
-
-    def copy(self, name: str, source: Path, target: str) -> None:
-        _copy(source, self.root / name / target[1:])
+        return {path: self.root / name / path[1:] for path in instructions("VOLUME")}
 
     def inside(self, name: str, *command: str) -> list[str]:
         network = ["ip", "netns", "exec", self.root.name + name]
         if name == HOST:
             return [*network, "env", "-i", f"PATH={Path(sys.executable).parent}:{SYSTEM_PATH}", *command]
-        root = _in_root(self.root / "image", {**self._folders(name), "/etc/hosts": self.root / "hosts"}, "ro")
+        mounts = {**self._folders(name), **self.mounts[name], "/etc/hosts": self.root / "hosts"}
+        root = _in_root(self.root / "image", mounts, "ro")
         return [*network, *root, *IDENTITY, "env", "-i", *VARIABLES, *command]

@@ -57,6 +57,10 @@ class ComposeTests(ImageTestCase):
         self.follow("Three nodes with Compose")
         for address in self.addresses.values():  # from outside, where the leader's name is unknown
             self.execute(HOST, "raftkv", "set", "k", "v", "-a", address)
+        (config,) = (path for path in self.folder.rglob("*.yaml") if "${HOSTNAME}" in path.read_text())
+        self.execute(HOST, "sed", "-i", "$a raft.logLevel: debug", str(config))  # replaces the file
+        self.assertIn("applied: raft.logLevel", self.execute("node2", "raftkv", "reload"))
+        self.follow("Settings")
         self.follow("TLS and a login")
         self.assert_closed("localhost", "node2", "alice")
 
@@ -124,5 +128,5 @@ class ComposeTests(ImageTestCase):
             variables.update(part["environment"])
             for source, target, *_ in (volume.split(":") for volume in part["volumes"]):
                 if source.startswith("./"):
-                    self.copy(name, self.folder / source, target)
+                    self.mounts[name][target] = self.folder / source
         return variables
