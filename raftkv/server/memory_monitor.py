@@ -20,6 +20,7 @@ from raftkv.raft.disk_condition import Memory
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.raft.node import RaftNode
 from raftkv.server.requests.write_batches import needs_room
+from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.snapshot.snapshot_file import SnapshotReader
 
@@ -81,6 +82,7 @@ class MemoryMonitor:
         *,
         node: RaftNode,
         state_machine: StateMachine,
+        states: StateStore,
         storage: IStorage,
         seconds: Callable[[], float],
     ) -> None:
@@ -89,6 +91,7 @@ class MemoryMonitor:
         self._has_engine = config.engine != "memory"
         self._node = node
         self._state_machine = state_machine
+        self._states = states
         self._storage = storage
         self._seconds = seconds
         self._is_nearly_full = False
@@ -135,6 +138,11 @@ class MemoryMonitor:
         if self._seconds() >= self._next_survey:
             self._survey(self._gauge)
         self._measure(self._gauge)
+        is_endangered = self._node.memory is Memory.EXHAUSTED and self._state_machine.store.is_applying
+        if is_endangered and self._states.is_busy and not self._has_engine:
+            # The snapshot keeps each record that a large delete or its compaction replaces.
+            self._log.warn("{node_id} cancels its snapshot for lack of memory", node_id=self._node.node_id)
+            self._states.cancel()
 
     def _survey(self, gauge: MemoryGauge) -> None:
         """Update the thresholds, and the figures that are too expensive for each tick."""

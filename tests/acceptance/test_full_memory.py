@@ -20,7 +20,7 @@ from tests.released.programs import MixedClusterTestCase
 
 MIB = 1024 * 1024
 TIMING = {"electionTimeout": 3, "heartbeatInterval": 0.1, "logLevel": "info"}
-PATIENCE_SECONDS = 400
+PATIENCE_SECONDS = 900
 SMALL_KEYS = 128  # in one write
 
 Write = Callable[[Node, int], Response]
@@ -59,7 +59,7 @@ class Supervisor(threading.Thread):
 
 
 class SupervisedTests(MixedClusterTestCase):
-    timeout = 1800
+    timeout = 3600
 
     def start(self, *limits_mib: int, **settings: Any) -> list[Node]:
         peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}

@@ -21,7 +21,9 @@ GIB = 1024**3
 
 
 class MemoryTests(TrioTestCase):
-    settings = ClusterSettings(history_max_revisions=2, trailing_entries=1, max_snapshots=1)
+    settings = ClusterSettings(
+        history_max_revisions=2, trailing_entries=1, max_snapshots=1, step_keys=256, step_seconds=0.2
+    )
     setting_bytes = -1
 
     def setUp(self):
@@ -145,6 +147,21 @@ class MemoryTests(TrioTestCase):
         self.run_in(self.follower, self.replica(self.follower).state_machine.suspend)
         self.run_for(0.1)
         self.assertEqual(len(restorers), 0)
+
+    def test_delete_during_snapshot(self):
+        """An exhausted node takes snapshots, but cancels one that would keep the records of a large delete."""
+        self.add_keys(12)
+        self.use(0.55)
+        name = self.stabilize()
+        snapshotter, (_, _, worker) = self.replica(name).snapshotter, self.cluster.nodes[name].life.workers
+        for command, failures in ((delete(b"0"), 0), (delete_range(b"", b""), 1)):
+            worker.stall()
+            taken = []
+            self.run_in(name, lambda taken=taken: snapshotter.take(renews=True).addBoth(taken.append))
+            self.assertEqual(self.call(command)[0], OK)
+            worker.resume()
+            self.run_for(1)
+            self.assertEqual((len(taken), snapshotter.failed), (1, failures))
 
     def test_children(self):
         """Child processes count as use."""
