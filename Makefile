@@ -16,7 +16,7 @@ SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional long components acceptance conformance simulate rehearsal mutants bench docs lint format upgrade clean distclean
+.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal mutants bench docs lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -82,6 +82,13 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
 		--override-channels -c conda-forge actionlint
 	@$(BIN)/python tests/run.py -j 1 --acceptance
+
+systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated machine without a network (as root)
+	@install="$(APT_INSTALL) debootstrap e2fsprogs qemu-system-x86"; \
+		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
+	@test -d .components/debian-12-systemd || \
+		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl
+	@$(BIN)/python tests/run.py -j $(JOBS) tests.systemd.scenarios
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
