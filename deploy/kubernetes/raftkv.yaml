@@ -120,7 +120,8 @@ spec:
           lifecycle: # the Service still sends clients for a moment after the deletion of a pod has begun
             preStop: {exec: {command: [sleep, "5"]}}
           resources: # no CPU limit: a throttled leader misses its heartbeats
-            requests: {cpu: 500m, memory: 1Gi}
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi} # equal to the request: a kubelet that lacks memory first evicts pods above theirs
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -141,14 +142,7 @@ spec:
         resources:
           requests: {storage: 10Gi}
 ---
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: raftkv-backups} # without the label of the nodes' claims, which a restore deletes
-spec:
-  accessModes: [ReadWriteOnce]
-  resources:
-    requests: {storage: 20Gi}
----
+# Its claim is in backup-volume.yaml.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: raftkv-backup}

@@ -70,6 +70,13 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
         self.wait_until(lambda: self.voters() == 3, "three voters", 90)
         self.assert_closed("raftkv.default.svc", PODS[2], "admin")
 
+    def test_deleted_manifest(self) -> None:
+        """The claim of the backups outlives the manifest."""
+        self.follow("Installation")
+        self.shell("kubectl delete -f deploy/kubernetes/raftkv.yaml")
+        self.assertEqual(self.objects("statefulsets"), {})
+        self.assertNotIn("deletionTimestamp", self.objects("persistentvolumeclaims")["raftkv-backups"]["metadata"])
+
     def test_changes(self) -> None:
         """The cluster survives new addresses, a rolling update, a lost volume, and scaling."""
         self.follow("Installation")
