@@ -1,0 +1,115 @@
+"""The manual's way back to 0.3.0, with a real wheel, for a cluster under load that uses all that 0.3.0 lacks."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from raftkv.config import SETTINGS
+from tests.discovery.source_servers import NameServer
+from tests.functional.load import Load
+from tests.functional.operator_shell import OperatorTestCase, commands_in, section
+from tests.functional.processes import ROOT, Node, free_port
+from tests.released.programs import released_program
+
+NEW_SETTINGS = {
+    "discovery.replaceMembers": True,
+    "discovery.voters": 3,
+    "encryption.readableKeyNames": True,
+    "limits.maxHTTPWatchers": 100,
+    "limits.maxMemoryBytes": "4GiB",
+    "limits.slowRequest": "2s",
+}
+
+
+def members(node: Node) -> list[dict]:
+    return node.request("GET", "/v1/cluster").json.get("members", [])
+
+
+class DowngradeGuideTests(OperatorTestCase):
+    timeout = 1200
+
+    def test_new_settings(self) -> None:
+        """The other tests use every setting that the release lacks, so the guide has to name them all."""
+        known = Path(released_program("d4a9355"), "raftkv/config/settings_table.py").read_text()
+        self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, set(NEW_SETTINGS))
+
+    async def test_keeping_encryption(self) -> None:
+        """The nodes change to the engine ``memory``, and stay encrypted."""
+        for node in await self.follow_guide(keeps_engines=False):
+            self.assertEqual(node.status()["encryption"]["in_use"], ["k1"])
+
+    async def test_keeping_engines(self) -> None:
+        """The nodes turn encryption off, and keep RocksDB and LMDB."""
+        for node in await self.follow_guide(keeps_engines=True):
+            self.assertTrue(node.status()["engine"])
+
+    async def follow_guide(self, *, keeps_engines: bool) -> list[Node]:
+        (self.folder / "raftkv").symlink_to(ROOT)
+        await self.type(commands_in(section("Releases"))[1])
+        nodes = await self.start_with_former_member()
+        load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
+        former, tenants, encryption, level, settings, wheel = re.split(r"\n\d\. ", section("Downgrade"))[1:]
+        try:
+            await load.wait_for_writes(10)
+            await self.type(*commands_in(former), *commands_in(tenants))
+            if keeps_engines:
+                await self.type(*commands_in(encryption))
+            else:
+                for node in nodes:
+                    node.configure(raft={**node.settings["raft"], "engine": "memory"})
+                await self.type(*commands_in(section("Restart")))
+            await self.type(*commands_in(level))
+            names = re.findall(r"`(.*?)`", settings if keeps_engines else settings.partition("With RocksDB")[0])
+            for node in nodes:
+                node.configure(**dict.fromkeys(names))
+            await self.type(*commands_in(wheel))
+            await load.wait_for_writes(10)
+        finally:
+            await load.stop()
+        self.assertEqual([each["feature_level"] for each in members(nodes[0])], [5, 5, 5])
+        self.assertEqual(nodes[0].control("POST", "/v1/auth/open").status, 200)
+        for node in nodes:
+            self.assertEqual(node.request("GET", "/ns/blue/v1/kv/k").json["value"], "v")
+            await self.verify(node, load)
+            self.assertNotIn("Traceback", node.log())
+        self.assert_same_state(nodes)
+        return nodes
+
+    async def start_with_former_member(self) -> list[Node]:
+        """Start encrypted engines with the new settings, and let discovery drop ``node0``; return the others."""
+        names = NameServer(self)
+        peers = {f"node{number}": f"127.0.0.1:{free_port()}" for number in range(4)}
+        await self.type("raftkv keys create keys", *(f"install -D -m 600 keys {name}/raftkv.keys" for name in peers))
+        for name, engine in zip(peers, ("memory", "rocksdb", "lmdb", "rocksdb"), strict=True):
+            node = self.make_node(
+                name, peers=peers, engine=engine, foundingNeedsAllPeers=True, electionTimeout=2, heartbeatInterval=0.2
+            )
+            keys = str(self.folder / name / "raftkv.keys")
+            node.configure(**NEW_SETTINGS, **{"discovery.source": names.source, "encryption.keyFile": keys})
+        gone, *nodes = self.nodes
+        names.publish(**{port: [getattr(node, f"{port}_port") for node in nodes] for port in ("http", "rpc", "raft")})
+        self.start_machines(str(ROOT))
+        self.assertEqual(gone.stop(), 0)
+        self.wait_until(lambda: any(each.get("former") for each in members(nodes[0])), "a former member", 120)
+        return nodes
+
+    def add_tenant(self, nodes: list[Node]) -> str:
+        """Close the cluster, and write a key as the tenant ``blue``; return its token, which has all rights."""
+        first = nodes[0]
+        first.control("PUT", "/v1/auth/users/blue", {"roles": ["admin"]})
+        token = first.control("POST", "/v1/auth/tokens", {"user": "blue"}).json["token"]
+        self.variables = {"RAFTKV_TOKEN": token}
+        for node in nodes:
+            node.headers = {"Authorization": f"Bearer {token}"}
+        for request in (
+            ("PUT", "/v1/namespaces/blue", {}),
+            ("POST", "/v1/auth/close", {"plaintext": True}),
+            ("PUT", "/v1/auth/users/blue", {"etcd_namespace": "blue"}),
+            ("POST", "/v3/kv/put", {"key": "aw==", "value": "dg=="}),
+            ("POST", "/v1/snapshots"),
+        ):
+            response = first.request(*request, limit=60)
+            self.assertEqual(response.status, 200, response.body)
+        self.assertEqual(first.status()["feature_level"], 6)
+        return token
