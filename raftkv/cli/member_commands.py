@@ -236,6 +236,7 @@ def feature_level(calls: ClusterCalls, level: int | None) -> None:
 
 def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -> str:
     """Make a member take a snapshot at a feature level; return why that failed, or nothing."""
+    from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL, NAMES_LEVEL
     from raftkv.persistence.key_file import needs_keys
 
     url = calls.member_urls(cluster).get(name)
@@ -254,7 +255,10 @@ def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -
                 calls.note(f"{name} runs an older release and keeps its log; older programs may be unable to join it")
             status = client.status().raw
             if needs_keys(status):
-                return "it still uses encryption"
+                if level < ENCRYPTION_LEVEL:
+                    return "it still uses encryption"
+                if level <= NAMES_LEVEL and (engine := status["engine"].get("name")) != "memory":
+                    return f"it still uses encryption with {engine}, which 0.3.0 and earlier cannot read"
             return "a client has raised the level again" if status.get("feature_level", 0) > level else ""
     except RaftKVError as error:
         return failure_of(error).message
