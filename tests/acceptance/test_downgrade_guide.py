@@ -42,7 +42,7 @@ class DowngradeGuideTests(OperatorTestCase):
     async def test_keeping_engines(self) -> None:
         """The nodes turn encryption off, and keep RocksDB and LMDB."""
         for node in await self.follow_guide(keeps_engines=True):
-            self.assertTrue(node.status()["engine"])
+            self.assertIn(node.status()["engine"]["name"], ("rocksdb", "lmdb"))
 
     async def follow_guide(self, *, keeps_engines: bool) -> list[Node]:
         (self.folder / "raftkv").symlink_to(ROOT)
