@@ -604,7 +604,7 @@ class INode(Interface):
     def member_statuses() -> Deferred[dict[str, Any]]:
         """Fire with the :meth:`status` of every member by its id; ``None`` for those that do not answer in time."""
 
-    def namespace_documents(name: str | None = None) -> list[dict[str, Any]]:
+    def namespace_documents(name: str | None = None) -> Iterable[dict[str, Any]]:
         """Return the JSON objects of all namespaces by name, or of one if it exists, from the state of this node."""
 
     def report_slow(request: RequestReport) -> None:

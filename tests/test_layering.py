@@ -155,6 +155,7 @@ class LayeringTests(SynchronousTestCase):
             "transport",
         },
         "workers": {
+            "reading",
             *("errors", "interfaces", "config", "kvstore", "transport", "access"),
             *("protocols", "web", "daemon", "quick_imports", "__version__"),
         },

@@ -6,6 +6,7 @@ The leader authorizes each change like any other write. Reads rely on the barrie
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, Literal
 
 from twisted.internet.defer import Deferred
@@ -27,11 +28,13 @@ from raftkv.kvstore.feature_levels import ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
+from raftkv.reading.turn_budget import TurnBudget
 
 AccountKind = Literal["user", "role", "namespace"]
 Document = dict[str, Any]
 
 _REVOKED_AT_ONCE: Final = 100
+_LISTED_IN_STEP: Final = 500
 
 
 class AccountManagement:
@@ -41,16 +44,23 @@ class AccountManagement:
 
     def __init__(self, local: LocalAccounts, passwords: PasswordChecks, random_bytes: Callable[[int], bytes]) -> None:
         self._local = local
+        self._turns = TurnBudget(local.clock)
         self._passwords = passwords
         self._random_bytes = random_bytes
 
     # -- users, roles and namespaces ---------------------------------------------------------------------------------
 
-    def listed(self, access: Access, kind: AccountKind) -> Document:
+    async def listed(self, access: Access, kind: AccountKind) -> Document:
         """Return all users, roles or namespaces."""
         accounts = self.accounts_for(access)
         rows = accounts.users() if kind == "user" else accounts.roles() if kind == "role" else accounts.namespaces()
-        return {f"{kind}s": [self._document(kind, name) for name in sorted(row.name for row in rows)]}
+        documents = []
+        for number, name in enumerate(sorted(row.name for row in rows)):
+            if number and not number % _LISTED_IN_STEP:
+                await self._pause(access)
+            with suppress(NotFound):  # removed during a pause
+                documents.append(self._document(kind, name))
+        return {f"{kind}s": documents}
 
     def shown(self, access: Access, kind: AccountKind, name: str) -> Document:
         """Return one of them."""
@@ -117,7 +127,7 @@ class AccountManagement:
             return account_documents.user_document(user, store.accounts.etcd_namespace(user.number))
         if kind == "role" and (role := store.accounts.role(name)) is not None:
             return account_documents.role_document(role)
-        if kind == "namespace" and (found := self._local.node.namespace_documents(name)):
+        if kind == "namespace" and (found := [*self._local.node.namespace_documents(name)]):
             return found[0]
         raise NotFound(f"there is no {kind} {name[:80]!r}")
 
@@ -307,9 +317,11 @@ class AccountManagement:
         access.require(ADMIN)
         return {"callers": self._local.journal.callers(user)}
 
-    def audit(self, access: Access, *, limit: int, position: str, **query: Any) -> Document:
+    async def audit(self, access: Access, *, limit: int, position: str, **query: Any) -> Document:
         """Return a page of the audit trail, for the fields of an :class:`AuditQuery`."""
         access.require(ADMIN)
+        while self._local.key_value.state().load_history():
+            await self._pause(access)
         page = audit_page(self._local.key_value.state(), AuditQuery(**query), limit=limit, position=position)
         entries = [entry.document() for entry in page.entries]
         return {"entries": entries, "continue": page.next, "since_revision": page.since_revision}
@@ -320,6 +332,14 @@ class AccountManagement:
         """Return all accounts, if the client is an administrator."""
         access.require(ADMIN)
         return self._local.accounts
+
+    async def _pause(self, access: Access) -> None:
+        """Let the reactor serve other clients between two steps of an administrator's read."""
+        passed: Deferred[RaftKVError | None] = Deferred()
+        self._turns.later(lambda: access.barrier("stale", passed.callback))
+        if (error := await passed) is not None:
+            raise error
+        access.require(ADMIN)
 
     async def change(self, access: Access, command: Command, what: str, caller: Caller | None = None) -> None:
         """Apply a command, and log it with its author.

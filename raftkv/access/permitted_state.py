@@ -29,6 +29,7 @@ _UNCHECKED: Final = frozenset(
         "feature_level",
         "alarms",
         "history_bytes",
+        "load_history_for",
         "age_ms",
         "session_position",
         "will_continue",

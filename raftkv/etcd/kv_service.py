@@ -29,6 +29,8 @@ _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a 
 async def read_range(call: EtcdCall, request: Request) -> Response:
     operation = kv_translation.range_operation(request, call.member.checker)
     await call.read("stale" if request.serializable else "linearizable")
+    while request.revision and call.store.state().load_history_for(request.revision):
+        await call.pause()
     return await range_after_barrier(call, request, operation)
 
 

@@ -230,9 +230,9 @@ class History:
         """Yield the changes after a revision, up to the one that is the last when the iteration begins."""
         return slots_in(chain.from_iterable(self.blocks_after(revision)))
 
-    def blocks_after(self, revision: int) -> Iterator[Sequence[Any]]:
-        """Yield the same changes in flat blocks of up to ``PORTION_KEYS``."""
-        last = self.next_revision - 1
+    def blocks_after(self, revision: int, last: int = 0) -> Iterator[Sequence[Any]]:
+        """Yield the same changes in flat blocks of up to ``PORTION_KEYS``; if ``last`` is given, only up to it."""
+        last = last or self.next_revision - 1
         while revision < last:
             segment, place = self._place(revision + 1)
             parts = segment[place : place + _STRIDE * min(last - revision, PORTION_KEYS)]
@@ -370,27 +370,29 @@ class History:
         self._shared = set()
 
     @classmethod
-    def restored(cls, segments: deque[tuple[list[Any], int]], next_revision: int) -> History:
+    def restored(cls, segments: Sequence[tuple[list[Any], int]], next_revision: int) -> History:
         """Return a history with the given segments.
 
         :param segments: the oldest first, with the memory of their new records. They must not be used afterwards.
         :param next_revision: the revision after the last one.
         """
         history = cls()
-        first = next_revision
-        for segment, size_bytes in reversed(segments):
-            if segment:
-                revisions = len(segment) // _STRIDE
-                first -= revisions
-                history._segments.appendleft(segment)
-                history._sizes.appendleft(size_bytes + revisions * _COMMAND_BYTES)
-                history._replaced.appendleft(replaced_bytes(segment))
-                history._objects.appendleft(object_bytes(segment))
-                history._firsts.append(first)
-        history._firsts.reverse()
         history._begin_tail(next_revision, [])
-        history._index_versions()
+        history.versions.revision = next_revision - 1
+        for segment, size_bytes in reversed(segments):
+            history.prepend(segment, size_bytes)
         return history
+
+    def prepend(self, segment: list[Any], size_bytes: int) -> None:
+        """Add another such segment, which ends before :attr:`first_revision`."""
+        if revisions := len(segment) // _STRIDE:
+            last = self.first_revision - 1
+            self._firsts.insert(0, last + 1 - revisions)
+            self._segments.appendleft(segment)
+            self._sizes.appendleft(size_bytes + revisions * _COMMAND_BYTES)
+            self._replaced.appendleft(replaced_bytes(segment))
+            self._objects.appendleft(object_bytes(segment))
+            self.versions.add_earlier(self.blocks_after(last - revisions, last))
 
     def postpone(self, earlier: Steps[History]) -> None:
         """Add the changes before :attr:`first_revision` later: in :meth:`load_earlier`, or when they are needed.
@@ -430,6 +432,11 @@ class History:
     def load_towards(self, revision: int) -> bool:
         """Do the same if a revision is among them. A reader with steps calls this to avoid loading all at once."""
         return revision < self.first_revision and self.load_earlier()
+
+    def load_after(self, revision: int, budget: WorkBudget) -> Steps[None]:
+        """Load the postponed changes in steps, if any of them are after a revision."""
+        while self.load_towards(revision + 1):
+            yield from budget.spend(budget.step_keys)
 
     def _load_all(self) -> None:
         while self.load_earlier():

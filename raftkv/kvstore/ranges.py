@@ -240,8 +240,8 @@ def count(records: Records, start: bytes, end: bytes | None, revision: int, budg
     It examines the changes since the revision or the keys of the range, whichever is less work. Entries may be applied
     between two steps, but the caller has to stop if they compact the revision.
     """
-    while revision and records.history.load_towards(revision + 1):
-        yield from budget.spend(budget.step_keys)
+    if revision:
+        yield from records.history.load_after(revision, budget)
     found = records.count(start, end)
     if not revision or revision >= records.revision + records.is_open:
         return found

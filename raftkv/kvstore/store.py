@@ -461,6 +461,10 @@ class Store:
         """
         return self._records.history.load_earlier()
 
+    def load_history_for(self, revision: int) -> bool:
+        """Do the same if a read at a revision may need that history, since the read would load all of it at once."""
+        return revision > 0 and self._records.history.load_towards(revision + 1)
+
     @property
     def history_revisions(self) -> int:
         """Number of earlier revisions that can be read."""

@@ -53,7 +53,7 @@ from raftkv.kvstore.snapshot_chunks import (
 from raftkv.kvstore.store import Store
 from raftkv.kvstore.work_steps import PORTION_KEYS, SHARDS, ShardedDict, Steps
 
-POSTPONED_CHUNKS: Final = 128  #: the default history fits; more would be a long pause for a read that needs them
+POSTPONED_CHUNKS: Final = 128  #: the default history fits; more would be a long wait for a read that needs them
 _HISTORY_START: Final = msgpack.packb((HISTORY, 0, ()))[:-1]
 # In msgpack, ``True`` and then the next change or the end. Keys, values and numbers can contain these bytes, too.
 _POSSIBLE_DELETION: Final = re.compile(rb"\xc3(?:[\x91\x94]|\Z)")
@@ -246,7 +246,7 @@ class StartRestorer(Restorer):
 
     def _finish_history(self) -> None:
         restorer = self._history()
-        self._records.history = History.restored(deque(), restorer.revision + 1)
+        self._records.history = History.restored((), restorer.revision + 1)
         self._records.history.postpone(_load_history(restorer, self._postponed, self._records))
 
 
@@ -295,7 +295,7 @@ class HistoryRestorer:
         self._blocks: list[Block] = []  # with its later slots, if there are many; likewise
         self._segment: list[Block] = []  # the newest first
         self._segment_bytes = 0  # memory of the records that it has written
-        self._segments: deque[tuple[list[Any], int]] = deque()
+        self._history = History.restored((), revision + 1)
         self._expected: ShardedDict[Previous] = ShardedDict()  # the states of keys whose changes have yet to come
 
     def add_tombstones(self, changes: tuple[tuple[Any, ...], ...]) -> None:
@@ -364,7 +364,7 @@ class HistoryRestorer:
             raise ValueError(f"it has no change with the previous record of {key!r}")
         self._end_revision()
         self._end_segment()
-        return History.restored(self._segments, self.revision + 1)
+        return self._history
 
     def _check_deletion(self, revision: int, key: bytes, since: Previous, deleted: bool) -> None:
         """Accept a change that is no put of the record ``since`` only as a deletion, and add its tombstone."""
@@ -391,7 +391,7 @@ class HistoryRestorer:
 
     def _end_segment(self) -> None:
         segment = list(chain.from_iterable(reversed(self._segment)))
-        self._segments.appendleft((segment, self._segment_bytes))
+        self._history.prepend(segment, self._segment_bytes)
         self._segment_bytes = 0
         self._segment.clear()
 

@@ -174,8 +174,10 @@ class TransactionExecution:
             if code == PUT and len(operation) == 4:
                 self._change(operation[2], operation[3], NO_LEASE)
                 results.append(_PUT_RESULT)
+            elif code == GET and len(operation) == 3:
+                results.append(self._get(operation[2]))
             elif code == GET:
-                results.append(self._get(operation[2]) if len(operation) == 3 else self._get(*operation[2:]))
+                results.append((yield from self._get_at(*operation[2:])))
             elif code == RANGE:
                 results.append((yield from self._range(*operation[2:])))
             elif code == DELETE_RANGE:
@@ -276,9 +278,13 @@ class TransactionExecution:
         self._change(key, b"%d" % number, lease)
         return (INCREMENT, number, lease) if ttl_ms else (INCREMENT, number)
 
-    def _get(self, key: bytes, revision: int = 0) -> Result:
+    def _get_at(self, key: bytes, revision: int) -> Steps[Result]:
         if revision:
             self._check_revision(revision)
+            yield from self._records.history.load_after(revision, self._budget)
+        return self._get(key, revision)
+
+    def _get(self, key: bytes, revision: int = 0) -> Result:
         record = self._record(key, revision or self._revision)
         if record is not None:
             self._count_read(len(key) + len(record[0]))

@@ -36,17 +36,27 @@ class VersionIndex:
 
     def add(self, blocks: Iterable[Sequence[Any]], revision: int) -> None:
         """Add the next changes, which end with ``revision``."""
-        for block in blocks:
-            if any(block[1::3]):  # spares the loop for a million deletes
-                for key, record, previous in slots_in(block):
-                    if record and (not record[3] % INDEXED_VERSIONS or type(previous) is int):
-                        if (revisions := self._by_key.get(key)) is None:
-                            self._by_key[key] = [record[2]]
-                        else:
-                            revisions.append(record[2])
-                        self._keys.append(key)
-                        self._revisions.append(record[2])
+        for key, changed in _entries(blocks):
+            if (revisions := self._by_key.get(key)) is None:
+                self._by_key[key] = [changed]
+            else:
+                revisions.append(changed)
+            self._keys.append(key)
+            self._revisions.append(changed)
         self.revision = revision
+
+    def add_earlier(self, blocks: Iterable[Sequence[Any]]) -> None:
+        """Add changes that precede all others."""
+        found: dict[bytes, list[int]] = {}
+        for key, changed in reversed(_entries(blocks)):
+            found.setdefault(key, []).append(changed)
+            self._keys.appendleft(key)
+            self._revisions.appendleft(changed)
+        for key, earlier in found.items():
+            if (revisions := self._by_key.get(key)) is None:
+                self._by_key[key] = earlier[::-1]
+            else:
+                revisions[:0] = earlier[::-1]
 
     def first_after(self, key: bytes, revision: int) -> int | None:
         """Return the first indexed change of a key after a revision, or ``None``."""
@@ -62,3 +72,14 @@ class VersionIndex:
                 del revisions[: bisect_left(revisions, revision)]
                 if not revisions:
                     self._by_key.pop(key)
+
+
+def _entries(blocks: Iterable[Sequence[Any]]) -> list[tuple[bytes, int]]:
+    """Return the keys and revisions of the changes that belong in the index."""
+    return [
+        (key, record[2])
+        for block in blocks
+        if any(block[1::3])  # spares the loop for a million deletes
+        for key, record, previous in slots_in(block)
+        if record and (not record[3] % INDEXED_VERSIONS or type(previous) is int)
+    ]

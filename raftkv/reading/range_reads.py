@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftkv.errors import FutureRevision, RaftKVError
@@ -99,6 +100,8 @@ class RangeSteps:
         :raises Compacted: the revision was compacted; likewise :exc:`raftkv.errors.FutureRevision`.
         """
         if self._position is not None:
+            while self._state().load_history_for(self.revision):
+                yield b""
             return self._position.keys
         steps = self._state().count_in_steps(self.request.start, self.request.end, self.revision)
         while True:
@@ -186,6 +189,28 @@ class ReadableStore(Protocol):
     def revision(self) -> int: ...
 
     def state(self) -> Store: ...
+
+
+def when_history_is_loaded(
+    store: ReadableStore,
+    turns: TurnBudget,
+    revision: int,
+    ready: Callable[[RaftKVError | None], None],
+    error: RaftKVError | None,
+) -> None:
+    """Pass on the result of a barrier when a key can be read at a revision without a long pause.
+
+    That takes some turns only on a node that has just started.
+    """
+    try:
+        is_loading = error is None and store.state().load_history_for(revision)
+    except RaftKVError as problem:
+        ready(problem)
+        return
+    if is_loading:
+        turns.later(partial(store.barrier, "stale", partial(when_history_is_loaded, store, turns, revision, ready)))
+    else:
+        ready(error)
 
 
 class RangeReads:

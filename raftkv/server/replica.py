@@ -505,10 +505,11 @@ class Replica(Service):
         asked.addCallback(lambda status: status if status["node_id"] == name else None)  # an address can be reused
         return asked.addTimeout(_STATUS_SECONDS, self._clock).addErrback(silent)
 
-    def namespace_documents(self, name: str | None = None) -> list[dict[str, Any]]:
-        store, watches = self.state(), self._parts.watches
-        found = store.accounts.namespaces() if name is None else filter(None, [store.accounts.namespace(name)])
-        return [namespace_document(store, each, watches.count_in(each.number)) for each in found]
+    def namespace_documents(self, name: str | None = None) -> Iterable[dict[str, Any]]:
+        for each in [row.name for row in self.state().accounts.namespaces()] if name is None else [name]:
+            store = self.state()  # the caller may pause between two documents
+            if (found := store.accounts.namespace(each)) is not None:
+                yield namespace_document(store, found, self._parts.watches.count_in(found.number))
 
     def report_slow(self, request: RequestReport) -> None:
         self._parts.slow_requests.report(request)

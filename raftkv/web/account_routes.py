@@ -100,7 +100,7 @@ class AccountRoutes:
     @app.route("/v1/auth/users", methods=["GET"])
     @_operation("List the users", right="admin", response="Users")
     async def users(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-        return self._management.listed(exchange.access, "user")
+        return await self._management.listed(exchange.access, "user")
 
     @app.route("/v1/auth/users/<path:name>", methods=["GET"])
     @_operation("Read a user", right="admin", response="User")
@@ -120,7 +120,7 @@ class AccountRoutes:
     @app.route("/v1/auth/roles", methods=["GET"])
     @_operation("List the roles", right="admin", response="Roles")
     async def roles(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-        return self._management.listed(exchange.access, "role")
+        return await self._management.listed(exchange.access, "role")
 
     @app.route("/v1/auth/roles/<path:name>", methods=["GET"])
     @_operation("Read a role", right="admin", response="Role")
@@ -187,7 +187,7 @@ class AccountRoutes:
     @app.route("/v1/namespaces", methods=["GET"])
     @_operation("List the namespaces", right="admin", response="Namespaces")
     async def namespaces(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-        return self._management.listed(exchange.access, "namespace")
+        return await self._management.listed(exchange.access, "namespace")
 
     @app.route("/v1/namespaces/<path:name>", methods=["GET"])
     @_operation("Read a namespace", right="admin", response="Namespace")
@@ -209,7 +209,7 @@ class AccountRoutes:
     @_operation("List changes and their authors", right="admin", response="Audit", query=_AUDIT)
     async def audit(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         of_path = exchange.access.rights.namespace_name
-        return self._management.audit(
+        return await self._management.audit(
             exchange.access,
             prefix=text_of(parameters, "prefix", self._limits.max_key_bytes) or b"",
             user=_text(parameters, "user"),

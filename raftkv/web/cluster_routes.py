@@ -5,10 +5,10 @@ The node checks the documents that describe a change of the members, since the R
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from typing import Any, Final
 
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -16,12 +16,14 @@ from twisted.python.failure import Failure
 from raftkv.errors import BadRequest, ConfigurationError, NoLeader, RaftKVError
 from raftkv.etcd.cluster_service import as_reached
 from raftkv.interfaces import INode
+from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.conditional_requests import refuse_conditions
-from raftkv.web.http.error_responses import fail_with
+from raftkv.web.http.error_responses import fail, fail_with
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.request_parser import shown
 from raftkv.web.json_documents import json_object
 from raftkv.web.klein_app import app
+from raftkv.web.prometheus_metrics import metrics_text
 from raftkv.web.request_parameters import Parameters, check_json_type, flag_of, percent_decoded, refuse_lock
 from raftkv.web.routes import Operation
 
@@ -50,7 +52,9 @@ class NodeRoutes:
         registry: CollectorRegistry,
         reload: Callable[[], dict[str, list[str]]],
         guessed_http_addr: str,
+        turns: TurnBudget,
     ) -> None:
+        self._turns = turns
         self._guessed_http_addr = guessed_http_addr
         self._reload = reload
         self._node = node
@@ -102,7 +106,17 @@ class NodeRoutes:
     @app.route("/metrics", methods=["GET"])
     @Operation("Metrics for Prometheus", right="monitor", media_types=("text/plain",))
     def metrics(self, exchange: Exchange, parameters: Parameters) -> None:
-        exchange.answer(HttpResponse(200, _METRICS, generate_latest(self._registry)))
+        self._continue_metrics(exchange, metrics_text(self._registry, self._node))
+
+    def _continue_metrics(self, exchange: Exchange, steps: Generator[None, None, bytes]) -> None:
+        try:
+            next(steps)
+        except StopIteration as finished:
+            exchange.answer(HttpResponse(200, _METRICS, finished.value))
+        except Exception as error:
+            fail(exchange, error)
+        else:
+            self._turns.later(lambda: self._continue_metrics(exchange, steps))
 
 
 class MemberRoutes:

@@ -107,14 +107,15 @@ class Api:
         self.observer = RequestObserver(node, etcd, self.metrics, limits, clock.seconds)
         self.common_headers = CommonHeaders(node, wall_seconds)
         self.open_bodies = OpenBodies()
-        store = StoreAccess(limits)
+        self.turns = turns = TurnBudget(clock)
+        store = StoreAccess(limits, turns)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
         collectors = (OverloadMetric(self.overload), *collectors)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
-        node_routes = NodeRoutes(node, registry, reload, guessed_http_addr)
+        node_routes = NodeRoutes(node, registry, reload, guessed_http_addr, TurnBudget(clock))
         self._transactions = TransactionRoutes(store, tokens)
-        keys, ranges = KeyRoutes(store), RangeRoutes(store, tokens, TurnBudget(clock))
+        keys, ranges = KeyRoutes(store), RangeRoutes(store, tokens, turns)
         routes = app.routes_of(
             keys,
             ranges,

@@ -231,7 +231,7 @@ class KeyRoutes:
                 raise KeyNotFound(key)
             return render(exchange, key, record)
 
-        self._store.read(exchange, parameters, serve)
+        self._store.read(exchange, parameters, serve, revision)
 
 
 def _plain_response(exchange: Exchange, key: bytes, record: Record) -> HttpResponse:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
-from itertools import accumulate
+from collections.abc import Generator, Iterator, Sequence
+from itertools import accumulate, chain, islice
 from typing import Any, Final
 
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, UntypedMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
@@ -27,6 +27,7 @@ from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.web.metric_descriptions import ETCD_NAMES, METRICS
 
 BUCKETS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+_NAMESPACES_IN_STEP: Final = 100
 
 _FAMILIES: Final = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily, "untyped": UntypedMetricFamily}
 
@@ -178,7 +179,6 @@ class NodeMetrics(Collector):
         for name in sorted({*(alarm.name for alarm in ALARMS), *raised}):
             alarms.add_metric((name,), float(name in raised))
         yield alarms
-        yield from self._namespaces(status.get("feature_level", 0))
         machine = status.get("machine", {})
         values = {
             **status,
@@ -194,15 +194,34 @@ class NodeMetrics(Collector):
             if not metric.labels and isinstance(value, (int, float)):
                 yield _FAMILIES[metric.kind](metric.name, metric.help, value=float(value))
 
-    def _namespaces(self, feature_level: int) -> Iterator[Metric]:
+
+class _Family(Collector):
+    def __init__(self, family: Metric) -> None:
+        self._family = family
+
+    def collect(self) -> Iterator[Metric]:
+        yield self._family
+
+
+def metrics_text(registry: CollectorRegistry, node: INode) -> Generator[None, None, bytes]:
+    """Return the metrics of a registry, and those of the namespaces. A thousand namespaces take about 100 ms."""
+    others = generate_latest(registry)
+    # Below that level, the first count of keys and bytes would visit all records, and slow down later writes.
+    documents = iter(node.namespace_documents() if node.status().get("feature_level", 0) >= ACCOUNTS_LEVEL else ())
+    texts: tuple[list[bytes], list[bytes]] = ([], [])
+    while True:
         usage, quotas = (_labelled(f"raftkv_namespace_{name}", GaugeMetricFamily) for name in ("usage", "quota"))
-        # Below that level, the first count of keys and bytes would visit all records, and slow down later writes.
-        for document in self._node.namespace_documents() if feature_level >= ACCOUNTS_LEVEL else ():
+        for document in (portion := [*islice(documents, _NAMESPACES_IN_STEP)]):
             for resource in USAGE_FIELDS:
                 usage.add_metric((document["name"], resource), document[resource])
                 if quota := document[f"max_{resource}"]:
                     quotas.add_metric((document["name"], resource), quota)
-        yield from (usage, quotas)
+        for parts, family in zip(texts, (usage, quotas), strict=True):
+            text = generate_latest(_Family(family))
+            parts.append(text.split(b"\n", 2)[2] if parts else text)  # HELP and TYPE may appear only once
+        if len(portion) < _NAMESPACES_IN_STEP:
+            return b"".join(chain([others], *texts))
+        yield
 
 
 class _WithEtcdNames(Collector):

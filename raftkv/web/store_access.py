@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
 from raftkv.config import Limits
@@ -19,6 +20,8 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, error_of_result
+from raftkv.reading.range_reads import when_history_is_loaded
+from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import Exchange, Headers, HttpResponse
@@ -33,20 +36,25 @@ Render = Callable[[Result], HttpResponse]
 class StoreAccess:
     """The store as the routes use it.
 
+    :param turns: for the steps of reads; ``None`` in a worker, which reads nothing itself.
     :ivar check: raises the error in a command, if there is one.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, turns: TurnBudget | None = None) -> None:
+        self._turns = turns
         self.limits = limits
         self.check = CommandChecker(limits).check
 
     # -- reads ------------------------------------------------------------------------------------------------------
 
-    def read(self, exchange: Exchange, parameters: Parameters, serve: Callable[[Store], HttpResponse]) -> None:
+    def read(
+        self, exchange: Exchange, parameters: Parameters, serve: Callable[[Store], HttpResponse], revision: int = 0
+    ) -> None:
         """Answer a read.
 
         :param parameters: of which ``consistency`` and ``max_stale`` are used.
         :param serve: returns the response, given the state. The client gets the error that it raises.
+        :param revision: the earlier revision that ``serve`` reads; 0 for none.
         """
         consistency = consistency_of(parameters) if "consistency" in parameters else "linearizable"
         max_stale = max_stale_of(parameters, consistency) if "max_stale" in parameters else None
@@ -66,7 +74,9 @@ class StoreAccess:
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
-        exchange.access.read(consistency, readable, max_stale_seconds=max_stale)
+        access, turns = exchange.access, self._turns
+        passed = partial(when_history_is_loaded, access, turns, revision, readable) if revision and turns else readable
+        access.read(consistency, passed, max_stale_seconds=max_stale)
 
     # -- writes -----------------------------------------------------------------------------------------------------
 

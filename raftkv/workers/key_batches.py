@@ -23,6 +23,7 @@ from raftkv.interfaces import Consistency, Result
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.command_table import passes_overload
 from raftkv.kvstore.commands import OK, error_of_result
+from raftkv.reading.range_reads import when_history_is_loaded
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import Exchange, Headers, header_lines
 from raftkv.web.http.http_server import ApiSite
@@ -131,8 +132,15 @@ class _KeyBatch:
         self._answer(results, 200)
 
     def read(self, keys: _ByTunnel, consistency: Consistency) -> None:
-        readable = partial(self._readable, keys)
+        readable = partial(self._passed_barrier, keys)
         self._access.read_each([*keys], consistency, readable, max_stale_seconds=self._kind.max_stale_seconds)
+
+    def _passed_barrier(self, keys: _ByTunnel, tunnels: Sequence[Tunnel], error: RaftKVError | None) -> None:
+        if past := [revision for tunnel in tunnels if (revision := keys[tunnel][1])]:
+            readable = partial(self._readable, keys, tunnels)
+            when_history_is_loaded(self._access, self._site.api.turns, min(past), readable, error)
+        else:
+            self._readable(keys, tunnels, error)
 
     def _readable(self, keys: _ByTunnel, tunnels: Sequence[Tunnel], error: RaftKVError | None) -> None:
         if error is not None:

@@ -196,12 +196,12 @@ class CrowdedNode(ServedClusterTestCase):
         every, requests.all = requests.all(), lambda: [each for each in every if re.search(only, each.name)]
         for sent in chain([Sent("http", "idle", b"")], chain.from_iterable(requests.groups())):
             turns[:] = [time.process_time()]
-            lines = executed_lines(partial(self._send, sent)) if counts_lines else self._send(sent)
+            lines = executed_lines(partial(self.send_request, sent)) if counts_lines else self.send_request(sent)
             work[sent.name] = Work(lines or 0, max(after - before for before, after in pairwise(turns)))
         self.assertIsNone(self.cluster.failure)
         return work
 
-    def _send(self, sent):
+    def send_request(self, sent):
         client = ClientSocket(2**62, REMOTE)
         node = self.node
         client.protocol = node.ports.rpc.build_connection() if sent.protocol == "rpc" else node.site.buildProtocol(None)

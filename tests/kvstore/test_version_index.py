@@ -66,6 +66,18 @@ class BusyKeyTests(SynchronousTestCase):
         apply(store, *[c.put(b"k", b"")] * 3500)
         self.assertGreater(len([*restored(store, StartRestorer).count_in_steps(b"", b"", 1)]), 3)
 
+    def test_restored_in_steps(self):
+        """The last step of a restore does not index the whole history."""
+        lines = []
+        for count in (320, 3200):
+            store, restorer = Store(), Restorer()
+            apply(store, *[c.put(b"k", b"")] * count)
+            *chunks, last = snapshot(store)
+            for chunk in chunks:
+                restorer.feed(chunk)
+            lines.append(executed_lines(lambda r=restorer, end=last: (r.feed(end), r.finish())))
+        self.assertLess(lines[1], 2 * lines[0])
+
     def test_freed(self):
         """A compaction frees the index with the history."""
         store = Store()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Generator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -28,7 +29,14 @@ from raftkv.protocols.rpc_port.rpc_messages import (
 )
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
-from raftkv.reading.range_reads import RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
+from raftkv.reading.range_reads import (
+    RangePosition,
+    RangeQuery,
+    RangeReads,
+    RangeRequest,
+    RangeSteps,
+    when_history_is_loaded,
+)
 from raftkv.reading.turn_budget import TurnBudget
 
 if TYPE_CHECKING:
@@ -202,7 +210,7 @@ class StoreCalls:
                 answer["staleness_ms"] = age_ms(access)
             return answer
 
-        return self._read(access, arguments, serve)
+        return self._read(access, arguments, serve, revision)
 
     # -- ranges -----------------------------------------------------------------------------------------------------
 
@@ -307,15 +315,21 @@ class StoreCalls:
 
         return self._read(access, arguments, serve)
 
-    def _read(self, access: Access, arguments: CallArguments, serve: Callable[[Store], T]) -> Deferred[T]:
-        """Read in one step after the barrier, in a later turn of the reactor."""
+    def _read(
+        self, access: Access, arguments: CallArguments, serve: Callable[[Store], T], revision: int = 0
+    ) -> Deferred[T]:
+        """Read in one step after the barrier, in a later turn of the reactor.
+
+        :param revision: the earlier revision that ``serve`` reads; 0 for none.
+        """
         consistency, max_stale = arguments.consistency()
         result: Deferred[T] = Deferred(lambda _: None)
 
         def readable(error: RaftKVError | None) -> None:
             self._turns.soon(lambda: _fire(result, error, lambda: serve(access.state())))
 
-        access.read(consistency, readable, max_stale_seconds=max_stale)
+        passed = partial(when_history_is_loaded, access, self._turns, revision, readable) if revision else readable
+        access.read(consistency, passed, max_stale_seconds=max_stale)
         return result
 
 
