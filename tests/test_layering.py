@@ -149,6 +149,7 @@ class LayeringTests(SynchronousTestCase):
             "dialing",
             "file_kinds",
             "key_text",
+            "kvstore",
             *("access", "discovery", "tls", "mirror", "node_urls", "reading"),
             *("errors", "alarms", "bench", "client", "config", "persistence", "offline", "__version__"),
             "private_files",
@@ -218,7 +219,7 @@ class LayeringTests(SynchronousTestCase):
                 "namespaces",
             )
         }
-        for name in ("reading", "protocols", "client", "web", "workers", "bench"):
+        for name in ("reading", "protocols", "client", "web", "workers", "bench", "cli"):
             for path in modules(PACKAGE / name):
                 for node in ast.walk(parsed(path)):
                     if isinstance(node, ast.ImportFrom) and node.module == "raftkv.kvstore":
