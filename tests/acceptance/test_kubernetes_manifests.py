@@ -106,7 +106,8 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
         section = PAGE.read_text().split(f"## {heading}\n")[1].partition("\n## ")[0]
         for command in commands_of(section.splitlines()):
             self.shell(command.text)
-            if re.match(r"kubectl (apply|create job|delete|patch|scale)", command.text):
+            is_change = re.match(r"kubectl (apply|create job|delete|patch|scale)", command.text)
+            if is_change and self.objects("statefulsets"):
                 self.reconcile()
 
     def shell(self, text: str) -> str:
