@@ -136,7 +136,7 @@ class ProxyScenarios:
                     time.sleep(0.5)
 
             list(self.threads.map(write, holders, locks))
-            self.assertEqual(([lock.name for lock in locks if lock.lost], errors[:5]), ([], []))
+            self.assertEqual((sum(lock.lost for lock in locks), errors[:5]), (0, []))
         self.wait_until(lambda: all(waiter.done() for waiter in waiters), "each waiter to get the lock")
         self.assertEqual(len({waiter.result() for waiter in waiters}), len(waiters))
 
