@@ -30,7 +30,6 @@ _LEAST_FULL_SHARE: Final = 0.72
 _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
-_REUSABLE_SHARE: Final = 0.08  # more freed memory counts as used, since objects of another size may not fit into it
 
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
 _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
@@ -177,18 +176,18 @@ class MemoryMonitor:
         def reaches(size_bytes: float, threshold_bytes: float, has_reached: bool) -> bool:
             return limit > 0 and size_bytes >= threshold_bytes - has_reached * _END_SHARE * limit
 
-        counted_bytes = resident_bytes - min(self._reusable_bytes, _REUSABLE_SHARE * limit)
+        used_bytes = resident_bytes - self._reusable_bytes
+        # Freed memory is no help near the limit, since objects of another size may not fit into it.
+        is_nearly_exhausted = reaches(resident_bytes, self._exhausted_bytes, True)
         refused = self._refused
         if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.last_index):
             self._refused = None
         level = Memory.AMPLE
         if self._refused or reaches(resident_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED):
             level = Memory.EXHAUSTED
-        elif reaches(counted_bytes, self._full_bytes, before is not Memory.AMPLE):
+        elif is_nearly_exhausted or reaches(used_bytes, self._full_bytes, before is not Memory.AMPLE):
             level = Memory.FULL
-        is_nearly_full = level is not Memory.AMPLE or reaches(
-            resident_bytes - self._reusable_bytes, _ALARM_SHARE * limit, self._is_nearly_full
-        )
+        is_nearly_full = level is not Memory.AMPLE or reaches(used_bytes, _ALARM_SHARE * limit, self._is_nearly_full)
         if (level, is_nearly_full) != (before, self._is_nearly_full):
             self._is_nearly_full = is_nearly_full
             self._node.note_memory(level)

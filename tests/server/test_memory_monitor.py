@@ -170,10 +170,10 @@ class MemoryTests(TrioTestCase):
 
     def test_freed_memory(self):
         """Memory that the process keeps for reuse does not count, unless the process comes near its limit."""
-        self.use(0.77, field="freed_bytes")
-        self.assert_all_serve()
         self.use(0.85, field="freed_bytes")
         self.assertIsInstance(self.add_keys(1), DiskFull)
+        self.use(0.83, field="freed_bytes")
+        self.assert_all_serve()
 
     def test_setting(self):
         """The setting replaces the system's limit, and 0 turns the protection off."""
