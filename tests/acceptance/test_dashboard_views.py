@@ -86,7 +86,7 @@ class ViewTests(DashboardTestCase):
         self.inspect("watches")
         self.nodes[1].kill()
         self.click("Cluster")
-        self.see("1 of 3 members running", "No leader is known.")
+        self.see("1 of 3 members running", "No leader is known.", "Writes fail", "start or reconnect")
 
     def test_accounts(self) -> None:
         """Tokens are created and revoked, accounts changed and removed, and the audit trail is searched."""

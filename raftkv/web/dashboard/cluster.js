@@ -61,10 +61,10 @@ function healthOf(member, status) {
   }
   if (status.alarms.length) return ["warning", plural(status.alarms.length, "alarm")];
   if (status.role === "removed" || status.role === "joining" || status.role === "repairing") return ["warning", status.role];
-  if (!status.leader) return ["warning", "No leader"];
-  if (member.healthy === false) return ["warning", "No contact with the leader"];
+  if (status.leader && member.healthy === false) return ["warning", "No contact with the leader"];
   const writeSeconds = status.machine?.log_write_seconds;
   if (writeSeconds >= SLOW_LOG_WRITE_SECONDS) return ["warning", `Slow disk: ${measure(writeSeconds * 1000)} ms a write`];
+  if (!status.leader) return ["warning", "No leader"];
   if (member.promoting) return ["warning", "Catching up"];
   return ["good", "Healthy"];
 }
@@ -84,7 +84,7 @@ function Members({ status: own, cluster, statuses }) {
   `;
   const columns = [
     ["Node", name],
-    ["State", ({ health: [level, text] }) => html`<span class="state ${level}">${text}</span>`],
+    ["State", ({ health: [level, text] }) => html`<span class="state ${level}">${text}</span>`, "health"],
     ["Role", ({ role }) => role],
     ["Priority", (member) => number(member.leader_priority), "numeric"],
     ["Round trip", (member) => (member.healthy && member.round_trip ? `${measure(member.round_trip * 1000)} ms` : "–"), "numeric"],
@@ -122,10 +122,10 @@ function Outage({ status, cluster, statuses }) {
   const needed = Math.floor(voters.length / 2) + 1;
   const reason =
     present < needed
-      ? `The majority is lost: only ${present} of ${voters.length} voters can be reached, and an election needs ${needed}.`
-      : "An election may be in progress.";
+      ? `The majority is lost: only ${present} of ${voters.length} voters can be reached, and an election needs ${needed}. Writes fail until you start or reconnect ${plural(needed - present, "voter")}.`
+      : "Writes fail until one is elected. If this lasts, run raftkv doctor.";
   const lines = [...(cluster.leader ? [] : [`No leader is known. ${reason}`]), ...(status.unreachable ?? [])];
-  return lines.length > 0 && html`<${Message} kind="warning">${lines.map((line) => html`<p>${line}</p>`)}</${Message}>`;
+  return lines.length > 0 && html`<${Message} kind=${cluster.leader ? "warning" : "error"}>${lines.map((line) => html`<p>${line}</p>`)}</${Message}>`;
 }
 
 /** The latest slow requests of all members; nothing if there are none. */
@@ -156,7 +156,7 @@ function SlowRequests({ statuses }) {
 function Summary({ cluster, statuses }) {
   const levels = cluster.members.filter((member) => !member.former).map((member) => healthOf(member, statuses[member.id])[0]);
   const running = levels.filter((level) => level !== "bad").length;
-  const level = ["bad", "warning"].find((one) => levels.includes(one)) ?? "good";
+  const level = cluster.leader ? (["bad", "warning"].find((one) => levels.includes(one)) ?? "good") : "bad";
   const all = levels.length === 1 ? "The only member is" : `All ${levels.length} members are`;
   return html`
     <p class="summary">
@@ -184,7 +184,7 @@ export function Cluster({ state, samples }) {
       <${Figure} label="Response time" value=${measure(last.milliseconds)} unit="ms" note="on average, at ${status.node_id}" readings=${readings("milliseconds")} />
       <${Figure} label="Keys" value=${number(status.keys)} note=${!cluster.leader && status.applied_index < status.last_index ? "so far; the rest of the log is applied once there is a leader" : "in the whole store"} readings=${readings("keys")} />
     </dl>
-    <section aria-labelledby="members">
+    <section class="members" aria-labelledby="members">
       <h2 id="members">Members</h2>
       <${Members} ...${state} />
     </section>
