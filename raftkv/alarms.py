@@ -47,7 +47,7 @@ ALARMS: Final = (
     Alarm(
         name="disk_stalled",
         meaning="a write has taken longer than an election timeout; the node does not become leader",
-        advice="check the disk",
+        advice="check the disk; if it stays this slow, raise raft.electionTimeout on all nodes",
         page="disks.md#slow-disks",
     ),
     Alarm(
@@ -65,13 +65,13 @@ ALARMS: Final = (
     Alarm(
         name="memory_nearly_full",
         meaning="the node uses more than 60 % of its memory limit",
-        advice="delete keys, give the nodes more memory, or use a storage engine",
+        advice="delete keys and compact, add memory (raise limits.maxMemoryBytes if set), or use a storage engine",
         page="memory.md#free-the-memory",
     ),
     Alarm(
         name="memory_full",
         meaning="the node has no memory for more data; if a majority has none, writes that need space are refused",
-        advice="delete keys and compact, or give the node more memory; the alarm ends by itself",
+        advice="delete keys and compact, or add memory (raise limits.maxMemoryBytes if set); the alarm ends by itself",
         page="memory.md#free-the-memory",
     ),
     Alarm(

@@ -26,7 +26,10 @@ def brief(value: object) -> str:
 
 
 TO_DO: Final = ". To continue: "  #: between the reason why a node waits for its cluster, and the advice
-LOST_MAJORITY_ADVICE: Final = "if the disks of a majority are lost, run raftkv recover on a node that has its data"
+LOST_MAJORITY_ADVICE: Final = (
+    "if the disks of a majority are lost, run raftkv recover on a node that has its data "
+    "(the last resort: it can lose writes)"
+)
 OTHER_HISTORY: Final = "have different histories"  #: in the reason why two members refuse each other
 PROCESS_SILENT: Final = "its process does not respond"  #: in the problem with a member that is connected
 

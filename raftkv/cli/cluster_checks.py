@@ -81,14 +81,16 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     running = _refused_by(answers, answers)  # a node that refuses a handshake is running
     former = {member["id"] for member in cluster.get("members", ()) if member.get("former")}
     if missing := [name for name in silent if name not in running | former]:
-        yield problem("members", f"no answer from {_and(missing)}", _advice_for_missing(missing, answers))
-        yield from _majority(cluster, missing)
+        lost_majority = list(_majority(cluster, missing))
+        advice = _advice_for_missing(missing, answers, can_remove=not lost_majority)
+        yield problem("members", f"no answer from {_and(missing)}", advice)
+        yield from lost_majority
     elif former.issuperset(silent):
         yield ok("members", f"{'the only node answers' if len(answers) == 1 else f'all {len(answers)} nodes answer'}")
     if histories := _histories(answers):
         yield problem("histories", histories, HISTORY_ADVICE)
     if cluster.get("leader") is None:
-        advice = f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"
+        advice = _advice_without_leader(cluster, answers)
         yield problem("leader", "there is none, so writes fail", "choose one history" if histories else advice)
     else:
         yield ok("leader", f"{cluster['leader']} leads in term {cluster['term']}")
@@ -101,7 +103,36 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _slow_requests(answers)
 
 
-def _advice_for_missing(missing: list[str], answers: Statuses) -> str:
+def _voters(cluster: Mapping[str, Any]) -> list[str]:
+    return [member["id"] for member in cluster.get("members", ()) if member.get("role") == "voter"]
+
+
+def _advice_without_leader(cluster: Mapping[str, Any], answers: Statuses) -> str:
+    """Recovery can lose writes, so it is not advised while a majority runs with its data."""
+    voters = _voters(cluster)
+    voting = [name for name in voters if name in answers and _can_vote(answers[name])]
+    if len(voting) <= len(voters) // 2:
+        return f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"
+    if slow := [name for name in voting if _has_slow_disk(answers[name])]:
+        return (
+            f"a majority runs, but the disk is slow on {_and(slow)}: {_DISK_ADVICE}; "
+            "until then, raise raft.electionTimeout on all nodes"
+        )
+    return "a majority runs; if this lasts, check the connections between the nodes, their alarms and their logs"
+
+
+def _can_vote(status: Mapping[str, Any]) -> bool:
+    is_voter = status.get("role") in ("leader", "follower", "candidate")
+    return is_voter and "log_incomplete" not in status.get("alarms", ())
+
+
+def _has_slow_disk(status: Mapping[str, Any]) -> bool:
+    """The alarm alone is not enough, since it ends between two slow writes."""
+    seconds: float = (status.get("machine") or {}).get("log_write_seconds") or 0.0
+    return seconds >= _SLOW_LOG_WRITE_SECONDS or "disk_stalled" in status.get("alarms", ())
+
+
+def _advice_for_missing(missing: list[str], answers: Statuses, *, can_remove: bool) -> str:
     texts = (text for status in answers.values() for text in status.get("unreachable", ()))
     connected = {text.partition(" ")[0] for text in texts if PROCESS_SILENT in text}
     advice = [
@@ -112,12 +143,13 @@ def _advice_for_missing(missing: list[str], answers: Statuses) -> str:
     if down := [name for name in missing if name not in connected]:
         names = _and(down) if advice else "these nodes"
         advice.append(f"start {names}, or check that the other nodes can reach their RPC ports")
-        advice.append("if one is gone for good, run raftkv member remove with its name")
+        if can_remove:
+            advice.append("if one is gone for good, run raftkv member remove with its name")
     return "; ".join(advice)
 
 
 def _majority(cluster: Mapping[str, Any], missing: list[str]) -> Iterator[Finding]:
-    voters = [member["id"] for member in cluster.get("members", ()) if member.get("role") == "voter"]
+    voters = _voters(cluster)
     lost = [name for name in voters if name in missing]
     present, needed = len(voters) - len(lost), len(voters) // 2 + 1
     if lost and present < needed and cluster.get("leader") is None:

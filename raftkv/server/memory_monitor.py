@@ -207,7 +207,8 @@ class MemoryMonitor:
             self._log.warn(text + "; it is full, and writes need a majority with room", alarm="memory_full", **facts)
         elif self._is_nearly_full:
             full = round(100 * self._full_bytes / self._limit_bytes)
-            self._log.warn(text + "; it is full at {percent} %", percent=full, alarm="memory_nearly_full", **facts)
+            text += "; it will be full at {percent} %"
+            self._log.warn(text, percent=full, alarm="memory_nearly_full", **facts)
         else:
             self._log.info("{node_id} has enough memory again", node_id=self._node.node_id)
 

@@ -10,6 +10,7 @@ from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster
 from raftkv.errors import PROCESS_SILENT
 
 CLUSTER = {"leader": "a", "term": 7}
+LEADERLESS = {"leader": None, "members": [{"id": name, "role": "voter"} for name in "abc"]}
 
 
 def status(**more: Any) -> dict[str, Any]:
@@ -162,6 +163,29 @@ class ClusterChecksTests(SynchronousTestCase):
             self.found({"leader": None, "term": 0})["leader"],
             ("problem", "there is none, so writes fail", f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"),
         )
+
+    def test_no_leader_with_a_majority(self) -> None:
+        """If a majority can vote, the advice is not to recover, and names slow disks also between their alarms."""
+        for more in ({}, {"log_write_seconds": 0.8}, {"alarms": ["disk_stalled"]}):
+            advice = self.found(LEADERLESS, a=status(role="candidate"), b=status(role="follower", **more))["leader"][2]
+            self.assertNotRegex(advice, "recover|start nodes")
+            self.assertRegex(advice, "slow on b: .*raft.electionTimeout" if more else "check the connections")
+
+    def test_no_leader_with_lost_data(self) -> None:
+        """A node that answers but has lost data is no part of a majority. Recovery is advised with its risk."""
+        for b in (None, status(role="joining"), status(role="follower", alarms=["log_incomplete"])):
+            advice = self.found(LEADERLESS, a=status(role="follower"), b=b, d=status(role="follower"))["leader"][2]
+            self.assertRegex(advice, "raftkv recover.*can lose writes")
+
+    def test_removal_needs_a_majority(self) -> None:
+        """Removing a member is advised only if a majority remains to commit it."""
+        self.assertIn("member remove", self.found(LEADERLESS, c=None)["members"][2])
+        self.assertNotIn("member remove", self.found(LEADERLESS, b=None, c=None)["members"][2])
+
+    def test_memory_advice(self) -> None:
+        """Deleted values stay until a compaction, and more memory does not raise a configured limit."""
+        for alarm in ("memory_nearly_full", "memory_full"):
+            self.assertRegex(self.found(b=status(alarms=[alarm]))["alarms"][2], "and compact.*limits.maxMemoryBytes")
 
     def test_older_nodes(self) -> None:
         """Nodes that do not report figures about their machine are checked for the rest."""
