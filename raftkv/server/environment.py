@@ -94,7 +94,7 @@ class Environment:
     digest_interval: int = DIGEST_INTERVAL
     step_keys: int = STEP_KEYS
     step_seconds: float = 0.0
-    raft_bounds: Mapping[str, int] = field(default_factory=dict)
+    raft_bounds: Mapping[str, Any] = field(default_factory=dict)
     feature_level: int = ANNOUNCED_LEVEL
     check_snapshots: Callable[[NewestSnapshot], AbstractContextManager[NewestSnapshot]] = nullcontext
     watch: Callable[[IStorage], IStorage] = lambda storage: storage

@@ -293,7 +293,11 @@ def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:
     return runtime.run(make)  # type: ignore[arg-type]  # the calls over HTTP return coroutines
 
 
-def leave(engine: Engine, make: Callable[[], Coroutine[Any, Any, T]], add_hook: Callable[[Any], Any]) -> T:
+def leave(
+    engine: Engine,
+    make: Callable[[], Coroutine[Any, Any, T]],
+    add_hook: Callable[[Any], Callable[[], Coroutine[Any, Any, T]]],
+) -> T:
     """Run the coroutine that ends a ``with`` block, even if the caller is interrupted before it starts.
 
     :param add_hook: wraps ``make``. It is called here, since that call can be interrupted too.
