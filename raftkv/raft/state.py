@@ -143,7 +143,7 @@ class ServerState:
             write_id=durability.last_write_id, done_write_id=durability.done_write_id, last_index=self.log.last_index
         ):
             stalled = "the disk stalls: a write has taken an election timeout"
-            self.events.append(stalled if self.disk.stalled else "the disk is fast enough again")
+            self.events.append(stalled if self.disk.stalled else "the stall of the disk has ended")
 
     # -- the log ---------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,8 @@ import weakref
 from dataclasses import replace
 from itertools import count
 
+from twisted.logger import capturedLogs, formatEvent
+
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.errors import DiskFull, NoLeader, StateBehind
 from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
@@ -86,6 +88,15 @@ class MemoryTests(TrioTestCase):
         self.assertIsInstance(self.add_keys(1), DiskFull)
         self.use(0.69)
         self.assert_all_serve()
+
+    def test_leader_logs_refusals(self):
+        """A leader that has room itself names the full members, once for many writes."""
+        self.use(0.73, (self.follower, self.other))
+        with capturedLogs() as events:
+            self.add_keys(1)
+            self.add_keys(1)
+        [line] = [line for line in map(formatEvent, events) if "limits.maxMemoryBytes" in line]
+        self.assertIn(f"{self.follower}, {self.other} is full", line)
 
     def test_large_limit(self):
         """A changed limit is noticed, and a large one is used up to 85 %."""
