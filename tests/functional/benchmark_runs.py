@@ -10,7 +10,6 @@ from tests.functional.processes import FunctionalTestCase, environment
 #: By module. ``make long`` runs these.
 SHORT_RUNS = {
     "__main__": ["--quick --peer raftkv --only put-1"],
-    "http_server": ["--connections 2 --seconds 0.05 --only set"],
     "reactor_pause": ["--keys 1000 --rounds 1 --seconds 0.1", "--keys 1000 --rounds 1 --delete range"],
     "recovery": ["--keys 1000 --entries 1000 --log-keys 100"],
     "watchers": ["--watchers 10"],
@@ -18,6 +17,7 @@ SHORT_RUNS = {
 #: ``make acceptance`` runs these: they take ten seconds or more.
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
+    "costs": ["--no-etcd"],
     "encrypted_put": ["--rounds 1", "--rounds 1 --engine lmdb --keys 1000"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
     "growth": [
