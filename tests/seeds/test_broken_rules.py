@@ -113,7 +113,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
         """A storage that reports a write before it is synced is detected after a crash (B4)."""
         # In some runs the node notices first, when it reads an entry back that is not yet on its disk.
         rules = ("durable entry lost", "durable hard state lost", "is neither applied nor on our disk")
-        self.assert_caught(*rules, start=8, compose=with_storage(HastyStorage))
+        self.assert_caught(*rules, start=13, compose=with_storage(HastyStorage))
 
     def test_vote_forgotten(self) -> None:
         """A vote that is lost in a crash is detected (B1)."""
@@ -204,7 +204,7 @@ class BrokenRuleTests(BrokenRuleTestCase):
         """A follower that does not check the previous entry is detected (section 5.3)."""
         self.patch(follower, "_matches", lambda state, index, term: index <= state.log.last_index)
         rules = ("log matching", "committed", "state machine safety", "InvariantViolation", "CorruptData")
-        self.assert_caught(*rules, start=19)
+        self.assert_caught(*rules, start=32)
 
     def test_late_message_truncates(self) -> None:
         """A follower that truncates its log after a repeated message is detected (B14)."""

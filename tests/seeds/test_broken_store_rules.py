@@ -55,7 +55,7 @@ class BrokenStoreRuleTests(BrokenRuleTestCase):
         honest = Store._revision_to_read
         self.patch(Store, "_revision_to_read", lambda store, revision: revision and honest(store, revision))
         self.mix(2)
-        self.assert_caught("wrong read", start=18)
+        self.assert_caught("wrong read", start=24)
 
     def test_compacted_and_read(self) -> None:
         """A store that reads compacted revisions is detected."""

@@ -61,7 +61,7 @@ class RunTests(SynchronousTestCase):
     def test_late_cancellation(self) -> None:
         """A node that releases the lock of an abandoned request without a condition is detected."""
         self.patch(_Request, "is_repeatable", False)
-        assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=10)
+        assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=18)
 
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""

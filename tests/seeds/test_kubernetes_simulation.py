@@ -86,7 +86,7 @@ class PlantedBugTests(SynchronousTestCase):
             "request_progress",
             lambda watches: watches.send(-1, watches.stream.call.store.revision()),
         )
-        self.assert_caught("watch bookmark", start=10)
+        self.assert_caught("watch bookmark", start=20)
 
     def test_progress_is_not_sent(self) -> None:
         """A progress request is ignored."""

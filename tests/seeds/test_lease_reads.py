@@ -51,12 +51,12 @@ class ClockTests(LeaseTestCase):
     def test_leases_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, lease reads miss writes, which is detected."""
         self.choose(bound=0.0, lease_share=1.0)
-        assert_caught(self, run_seed, "linearizability", "read misses a write", start=46)
+        assert_caught(self, run_seed, "linearizability", "read misses a write", start=226)
 
     def test_ages_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
         self.choose(bound=0.0, lease_share=0.0)
-        assert_caught(self, run_seed, "staler than reported", "staler than asked", start=46)
+        assert_caught(self, run_seed, "staler than reported", "staler than asked", start=49)
 
 
 class BrokenRuleTests(LeaseTestCase):
@@ -72,7 +72,7 @@ class BrokenRuleTests(LeaseTestCase):
             replication, "lease_end", lambda answer, *, drift_bound: answer.sent_at + 3 * answer.promised_seconds
         )
         self.choose(bound=DRIFT, lease_share=1.0)
-        assert_caught(self, run_seed, "linearizability", "read misses a write", start=13)
+        assert_caught(self, run_seed, "linearizability", "read misses a write", start=46)
 
     def test_forgets_forwarded_writes(self) -> None:
         """A follower whose stale reads lack a write that it has acknowledged is detected."""

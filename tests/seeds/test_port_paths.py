@@ -34,7 +34,7 @@ class PlantedBugTests(SynchronousTestCase):
     def test_stale_plain_read(self) -> None:
         """Reads on a kept connection skip the barrier."""
         self.patch(plain_keys, "_QUERIES", {**plain_keys._QUERIES, b"": "stale"})
-        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=10)
+        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=16)
 
     def test_swapped_results_of_puts(self) -> None:
         """Two combined puts get each other's revision."""
@@ -88,7 +88,7 @@ class PlantedBugTests(SynchronousTestCase):
         self.patch(
             ShardedRecordTable, "pop", lambda table, key, default: table._first.get(key) or pop(table, key, None)
         )
-        assert_caught(self, run_seed, "wrong result", start=22, suits=is_large)
+        assert_caught(self, run_seed, "wrong result", start=43, suits=is_large)
 
     def test_split_block(self) -> None:
         """A large store loses the keys that it moves to a new block."""
