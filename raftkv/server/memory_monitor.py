@@ -34,6 +34,7 @@ _END_SHARE: Final = 0.02  # a level ends so far below its threshold
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
 _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
 _ENTRY_GROWTH: Final = 16  # the largest ratio of an entry's memory in the state to its size
+_UNAPPLIED_GROWTH: Final = 2  # for the copy in the state, and the entries that the leader has sent meanwhile
 _UNMEASURED_BYTES: Final = 256 * 1024  # of new entries between two measurements
 _SURVEY_SECONDS: Final = 1.0
 _SURVEY_PAUSE_FACTOR: Final = 50  # a trim may take a fiftieth of the time
@@ -186,12 +187,17 @@ class MemoryMonitor:
         if self._refused or reaches(resident_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED):
             level = Memory.EXHAUSTED
         elif is_nearly_exhausted or reaches(used_bytes, self._full_bytes, before is not Memory.AMPLE):
-            level = Memory.FULL
+            expected_bytes = resident_bytes + _UNAPPLIED_GROWTH * self._unapplied_bytes()
+            will_be_exhausted = reaches(expected_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED)
+            level = Memory.EXHAUSTED if will_be_exhausted else Memory.FULL
         is_nearly_full = level is not Memory.AMPLE or reaches(used_bytes, _ALARM_SHARE * limit, self._is_nearly_full)
         if (level, is_nearly_full) != (before, self._is_nearly_full):
             self._is_nearly_full = is_nearly_full
             self._node.note_memory(level)
             self._report(level)
+
+    def _unapplied_bytes(self) -> int:
+        return self._storage.log_bytes_behind(max(self._state_machine.store.applied_index, self._node.snapshot_index))
 
     def _report(self, level: Memory) -> None:
         text = "{node_id} uses {size_bytes} of its {limit} bytes of memory ({setting})"
@@ -221,9 +227,8 @@ class MemoryMonitor:
         """
         if not self._limit_bytes or entry.kind is not EntryKind.COMMANDS:
             return True
-        state_machine, node, bytes_after = self._state_machine, self._node, self._storage.log_bytes_behind
-        applied_index = max(state_machine.store.applied_index, node.snapshot_index)
-        waiting_bytes = bytes_after(applied_index) - bytes_after(node.commit_index)
+        state_machine, node = self._state_machine, self._node
+        waiting_bytes = self._unapplied_bytes() - self._storage.log_bytes_behind(node.commit_index)
         used_bytes = max(self._resident_bytes, self._full_bytes if state_machine.is_restoring else 0)
         if node.memory is Memory.EXHAUSTED:
             _, _, commands, _ = unpack_payload(entry.payload)

@@ -38,6 +38,7 @@ class SliceSettings:
     :ivar longest_slice_seconds: maximum slice of an urgent snapshot, which delays requests by so much.
     :ivar max_waiting_chunks: maximum number of chunks that are queued for the disk, or read ahead.
     :ivar max_waiting_bytes: with so many bytes in these chunks, no further one is added.
+    :ivar lacks_memory: returns whether only one chunk may be queued for the disk.
     """
 
     slice_seconds: float = 0.005
@@ -48,6 +49,7 @@ class SliceSettings:
     longest_slice_seconds: float = 0.05
     max_waiting_chunks: int = 64
     max_waiting_bytes: int = 8 * 1024 * 1024
+    lacks_memory: Callable[[], bool] = bool
 
     def earned_seconds(self, other_seconds: float, share: float) -> float:
         """Return the slice that has a share of the time, after so much other work.
@@ -240,7 +242,8 @@ class _Taking:
     @property
     def _has_room(self) -> bool:
         settings = self._settings
-        return self._waiting_chunks < settings.max_waiting_chunks and self._waiting_bytes < settings.max_waiting_bytes
+        max_chunks = 1 if settings.lacks_memory() else settings.max_waiting_chunks
+        return self._waiting_chunks < max_chunks and self._waiting_bytes < settings.max_waiting_bytes
 
     def _is_reactor_busy(self, now: float) -> bool:
         """Return whether this slice or one of the last few started late."""

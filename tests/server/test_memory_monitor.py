@@ -13,6 +13,7 @@ from raftkv.cli.cluster_checks import check_cluster
 from raftkv.errors import DiskFull, NoLeader, StateBehind
 from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
 from raftkv.kvstore.store_restorer import StartRestorer
+from raftkv.raft.disk_condition import Memory
 from raftkv.server.state import leader_tasks
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings
@@ -173,6 +174,37 @@ class MemoryTests(TrioTestCase):
             worker.resume()
             self.run_for(1)
             self.assertEqual((len(taken), snapshotter.failed), (1, failures))
+
+    def test_unapplied_entries(self):
+        """A full follower is exhausted as long as the entries that wait in its log would make it so."""
+        raft = self.cluster.nodes[self.follower].raft
+        for share, waiting, applied in ((0.65, Memory.AMPLE, Memory.AMPLE), (0.75, Memory.EXHAUSTED, Memory.FULL)):
+            self.use(share, [self.follower])
+            for name in (self.leader, self.other):
+                self.cluster.nodes[name].stall_disk()
+            self.write(self.leader, put(b"%d" % next(self.numbers), bytes(LIMIT_BYTES // 8)))
+            self.run_for(0.2)
+            self.assertIs(raft.memory, waiting)
+            for name in (self.leader, self.other):
+                self.cluster.nodes[name].disk_recovers()
+            self.run_for(1)
+            self.assertIs(raft.memory, applied)
+
+    def test_snapshot_queue(self):
+        """The snapshot of a full node has one chunk at a time waiting for the disk."""
+        self.add_keys(1)
+        snapshotter = self.replica(self.follower).snapshotter
+        for share, queues in ((0.65, True), (0.75, False)):
+            self.use(share, [self.follower])
+            taken, lengths = [], set()
+            self.run_in(self.follower, lambda taken=taken: snapshotter.take(renews=True).addCallback(taken.append))
+
+            def is_running(taken=taken, lengths=lengths, taking=snapshotter.states._taker._taking):
+                lengths.add(taking._waiting_chunks)
+                return not taken
+
+            self.assertTrue(self.cluster.clock.run_while(is_running, limit_seconds=10))
+            self.assertEqual(max(lengths) > 1, queues)
 
     def test_children(self):
         """Child processes count as use."""

@@ -154,13 +154,19 @@ class FileStateStore:
     fallback_index = None
 
     def __init__(
-        self, directory: SnapshotDirectory, *, calls: BlockingCalls, clock: IReactorTime, max_kept: int
+        self,
+        directory: SnapshotDirectory,
+        *,
+        calls: BlockingCalls,
+        clock: IReactorTime,
+        max_kept: int,
+        lacks_memory: Callable[[], bool] = bool,
     ) -> None:
         self.states = directory
         self.max_kept = max_kept
         self._calls = calls
         self._clock = clock
-        self._taker = SnapshotTaker(clock, calls, directory, SliceSettings())
+        self._taker = SnapshotTaker(clock, calls, directory, SliceSettings(lacks_memory=lacks_memory))
         self._newest: SnapshotInfo | None = None
 
     def start(self) -> None:
