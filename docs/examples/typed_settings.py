@@ -25,7 +25,8 @@ def parse(texts) -> Settings:
 @contextmanager
 def follow_settings(client) -> Iterator[Callable[[], Settings]]:
     """Provide a function that returns the latest valid settings, without a request."""
-    cache, latest = client.cache("shop/settings/"), {}
+    cache = client.cache("shop/settings/")
+    latest: dict[str, Settings] = {}
     cache.on_change(lambda events: latest.update(settings=parse(cache.snapshot())))  # the client logs its errors
     with cache:
         latest.setdefault("settings", parse(cache.snapshot()))  # an invalid value prevents the start

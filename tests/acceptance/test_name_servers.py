@@ -110,6 +110,8 @@ class NameServerTests(FunctionalTestCase):
             return [each["role"] for each in self.ask(node, "/v1/cluster").get("members", ())]
 
         self.wait_until(lambda: all(roles(node) == ["voter"] * 3 for node in self.nodes), "three voters", 90)
+        # Founders are voters before their first election.
+        self.wait_until(lambda: all(self.ask(node, "/v1/status").get("leader") for node in self.nodes), "a leader")
 
     def clients(self, *names):
         made = [

@@ -296,7 +296,7 @@ def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:
 def leave(
     engine: Engine,
     make: Callable[[], Coroutine[Any, Any, T]],
-    add_hook: Callable[[Any], Callable[[], Coroutine[Any, Any, T]]],
+    add_hook: Callable[[Callable[[], Coroutine[Any, Any, T]]], Callable[[], Coroutine[Any, Any, T]]],
 ) -> T:
     """Run the coroutine that ends a ``with`` block, even if the caller is interrupted before it starts.
 
