@@ -347,7 +347,7 @@ class _GrpcChannel:
             self._channel = None
 
     def _start(self, method: EtcdMethod, request: Mapping[str, Any], token: str, timeout: float | None) -> Any:
-        if self._channel is None:  # grpcio gets an IP address, since its own resolver begins anew with each channel
+        if self._channel is None:  # grpcio gets an IP address, since its own resolver restarts with each channel
             dialing = self.dialing = _dialing(self._url)
             try:
                 connect_socket(dialing, TIMEOUT_SECONDS, TIMEOUT_SECONDS).close()

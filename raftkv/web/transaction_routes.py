@@ -58,7 +58,7 @@ _OPERATION_FIELDS: Final = {
     "range": frozenset({"op", "limit", "reverse", "keys_only", "count_only", "revision"}) | _RANGE,
     "txn": frozenset({"op"}) | _BRANCHES,
 }
-_SHORT_BYTES: Final = 16 * 1024  # an overloaded node parses no longer transaction
+_SHORT_BYTES: Final = 16 * 1024  # the largest transaction that an overloaded node parses
 
 
 class TransactionRoutes:
