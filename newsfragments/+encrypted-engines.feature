@@ -1,1 +1,1 @@
-Encryption at rest works with RocksDB and LMDB. The names of keys stay readable in the engine's files, so the combination needs ``encryption.readableKeyNames: true``. The new alarm ``unencrypted_member`` reports a member that stays unencrypted among encrypted ones.
+**Encryption at rest works with RocksDB and LMDB.** The names of keys stay readable in the engine's files, which you accept with ``encryption.readableKeyNames: true``.

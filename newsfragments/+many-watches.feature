@@ -1,1 +1,1 @@
-A node accepts 100,000 watches by default instead of 10,000. Watches with a connection of their own stay at 10,000 (``limits.maxHTTPWatchers``), and a ``limits.maxWatchers`` that you have set still bounds all. A large delete or transaction costs no time for watches of other keys.
+A node accepts 100,000 watches by default, of which 10,000 may have a connection of their own (``limits.maxHTTPWatchers``). A ``limits.maxWatchers`` that you have set still bounds all.

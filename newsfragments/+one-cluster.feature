@@ -1,1 +1,0 @@
-``raftkv cluster FILE…`` founds one cluster from files without ``raft.peers``, and refuses nodes that would run as separate stores. A node that is alone says so in its log and in ``raftkv config check``.

@@ -1,1 +1,0 @@
-Several programs for etcd can share a cluster, each with its own keys and quota: ``raftkv user set NAME --etcd-namespace NAMESPACE`` directs the calls of a user to a namespace. This needs feature level 6.

@@ -1,1 +1,0 @@
-With discovery, machines can be replaced under new names without a command: the leader takes the vote of a silent member that the source omits, in exchange for a voter that has joined. ``discovery.voters`` states the wanted size, and ``discovery.replaceMembers: false`` turns this off. In any cluster, a member that is silent for a minute raises the alarm ``member_silent``.

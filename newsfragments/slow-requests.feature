@@ -1,1 +1,0 @@
-A request that takes longer than ``limits.slowRequest`` (one second) is logged on every port, with its user, client, size and duration, and with what it waited for: a leader, a majority, the disk or the node's own work. ``raftkv doctor`` and the dashboard show the latest ones. Lines of ``httpAccessLog`` end with the duration in seconds.
