@@ -8,8 +8,11 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import Callable
+from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
+from socket import create_connection
+from statistics import median
 from typing import Any, Final
 
 import click
@@ -103,8 +106,40 @@ class Jobs:
                 client.set("k", "v")
         return str(int(re.findall(rb"\nraftkv_sessions (\d+)", http_get(f"{url}/metrics", None, 10) or b"")[0]))
 
+    def keepalive(self) -> str:
+        """a keepalive over HTTP, in multiples of POST /set"""
+        if not isinstance(self._cluster, RaftKVCluster):
+            return "-"
+        [server], address = self._cluster.servers, self._cluster.http_address(0)
 
-_JOBS: Final = {job.__name__: job for job in (Jobs.versions, Jobs.pages, Jobs.delete, Jobs.watches, Jobs.sessions)}
+        def post(paths: list[str], body: str) -> list[bytes]:
+            for each, path in zip(connections, paths, strict=True):  # http.client would send the body separately
+                each.sendall(
+                    f"POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+                )
+            responses = [each.recv(4096) for each in connections]
+            if not all(each.startswith(b"HTTP/1.1 200") for each in responses):
+                raise RuntimeError(f"{paths[0]} has failed")
+            return responses
+
+        def seconds(paths: list[str], body: str = "") -> float:
+            before = server.cpu_seconds()
+            for _ in range(20):
+                post(paths, body)
+            return server.cpu_seconds() - before
+
+        with ExitStack() as stack:
+            host, port = address.split(":")
+            connections = [stack.enter_context(create_connection((host, int(port)))) for _ in range(32)]
+            leases = re.findall(rb'"lease":(\d+)', b"".join(post(["/v1/leases"] * 32, '{"ttl": 600}')))
+            paths = [f"/v1/leases/{int(lease)}/keepalive" for lease in leases]
+            ratio = median(seconds(paths) / seconds(["/set"] * 32, '{"key": "k", "value": "v"}') for _ in range(25))
+        return f"{ratio:.2f}"
+
+
+_JOBS: Final = {
+    job.__name__: job for job in (Jobs.versions, Jobs.pages, Jobs.delete, Jobs.watches, Jobs.sessions, Jobs.keepalive)
+}
 
 
 def measure(name: str, *, is_etcd: bool) -> str:
