@@ -37,6 +37,14 @@ class MemoryTests(SynchronousTestCase):
         _, created, modified, _, _ = restorer.finish().get(b"key/00001000")
         self.assertIs(created, modified)
 
+    def test_deleted_records(self):
+        """So has a deleted one. Else a node that was full before a large delete could not start after it."""
+        restorer = Restorer()
+        for chunk in self.measure(*PUTS, delete_range(b"", b""))[1]:
+            restorer.feed(chunk)
+        _, created, modified, _, _ = restorer.finish().get(b"key/00001000", COUNT)
+        self.assertIs(created, modified)
+
     def test_estimate(self):
         """The estimate is near the memory, whatever the state consists of."""
         cases = {
