@@ -199,6 +199,7 @@ class Driver(Service):
     def startService(self) -> None:
         """Start the storage, the transport and the ticks, in this order."""
         super().startService()
+        self.node.note_fitness(False)  # until the first tick, before which a heartbeat may arrive
         self._storage.start(self._durable, self.fail)
         self._connect()
         self._transport.start(self)

@@ -241,6 +241,15 @@ class MemoryTests(TrioTestCase):
         self.assertIsNone(self.add_keys(1))
         self.assertEqual(self.read(self.leader, b"0")[0], b"")
 
+    def test_starting_node(self):
+        """A node has room until it has loaded its state, so it offers to lead only then, also before its first tick."""
+        self.cluster.crash(self.follower, power_loss=False)
+        self.cluster.start(self.follower)
+        preference = self.replica(self.follower).driver.node._state.preference
+        self.assertFalse(preference.is_fit)
+        self.run_for(3)
+        self.assertTrue(preference.is_fit)
+
     def test_small_follower(self):
         """A follower that the data outgrows stays below its limit, also if it is needed, and recovers after deletes."""
         small = self.memories[self.follower]
