@@ -18,6 +18,7 @@ from raftkv.interfaces import Command, Consistency, Position, RequestReport, Res
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
+from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
 from raftkv.kvstore.store import Store
@@ -287,6 +288,16 @@ class Access:
         if store.feature_level < ACCOUNTS_LEVEL and self._is_default and not self._journal.records_reads:
             return store  # it has neither accounts nor namespaces
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
+
+    def getter(self) -> Callable[[bytes], Record | None]:
+        """Return ``state().get`` for many calls in this turn. A right to read all keys is checked only once."""
+        state, store, rights = self.state(), self._key_value.state(), self.rights
+        if state is store or self._journal.records_reads:
+            return state.get
+        permissions, namespace = rights.permissions(), rights.namespace
+        if permissions is None or namespace is None or not permissions.allows(READ, namespace.name, b"", b""):
+            return state.get
+        return lambda key: store.get(namespace.key(key))
 
     def watch(
         self,

@@ -191,7 +191,7 @@ def _put_encoder(header: Response) -> Callable[[int], Response]:
 
 
 async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome | None]:
-    get, header, check_key = call.store.state().get, call.state_header(), call.member.checker.check_key
+    get, header, check_key = call.store.getter(), call.state_header(), call.member.checker.check_key
     response = _range_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_range_response, header)
     memory = call.member.memory
     reservation = Reservation(memory, call)

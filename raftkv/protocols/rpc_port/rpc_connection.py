@@ -453,7 +453,7 @@ class RpcServerProtocol(HandshakeProtocol):
             self._count_unread()
 
     def _record_frames(self) -> Iterator[tuple[bytes, int]]:
-        get, ready = self._login.access.state().get, self._ready_gets
+        get, ready = self._login.access.getter(), self._ready_gets
         while ready and not self.output_paused and not self.closing:
             request_id, keys, with_age = ready.popleft()
             try:
@@ -466,7 +466,7 @@ class RpcServerProtocol(HandshakeProtocol):
             yield frame, len(keys)
 
     def _get_many(self, request_id: int, keys: tuple[bytes, ...], age: tuple[int | None, ...]) -> bytes:
-        get, max_bytes = self._login.access.state().get, self._settings.max_answer_bytes
+        get, max_bytes = self._login.access.getter(), self._settings.max_answer_bytes
         records = []
         size_bytes = 0
         for key in keys:
