@@ -133,6 +133,8 @@ class ClusterTests(MachineTestCase):
 
     def start_others(self, numbers: str) -> None:
         self.shell(*(f"systemd-run --same-dir --unit node{n} {PROGRAM} run node{n}.yaml" for n in numbers))
+        for n in numbers:
+            self.wait_for(f"curl -sS --fail --unix-socket data{n}/control.sock localhost/health/ready")
         self.wait_ready()
 
     def assert_started_alone(self) -> None:
