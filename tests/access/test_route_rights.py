@@ -131,6 +131,24 @@ class KeyRightTests(ServedClusterTestCase):
             self.assertEqual(client.call("range", start=b"app/a"), "forbidden")
             self.assertEqual(client.call("range", start=b"app/a", end=b"app/a\0")["count"], 1)
 
+    def test_gets_with_a_right_to_all_keys(self) -> None:
+        """Gets that share one check of the right stay in their namespace, are audited, and end with that right."""
+        self.control("PUT /v1/namespaces/team", {})
+        self.control("PUT /v1/kv/k", b"default")
+        token = self.user("ann", namespace="team", prefix="").split()[-1]
+        inside, outside = RpcPeer(self), RpcPeer(self)
+        inside.call("login", token=token, namespace="team")
+        outside.call("login", token=token)
+        self.assertEqual([each.ask(GET, (b"k",), 0) for each in (inside, outside)], [(None,), "forbidden"])
+        self.advance(2)
+        self.node.configure(audit_file="audit", audit_level="all")
+        inside.ask(GET, (b"audited", b"k"), 0)
+        self.advance(2)
+        self.assertIn(b'"audited"', self.node.audit)
+        self.node.configure(audit_level="refusals")
+        self.revoke("ann")
+        self.assertEqual(inside.ask(GET, (b"k",), 0), "forbidden")
+
     def test_needs(self) -> None:
         """A 403 names the missing right, and ``write`` does not include ``read``."""
         writer = self.user("writer", "write")
