@@ -318,6 +318,12 @@ def states_differ(run: Rehearsal, bug: bool) -> None:
     probe(run, alarms=("fenced",) * bug)
 
 
+@reports("an alarm without a cause")
+def running_member_is_silent(run: Rehearsal, bug: bool) -> None:
+    with nullcontext() if bug else run.journal.disturbing("n1"):
+        probe(run, alarms=("member_silent",))
+
+
 @reports("a node did not stop cleanly")
 def error_at_stop(run: Rehearsal, bug: bool) -> None:
     with Cluster.down(run.cluster, MagicMock(is_running=False, wait=lambda: int(bug))):

@@ -54,6 +54,8 @@ def probe(run: Rehearsal, node: Node) -> None:
                 node.name, since=began - _GAP_SECONDS - journal.stalls.since(began - _GAP_SECONDS)
             ):
                 alarms -= {"archive_gap", "archive_failed"}
+            if journal.was_disturbed(*(each.name for each in run.cluster.nodes), since=began - _PROBE_SECONDS):
+                alarms.discard("member_silent")  # an action may keep a follower down for more than a minute
             alarms -= run.cluster.setup.tenant_alarms
             for alarm in () if journal.was_disturbed(KEY_FILE, since=began) else alarms:
                 if alarm == "disk_stalled":
