@@ -52,6 +52,11 @@ _DEFAULT_TTL_SECONDS: Final = 10.0
 _LOCK_FIELDS: Final = frozenset({"ttl", "lease", "wait", "label"})
 _VALUE_FIELDS: Final = frozenset({"value", "value_base64"})
 
+# The parts of their declarations that locks and elections share.
+_writing: Final = partial(Operation, right="keys", is_store_write=True, is_direct=True)
+_acquiring: Final = partial(_writing, body="json", needs_document=False, response="Acquired")
+_releasing: Final = partial(_writing, passes_overload=True, query=TOKEN, response="Released")
+
 
 class LockRoutes:
     """Serves locks."""
@@ -86,16 +91,7 @@ class LockRoutes:
         self._store.read(exchange, parameters, serve)
 
     @app.route("/v1/locks/<path:name>", methods=["POST"])
-    @Operation(
-        "Acquire a lock, or wait for it",
-        right="keys",
-        body="json",
-        document="AcquireLock",
-        needs_document=False,
-        response="Acquired",
-        is_store_write=True,
-        is_direct=True,
-    )
+    @_acquiring("Acquire a lock, or wait for it", document="AcquireLock")
     def acquire(self, exchange: Exchange, parameters: Parameters) -> None:
         name, text = self._name(exchange)
         check_json_type(exchange.headers)
@@ -105,19 +101,9 @@ class LockRoutes:
         self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
 
     @app.route("/v1/locks/<path:name>", methods=["DELETE"])
-    @Operation(
-        "Release a lock",
-        right="keys",
-        passes_overload=True,
-        query=TOKEN,
-        response="Released",
-        is_store_write=True,
-        is_direct=True,
-    )
+    @_releasing("Release a lock")
     def release(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        token = number_of(parameters, "token")
-        self._store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
+        _release(self._store, exchange, parameters, *self._name(exchange))
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         name = percent_decoded("name", exchange.path[len(_LOCKS_PATH) :])
@@ -165,16 +151,7 @@ class ElectionRoutes:
         self._store.read(exchange, parameters, serve)
 
     @app.route("/v1/elections/<path:name>", methods=["POST"])
-    @Operation(
-        "Campaign, until elected",
-        right="keys",
-        body="json",
-        document="Campaign",
-        needs_document=False,
-        response="Acquired",
-        is_store_write=True,
-        is_direct=True,
-    )
+    @_acquiring("Campaign, until elected", document="Campaign")
     def campaign(self, exchange: Exchange, parameters: Parameters) -> None:
         name, text = self._name(exchange)
         check_json_type(exchange.headers)
@@ -187,16 +164,13 @@ class ElectionRoutes:
         self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
 
     @app.route("/v1/elections/<path:name>", methods=["PUT"])
-    @Operation(
+    @_writing(
         "Change the leader's value",
-        right="keys",
         query=TOKEN,
         required=TOKEN,
         body="json",
         document="Proclaim",
         response="Proclaimed",
-        is_store_write=True,
-        is_direct=True,
     )
     def proclaim(self, exchange: Exchange, parameters: Parameters) -> None:
         name, text = self._name(exchange)
@@ -210,19 +184,9 @@ class ElectionRoutes:
         self._store.write(exchange, commands.fenced(name, token, put), partial(_proclaimed, text))
 
     @app.route("/v1/elections/<path:name>", methods=["DELETE"])
-    @Operation(
-        "Resign",
-        right="keys",
-        passes_overload=True,
-        query=TOKEN,
-        response="Released",
-        is_store_write=True,
-        is_direct=True,
-    )
+    @_releasing("Resign")
     def resign(self, exchange: Exchange, parameters: Parameters) -> None:
-        name, text = self._name(exchange)
-        token = number_of(parameters, "token")
-        self._store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
+        _release(self._store, exchange, parameters, *self._name(exchange))
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         """Return the name of the lock, and that of the election."""
@@ -289,6 +253,10 @@ def _holder_of(lock: LockView | None, state: Store) -> tuple[LockView, int] | No
 
 def _acquired(text: str, result: Result) -> HttpResponse:
     return json_response({"name": text, "token": result[1], "lease": result[2]})
+
+
+def _release(store: StoreAccess, exchange: Exchange, parameters: Parameters, name: bytes, text: str) -> None:
+    store.write(exchange, commands.unlock(name, token=number_of(parameters, "token")), partial(_released, text))
 
 
 def _released(text: str, result: Result) -> HttpResponse:
