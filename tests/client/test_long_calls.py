@@ -66,6 +66,20 @@ class LeadTests(ClientTestCase):
         leading = self.lead_through_outage(9)
         self.assert_starts_again(leading)
 
+    def test_class_of_the_error_decides(self) -> None:
+        """The client's errors of an outage start the work again, wherever they come from. Python's timeout ends it."""
+        raised = [errors.RequestTimeout("late", "not_applied"), errors.Overloaded("busy"), TimeoutError()]
+
+        def work(_: object) -> None:
+            raise raised.pop(0)
+
+        leading = self.client.election("x").lead(work, "me")
+        for _ in range(3):
+            self.treq.last.answer(200, GRANT)
+            self.treq.last.answer(200, {"released": True, "revision": 9})
+            self.clock.advance(1)
+        self.failureResultOf(leading, TimeoutError)
+
     def assert_starts_again(self, leading: Deferred[Any]) -> None:
         self.clock.advance(1)
         self.assertNoResult(leading)

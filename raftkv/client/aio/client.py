@@ -168,7 +168,7 @@ class Election(ElectionHandle):
 
         If the leadership is lost, the work is cancelled, and started again after the next election.
 
-        It also runs again if one of its calls has failed because the cluster was unavailable.
+        It also runs again if it raises an error of an outage, such as ``RequestTimeout`` or ``Overloaded``.
 
         :param work: called with the leadership.
         :param value: the value to publish.

@@ -49,9 +49,12 @@ def blocking(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         context = copy_context()  # shows update() whether it is nested
-        return run(
-            self._engine, _hooked(self, method.__name__, lambda: context.run(method, self._program, *args, **kwargs))
-        )
+
+        def make() -> Awaitable[T]:
+            return context.run(method, self._program, *args, **kwargs)
+
+        engine = self._engine
+        return run(engine, make if engine.reporter.on_call is None else _hooked(self, method.__name__, make))
 
     return documented(call, method, "{}")
 
@@ -200,7 +203,7 @@ class Election(ElectionHandle):
         If the leadership was lost when ``work`` returns, it runs again after the next election. It cannot be stopped
         from outside, so it should check ``lost`` now and then, and return.
 
-        It also runs again if one of its calls has failed because the cluster was unavailable.
+        It also runs again if it raises an error of an outage, such as ``RequestTimeout`` or ``Overloaded``.
 
         :param work: called with the leadership.
         :param value: the value to publish.

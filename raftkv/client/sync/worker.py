@@ -407,7 +407,8 @@ class Job(Generic[T]):
 
     def _step(self, program: Coroutine[Any, Any, T]) -> None:
         self._worker.current = self
-        ATTEMPTS.set(self._attempts)
+        if ATTEMPTS.get() is not self._attempts:  # only with a hook; setting it allocates a token
+            ATTEMPTS.set(self._attempts)
         try:
             until = program.send(None)
         except StopIteration as end:
