@@ -16,6 +16,17 @@ HISTORY_ADVICE: Final = (
     "with the RPC address of a kept node in raft.join"
 )
 THRESHOLD_ADVICE: Final = "remove raft.snapshotThreshold and restart the node; the default grows with the state"
+DISK_ADVICE: Final = "use a faster disk, or move other programs from it"
+SILENT_ADVICE: Final = "check whether it is paused, swapping or blocked by its disk"
+#: By what a slow request has waited for.
+SLOW_ADVICE: Final = {
+    "leader": "check that a majority of the voters runs and can connect; the logs show each election",
+    "majority": "check the processes, disks and network of these members",
+    "disk": DISK_ADVICE,
+    "node": "let clients with large requests use pages (limit) or smaller ranges; the node's log has their keys, "
+    "unless it has encryption. If all are small, check the load of its processor",
+    "unknown": "compare the time with the metrics of that node",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +58,8 @@ ALARMS: Final = (
     Alarm(
         name="disk_stalled",
         meaning="a write has taken longer than an election timeout; the node does not become leader",
-        advice="check the disk; if it stays this slow, raise raft.electionTimeout on all nodes",
+        advice="check the disk, even if the alarm ends between two slow writes; if it keeps returning, raise "
+        "raft.electionTimeout on all nodes",
         page="disks.md#slow-disks",
     ),
     Alarm(

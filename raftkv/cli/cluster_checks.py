@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftkv.alarms import ALARMS, HISTORY_ADVICE, THRESHOLD_ADVICE
+from raftkv.alarms import ALARMS, DISK_ADVICE, HISTORY_ADVICE, SILENT_ADVICE, SLOW_ADVICE, THRESHOLD_ADVICE
 from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
 from raftkv.persistence.key_file import needs_keys
 
@@ -20,14 +20,6 @@ _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
 _SHOWN_SLOW_REQUESTS: Final = 10
-_DISK_ADVICE: Final = "use a faster disk, or move other programs from it"
-_SLOW_ADVICE: Final = {
-    "leader": "check that a majority of the voters runs and can connect; the logs show each election",
-    "majority": "check the processes, disks and network of these members",
-    "disk": _DISK_ADVICE,
-    "node": "let clients with large requests use pages (limit) or smaller ranges; the node's log has their keys, "
-    "unless it has encryption. If all are small, check the load of its processor",
-}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,7 +107,7 @@ def _advice_without_leader(cluster: Mapping[str, Any], answers: Statuses) -> str
         return f"start nodes until a majority runs; {LOST_MAJORITY_ADVICE}"
     if slow := [name for name in voting if _has_slow_disk(answers[name])]:
         return (
-            f"a majority runs, but the disk is slow on {_and(slow)}: {_DISK_ADVICE}; "
+            f"a majority runs, but the disk is slow on {_and(slow)}: {DISK_ADVICE}; "
             "until then, raise raft.electionTimeout on all nodes"
         )
     return "a majority runs; if this lasts, check the connections between the nodes, their alarms and their logs"
@@ -135,11 +127,7 @@ def _has_slow_disk(status: Mapping[str, Any]) -> bool:
 def _advice_for_missing(missing: list[str], answers: Statuses, *, can_remove: bool) -> str:
     texts = (text for status in answers.values() for text in status.get("unreachable", ()))
     connected = {text.partition(" ")[0] for text in texts if PROCESS_SILENT in text}
-    advice = [
-        f"{name} is connected, but {PROCESS_SILENT}: check whether it is paused, swapping or blocked by its disk"
-        for name in missing
-        if name in connected
-    ]
+    advice = [f"{name} is connected, but {PROCESS_SILENT}: {SILENT_ADVICE}" for name in missing if name in connected]
     if down := [name for name in missing if name not in connected]:
         names = _and(down) if advice else "these nodes"
         advice.append(f"start {names}, or check that the other nodes can reach their RPC ports")
@@ -164,12 +152,13 @@ def _slow_requests(answers: Statuses) -> Iterator[Finding]:
     for cause in dict.fromkeys(each["waited_for"] for each in found):
         group = [each for each in found if each["waited_for"] == cause]
         for each in group:
+            times = f"{each['count']:,} times, last " if each["count"] > 1 else ""
             message = (
-                f"{each['node']}, {each['age']:.0f} s ago: {each['operation']} by {each['user'] or '-'} from "
+                f"{each['node']}, {times}{each['age']:.0f} s ago: {each['operation']} by {each['user'] or '-'} from "
                 f"{each['client']} took {each['duration']:g} s ({each['size_bytes']:,} bytes, result {each['result']})"
                 f"; it waited for {each['reason']}"
             )
-            advice = _SLOW_ADVICE.get(cause, "compare the time with the metrics of that node")
+            advice = SLOW_ADVICE.get(cause, SLOW_ADVICE["unknown"])
             yield warning("slow requests", message, advice if each is group[-1] else "")
     if not found and any("slow_requests" in status for status in answers.values()):
         yield ok("slow requests", "none recently")
@@ -305,7 +294,7 @@ def _log_writes(check: str, name: str, machine: Mapping[str, Any]) -> Finding | 
     message = f"{name} {seconds * 1000:.1f} ms"
     if seconds < _SLOW_LOG_WRITE_SECONDS:
         return ok(check, message)
-    return problem(check, message, _DISK_ADVICE)
+    return problem(check, message, DISK_ADVICE)
 
 
 def _open_files(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None:

@@ -38,7 +38,8 @@ class SlowRequests:
         self._count = self._suppressed = 0
         self._interval_end = 0.0
         self._lines: Counter[object] = Counter()  # of this interval, by operation and caller
-        self._latest: dict[object, tuple[float, dict[str, Any]]] = {}  # with their times, the oldest first
+        # By operation and caller, and kind of cause; with their times, the oldest first.
+        self._latest: dict[tuple[object, str], tuple[float, dict[str, Any]]] = {}
 
     def soft_state_changed(self, state: SoftState) -> None:
         """Nothing to do: the next tick sees the change."""
@@ -58,16 +59,26 @@ class SlowRequests:
         source = request.operation, request.user, request.client
         if self._lines[source] >= MAX_SIMILAR_LINES or self._lines.total() >= MAX_LINES:
             self._suppressed += 1
+            self._count_unlogged(source)
             return
         if not self._lines:
             self._interval_end = self._seconds() + INTERVAL_SECONDS
         self._lines[source] += 1
         cause = _SENDING if request.sending_seconds > request.seconds / 2 else self._waits.cause_of(request.seconds)
         self._write(request, cause)
-        self._latest.pop((source, cause.kind), None)
-        self._latest[source, cause.kind] = self._seconds(), _document(request, cause)
+        now, document = self._seconds(), _document(request, cause)
+        ended, earlier = self._latest.pop((source, cause.kind), (now, None))
+        document["count"] = earlier["count"] + 1 if earlier and now - ended < LISTED_SECONDS else 1
+        self._latest[source, cause.kind] = now, document
         if len(self._latest) > MAX_LISTED:
             del self._latest[next(iter(self._latest))]
+
+    def _count_unlogged(self, source: object) -> None:
+        """Count a request with the latest listed one of its operation and caller, to save the search for its cause."""
+        for (other, _), (_, document) in reversed(self._latest.items()):
+            if other == source:
+                document["count"] += 1
+                return
 
     def _write(self, request: RequestReport, cause: Cause) -> None:
         key = "-"

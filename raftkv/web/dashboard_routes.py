@@ -15,7 +15,7 @@ from typing import Final
 
 import orjson
 
-from raftkv.alarms import ALARMS
+from raftkv.alarms import ALARMS, DISK_ADVICE, SILENT_ADVICE, SLOW_ADVICE
 from raftkv.errors import NotFound
 from raftkv.interfaces import INode
 from raftkv.web.conditional_requests import tag_is_listed
@@ -71,7 +71,10 @@ def _read_files() -> dict[str, _File]:
     names += [f"vendor/{entry.name}" for entry in (folder / "vendor").iterdir()]
     found = {name: _file(name, (folder / name).read_bytes()) for name in names if _extension(name) in _TYPES}
     alarms = {alarm.name: {"meaning": alarm.meaning, "advice": alarm.advice} for alarm in ALARMS}
-    return {**found, "alarms.js": _file("alarms.js", b"export default %b;\n" % orjson.dumps(alarms))}
+    advice = {"disk": DISK_ADVICE, "silent": SILENT_ADVICE, "slow": SLOW_ADVICE}
+    for name, table in (("alarms.js", alarms), ("advice.js", advice)):
+        found[name] = _file(name, b"export default %b;\n" % orjson.dumps(table))
+    return found
 
 
 def _extension(name: str) -> str:

@@ -47,12 +47,14 @@ class ClusterChecksTests(SynchronousTestCase):
         """A slow request is a warning with advice for its cause, also beside a node that reports none."""
         self.assertEqual(self.found(a=status(slow_requests=[]))["slow requests"][0], "ok")
         request = {"operation": "POST /set", "user": "ann", "client": "::1", "size_bytes": 4096, "duration": 2.5}
-        request |= {"result": 200, "waited_for": "disk", "reason": "this node's disk", "age": 7.2}
+        request |= {"result": 200, "waited_for": "disk", "reason": "this node's disk", "age": 7.2, "count": 1}
         result, message, advice = self.found(a=status(slow_requests=[request]))["slow requests"]
         self.assertEqual((result, advice[:17]), ("warning", "use a faster disk"))
         self.assertRegex(
             message, r"^a, 7 s ago: POST /set by ann from ::1 took 2.5 s \(4,096 bytes.* this node's disk$"
         )
+        _, message, _ = self.found(a=status(slow_requests=[{**request, "count": 40}]))["slow requests"]
+        self.assertIn("a, 40 times, last 7 s ago: POST /set", message)
 
     def test_lost_majority(self) -> None:
         """It counts the voters that are missing, and does not advise starting one that is paused."""

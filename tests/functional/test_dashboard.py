@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
 
@@ -27,8 +29,16 @@ class DashboardTests(DashboardTestCase):
         node.request("POST", "/v1/reload")
         puts = [{"op": "put", "key": f"hidden/{number}", "value": "x" * 8000} for number in range(100)]
         node.request("POST", "/v1/txn", {"success": puts})
-        self.see("Slow requests", "POST /v1/txn", "anonymous from 127.0.0.1")
+        self.see("Slow requests", "POST /v1/txn", "anonymous from 127.0.0.1", "Count", "What to do")
         self.assertNotIn("hidden/", self.text())
+
+    def test_silent_member(self) -> None:
+        """The page says what to check on a paused member, and that the cluster cannot lose another one."""
+        node, _, last = self.make_cluster()
+        self.open(node)
+        last.signal(signal.SIGSTOP)
+        self.addCleanup(last.signal, signal.SIGCONT)
+        self.see("No answer from n3", "paused, swapping", "If one more voter fails")
 
     def test_dashboard(self) -> None:
         """Keys are shown as text, edits never overwrite others' changes, and the page survives its node."""

@@ -170,6 +170,17 @@ class PortTests(SlowRequestTestCase):
         self.advance(LISTED_SECONDS)
         self.assertEqual(self.leader.replica.status()["slow_requests"], [])
 
+    def test_count(self):
+        """The status counts similar requests, also those without a line, and starts again after a long gap."""
+        for count in (2 * MAX_SIMILAR_LINES, 1):
+            self.pause(self.followers)
+            for _ in range(count):
+                self.put(self.leader)
+            self.advance(2)
+            self.assertEqual([each["count"] for each in self.leader.replica.status()["slow_requests"]], [count])
+            self.pause(self.nodes, LISTED_SECONDS)
+            self.advance(LISTED_SECONDS + 1)
+
     def test_threshold_and_access_log(self):
         """A new threshold applies at once, and the access log ends with the duration."""
         self.limit(self.leader, slow_request_seconds=2)

@@ -1,5 +1,6 @@
 // The cluster at a glance: alarms, rates, and the members with their progress.
 
+import ADVICE from "./advice.js";
 import ALARMS from "./alarms.js";
 import { bytes, duration, measure, number, plural } from "./format.js";
 import { Empty, Message, Table } from "./widgets.js";
@@ -115,7 +116,7 @@ function Alarms({ statuses }) {
   );
 }
 
-/** Why there is no leader, and the connections that this node lacks. */
+/** Why there is no leader, the connections that this node lacks, and what to do about silent members and slow disks. */
 function Outage({ status, cluster, statuses }) {
   const voters = cluster.members.filter(({ role }) => role === "voter");
   const present = voters.filter(({ id }) => statuses[id]).length;
@@ -124,18 +125,30 @@ function Outage({ status, cluster, statuses }) {
     present < needed
       ? `The majority is lost: only ${present} of ${voters.length} voters can be reached, and an election needs ${needed}. Writes fail until you start or reconnect ${plural(needed - present, "voter")}.`
       : "Writes fail until one is elected. If this lasts, run raftkv doctor.";
-  const lines = [...(cluster.leader ? [] : [`No leader is known. ${reason}`]), ...(status.unreachable ?? [])];
+  const namesOf = (test) => cluster.members.filter(({ id, former }) => !former && test(statuses[id])).map(({ id }) => id).join(", ");
+  const silent = namesOf((one) => !one);
+  const slow = namesOf((one) => one?.machine?.log_write_seconds >= SLOW_LOG_WRITE_SECONDS);
+  const lines = [
+    !cluster.leader && `No leader is known. ${reason}`,
+    ...(status.unreachable ?? []),
+    silent && `No answer from ${silent}. What to do: start a node that has stopped. If it runs, ${ADVICE.silent}, and check its network.`,
+    cluster.leader && present === needed && present < voters.length && "A majority still answers. If one more voter fails, the cluster stops.",
+    slow && `The disk is slow on ${slow}. What to do: ${ADVICE.disk}.`,
+  ].filter(Boolean);
   return lines.length > 0 && html`<${Message} kind=${cluster.leader ? "warning" : "error"}>${lines.map((line) => html`<p>${line}</p>`)}</${Message}>`;
 }
 
 /** The latest slow requests of all members; nothing if there are none. */
 function SlowRequests({ statuses }) {
   const all = Object.entries(statuses).flatMap(([node, status]) => (status?.slow_requests ?? []).map((request) => ({ ...request, node })));
+  const rows = all.sort((one, other) => one.age - other.age).slice(0, MAX_SLOW_REQUESTS);
+  const advice = new Set(rows.map((request) => ADVICE.slow[request.waited_for] ?? ADVICE.slow.unknown));
   const columns = [
     ["Operation", ({ operation }) => operation],
     ["Node", ({ node }) => node],
     ["Caller", ({ user, client }) => (user ? `${user} from ${client}` : client)],
-    ["Ended", ({ age }) => `${duration(age)} ago`, "numeric"],
+    ["Count", ({ count }) => number(count), "numeric"],
+    ["Latest", ({ age }) => `${duration(age)} ago`, "numeric"],
     ["Took", (request) => `${measure(request.duration)} s`, "numeric"],
     ["Size", (request) => bytes(request.size_bytes), "numeric"],
     ["Result", ({ result }) => result, "numeric"],
@@ -146,7 +159,8 @@ function SlowRequests({ statuses }) {
     html`
       <section aria-labelledby="slow-requests">
         <h2 id="slow-requests">Slow requests</h2>
-        <${Table} columns=${columns} rows=${all.sort((one, other) => one.age - other.age).slice(0, MAX_SLOW_REQUESTS)} />
+        <${Table} columns=${columns} rows=${rows} />
+        ${[...advice].map((text) => html`<p>What to do: ${text}.</p>`)}
       </section>
     `
   );
