@@ -9,6 +9,8 @@ from tests.costs.sweep import growing, reason_for
 
 
 class AllCostsTests(SynchronousTestCase):
+    maxDiff = None
+
     def test_sweep(self):
         """Only the listed costs grow, with an engine and without one."""
         found = {

@@ -16,6 +16,7 @@ from raftkv.config import Limits
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.kvstore import account_commands, commands
+from raftkv.kvstore.history import SEGMENT_BYTES
 from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
@@ -185,6 +186,8 @@ class CrowdedNode(ServedClusterTestCase):
         for lease in (LEASE, OTHER_LEASE):  # before a lock takes their numbers
             self.write([commands.grant(_HOUR_MS, lease)])
         revision = getattr(self, f"with_{crowd}")(count) or self._first
+        # Ends the open segment of the history. Else some request would pay for that, a different one for each count.
+        self.write([commands.transaction([], _JOB[:1], [commands.put(b"unused", bytes(SEGMENT_BYTES))])])
         requests = SmallJobs(self, revision)
         if self._engine != "memory":
             self.control("POST /v1/snapshots")  # moves the records into the engine
