@@ -21,7 +21,7 @@ from raftkv.access.token_renewals import end_of_etcd_login
 from raftkv.errors import BadRequest, Conflict, NoLeader, NotFound, OutcomeUnknown, RaftKVError, Unauthenticated
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
-from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, User, token_id
+from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, Token, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
 from raftkv.kvstore.feature_levels import ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
@@ -231,7 +231,7 @@ class AccountManagement:
         await self.change(access, command, f"created the token {token_id(secret_hash)} for {owner.name}")
         return _token_document(secret, secret_hash, expires_ms)
 
-    def tokens(self, access: Access, user: str) -> Document:
+    async def tokens(self, access: Access, user: str) -> Document:
         """List the tokens that have not expired, without their secrets.
 
         :param user: empty for the client's; for an administrator, for all users.
@@ -239,19 +239,13 @@ class AccountManagement:
         self._require_accounts()
         accounts = self._local.accounts
         owner = self._owner(access, user) if user or access.rights.refusal(ADMIN) else None
-        listed = [
-            {
-                "id": token.id,
-                "user": accounts.name_of(token.user),
-                "roles": token.roles,
-                "created": time_text((token.etcd_login_ms or token.created_ms) / 1000),
-                "expires": time_text(token.expires_ms / 1000),
-                "note": "etcd; lasts while it is used" if token.etcd_login_ms else token.note,
-                "login": token.is_login,
-            }
-            for token in accounts.tokens(None if owner is None else owner.number)
-            if not token.has_expired(round(self._local.wall_seconds() * 1000))
-        ]
+        is_own = owner is not None and access.rights.user is not None and owner.number == access.rights.user.number
+        listed, now_ms = [], round(self._local.wall_seconds() * 1000)
+        for number, token in enumerate(accounts.tokens(None if owner is None else owner.number)):
+            if number and not number % _LISTED_IN_STEP:
+                await self._pause(access, needs_admin=not is_own)
+            if not token.has_expired(now_ms):
+                listed.append(_listed_token(token, accounts.name_of(token.user)))
         return {"tokens": listed}
 
     async def revoke_token(self, access: Access, token: str) -> Document:
@@ -333,13 +327,14 @@ class AccountManagement:
         access.require(ADMIN)
         return self._local.accounts
 
-    async def _pause(self, access: Access) -> None:
-        """Let the reactor serve other clients between two steps of an administrator's read."""
+    async def _pause(self, access: Access, *, needs_admin: bool = True) -> None:
+        """Let the reactor serve other clients between two steps of a read, and check the client again."""
         passed: Deferred[RaftKVError | None] = Deferred()
         self._turns.later(lambda: access.barrier("stale", passed.callback))
         if (error := await passed) is not None:
             raise error
-        access.require(ADMIN)
+        if needs_admin:
+            access.require(ADMIN)
 
     async def change(self, access: Access, command: Command, what: str, caller: Caller | None = None) -> None:
         """Apply a command, and log it with its author.
@@ -366,3 +361,15 @@ class AccountManagement:
 
 def _token_document(secret: str, secret_hash: bytes, expires_ms: int) -> Document:
     return {"token": secret, "id": token_id(secret_hash), "expires": time_text(expires_ms / 1000)}
+
+
+def _listed_token(token: Token, user: str) -> Document:
+    return {
+        "id": token.id,
+        "user": user,
+        "roles": token.roles,
+        "created": time_text((token.etcd_login_ms or token.created_ms) / 1000),
+        "expires": time_text(token.expires_ms / 1000),
+        "note": "etcd; lasts while it is used" if token.etcd_login_ms else token.note,
+        "login": token.is_login,
+    }

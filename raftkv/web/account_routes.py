@@ -140,7 +140,7 @@ class AccountRoutes:
     @app.route("/v1/auth/tokens", methods=["GET"])
     @_operation("List tokens", right="login", response="Tokens", query=_USER)
     async def tokens(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
-        return self._management.tokens(exchange.access, _text(parameters, "user"))
+        return await self._management.tokens(exchange.access, _text(parameters, "user"))
 
     @app.route("/v1/auth/tokens", methods=["POST"])
     @_operation("Create a token", right="login", response="NewToken", document="AddToken")
