@@ -31,6 +31,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.page_cache import Encoding
 from raftkv.kvstore.ranges import Item, RecordSorter, Selection
+from raftkv.kvstore.work_steps import Pauses
 from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
 
 _T = TypeVar("_T")
@@ -291,13 +292,9 @@ class RevisionReader:
         return complete
 
     async def _in_steps(self, steps: Generator[object, None, _T]) -> _T:
-        while True:
-            try:
-                next(steps)
-            except StopIteration as finished:
-                result: _T = finished.value
-                return result
+        for _ in (pauses := Pauses(steps)):
             await self._pause()
+        return pauses.result
 
     async def _pause(self) -> None:
         self._records_in_turn = 0

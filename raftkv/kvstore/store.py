@@ -29,7 +29,7 @@ from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.snapshot_chunks import SnapshotHeader, SnapshotView, account_tables
 from raftkv.kvstore.transactions import TransactionExecution, check_scans
-from raftkv.kvstore.work_steps import PORTION_KEYS, Steps, WorkBudget, complete
+from raftkv.kvstore.work_steps import PORTION_KEYS, Pauses, Steps, WorkBudget, complete
 
 if TYPE_CHECKING:
     from raftkv.config import Limits
@@ -342,16 +342,12 @@ class Store:
 
     def _checked(self, steps: Steps[_T], check: Callable[[], object]) -> Steps[_T]:
         """Run the steps of a read, and check after each pause that it can continue."""
-        while True:
-            try:
-                next(steps)
-            except StopIteration as finished:
-                result: _T = finished.value
-                return result
+        for _ in (pauses := Pauses(steps)):
             yield
             if self._is_discarded:
                 raise NoLeader()
             check()
+        return pauses.result
 
     def _revision_to_read(self, revision: int) -> int:
         """Check the revision of a read; return 0 if the records are in that state, and otherwise its number."""

@@ -76,6 +76,19 @@ class WorkBudget:
             self.begin_step(self.step_keys)
 
 
+class Pauses(Generic[_T]):
+    """Runs steps in a ``for`` loop, whose body runs between two of them.
+
+    :ivar result: that of the steps, after the loop.
+    """
+
+    def __init__(self, steps: Generator[object, None, _T]) -> None:
+        self._steps = steps
+
+    def __iter__(self) -> Iterator[object]:
+        self.result: _T = yield from self._steps
+
+
 def complete(steps: Steps[_T]) -> _T:
     """Run all steps at once, and return the result."""
     while True:

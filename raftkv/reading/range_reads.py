@@ -16,6 +16,7 @@ from raftkv.errors import FutureRevision, RaftKVError
 from raftkv.interfaces import Consistency
 from raftkv.kvstore.page_cache import PAGE_LOOKS, EncodedPage, Encoding, PageCache
 from raftkv.kvstore.read_results import RangePage
+from raftkv.kvstore.work_steps import Pauses
 from raftkv.reading.continue_tokens import ContinueTokens, not_ours
 from raftkv.reading.turn_budget import TurnBudget
 
@@ -104,13 +105,9 @@ class RangeSteps:
                 yield b""
             return self._position.keys
         steps = self._state().count_in_steps(self.request.start, self.request.end, self.revision)
-        while True:
-            try:
-                next(steps)
-            except StopIteration as finished:
-                count: int = finished.value
-                return count
+        for _ in (pauses := Pauses(steps)):
             yield b""
+        return pauses.result
 
     def page(self, place: bytes | None, left: int, max_bytes: int = STEP_BYTES) -> RangePage:
         """Read one step.
