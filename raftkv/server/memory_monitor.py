@@ -30,7 +30,9 @@ _LEAST_FULL_SHARE: Final = 0.72
 _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
+_OVERLAY_SHARE: Final = 1 / 8  # an engine's node and the child of its commit each take up to twice the overlay
 
+_LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
 _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
 _ENTRY_GROWTH: Final = 16  # the largest ratio of an entry's memory in the state to its size
@@ -89,6 +91,7 @@ class MemoryMonitor:
         self._gauge = gauge
         self._limits = config.limits
         self._has_engine = config.engine != "memory"
+        self._overlay_bytes = config.engine_overlay_bytes
         self._node = node
         self._state_machine = state_machine
         self._states = states
@@ -116,6 +119,12 @@ class MemoryMonitor:
             "memory_limit_bytes": self._limit_bytes,
         }
         return {name: size_bytes for name, size_bytes in figures.items() if size_bytes}
+
+    def overlay_bytes(self) -> int:
+        """Return ``raft.engineOverlayBytes``, or less if the limit is small: no refusal stops a running commit."""
+        if not self._limit_bytes:
+            return self._overlay_bytes
+        return min(self._overlay_bytes, max(int(_OVERLAY_SHARE * self._limit_bytes), _LEAST_OVERLAY_BYTES))
 
     # -- measuring -----------------------------------------------------------------------------------------------
 

@@ -178,6 +178,18 @@ class SupervisedTests(MixedClusterTestCase):
         """Writes resume after a delete of half of the small values, although Python keeps their memory."""
         self.fill_and_recover(write_small, SMALL_KEYS, 192, deleted="data/0/")
 
+    def test_engines(self) -> None:
+        """Nodes with an engine and its default settings take more data than their limit, and stay below it."""
+        self.start(512, 512, 512, engine="lmdb")
+        self.nodes[2].configure(raft={**self.nodes[2].settings["raft"], "engine": "rocksdb"})
+        self.restart(self.nodes[2])
+
+        def has_enough() -> bool:
+            return len(self.acknowledged) > 700
+
+        self.wait_until(lambda: self.fill(write_large, self.nodes, has_enough) or has_enough(), "700 MB")
+        self.assert_recovers(write_large)
+
     def outgrow_one_node(self, write: Write) -> None:
         first, second, small = self.start(512, 512, 160, snapshotInterval=5)
         self.fill(write, [first, second], lambda: first.status(60)["machine"]["memory_used_bytes"] > 220 * MIB)

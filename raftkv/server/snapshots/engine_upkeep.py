@@ -28,7 +28,7 @@ _MAX_PAUSE_SECONDS: Final = 0.25
 class EngineUpkeep:
     """A participant of the driver, on a node with an engine.
 
-    :param overlay_bytes: the limit of the overlay.
+    :param overlay_bytes: returns the limit of the overlay.
     :param quarantine: stops serving the state, and fetches that of another member.
     """
 
@@ -41,14 +41,15 @@ class EngineUpkeep:
         state_machine: StateMachine,
         snapshotter: Snapshotter,
         engine: EngineStateStore,
-        overlay_bytes: int,
+        overlay_bytes: Callable[[], int],
         quarantine: Callable[[], None],
     ) -> None:
         self._node = node
         self._state_machine = state_machine
         self._snapshotter = snapshotter
         self._engine = engine
-        self._overlay_bytes = overlay_bytes
+        self._overlay_limit = overlay_bytes
+        self._overlay_bytes = overlay_bytes()
         self._quarantine = quarantine
         self._size_bytes = 0  # of the overlay, after the last slice of entries
         self._unavoidable_bytes = 0  # its size before the running commit, or after a long entry
@@ -71,6 +72,7 @@ class EngineUpkeep:
     def tick(self) -> None:
         """Commit a large overlay, and take care of the snapshot of the only voter."""
         engine, snapshotter = self._engine, self._snapshotter
+        self._overlay_bytes = self._overlay_limit()
         if engine.damage is not None and snapshotter.is_only_voter and not engine.is_replacing:
             ensureDeferred(self._rebuild(engine.damage)).addErrback(engine.disk_failed)
         if not snapshotter.can_save:
