@@ -20,13 +20,7 @@ from tests.functional.prometheus import FILES, PrometheusTestCase
 from tests.functional.smalldisk import SmallDisk
 
 MINUTE_SECONDS = 3
-SETTINGS = {
-    "logSegmentBytes": "256KiB",
-    "diskReserve": "1MiB",
-    "electionTimeout": 2,
-    "heartbeatInterval": 0.2,
-    "snapshotInterval": "1h",  # a full follower that receives a snapshot is "not ready" instead of "behind"
-}
+SETTINGS = {"logSegmentBytes": "256KiB", "diskReserve": "1MiB", "electionTimeout": 2, "heartbeatInterval": 0.2}
 
 #: Delays each sync of a node while a file exists.
 SLOW_SYNC = """
