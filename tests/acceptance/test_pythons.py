@@ -62,6 +62,7 @@ class PythonTestCase(ClientProgramTests):
                 "gunicorn",
                 "cryptography",
                 "hypothesis",
+                "opentelemetry-sdk",
                 "ruff",
             )
             (home / "installed").touch()
