@@ -328,7 +328,7 @@ class AccountManagement:
         return self._local.accounts
 
     async def _pause(self, access: Access, *, needs_admin: bool = True) -> None:
-        """Let the reactor serve other clients between two steps of a read, and check the client again."""
+        """Let the reactor serve other clients between two steps of a read. An administrator is checked again."""
         passed: Deferred[RaftKVError | None] = Deferred()
         self._turns.later(lambda: access.barrier("stale", passed.callback))
         if (error := await passed) is not None:

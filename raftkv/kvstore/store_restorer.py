@@ -316,7 +316,7 @@ class HistoryRestorer:
         # The usual change needs only one call of a Python function, since this loop is a large part of a restart.
         slots, segment, oldest = self._slots, self._segment, self._oldest
         shards, large_bytes = self._expected.shards, self._records.large_bytes
-        same = dict[int, int]().setdefault
+        same = dict[int, int]().setdefault  # one object for equal numbers, which saves memory
         for change in changes:
             revision = change[0]
             if revision != self._current or not slots or len(change) == 1:
@@ -340,7 +340,7 @@ class HistoryRestorer:
             record = since if deleted is False and type(since) is tuple and since[2] == revision else None
             if record is None:
                 self._check_deletion(revision, key, since, deleted)
-                if type(previous) is tuple:  # these may be most of the state, so they share numbers like current ones
+                if type(previous) is tuple:  # deleted records may be most of the state
                     value, created, modified, version, lease = previous
                     previous = (value, same(created, created), same(modified, modified), version, same(lease, lease))
             elif type(value := record[0]) is bytes and len(value) < large_bytes:

@@ -15,7 +15,7 @@ EXPECTED = (
     ("leases|locks", r"GET /v1/leases(\?consistency)?$|LeaseLeases", "it returns them"),
     ("users", "GET /v1/auth/users$|UserList", "it returns them"),
     ("users", "RoleList|RoleDelete|DELETE /v1/auth/roles", "it looks for the users of a role, and is rare"),
-    ("users", "UserChangePassword", "as the first such call it raises the feature level, which checks all users once"),
+    ("users", "UserChangePassword", "it looks for an administrator, and a new feature level checks all names"),
     ("leases|locks", "DELETE /v1/namespaces/", "it looks for the leases in it, among at most limits.maxLeases"),
     ("namespaces", "GET /v1/namespaces$|GET /metrics", "it returns them"),
     ("namespaces", "Maintenance/Status", "it adds up their sizes"),
