@@ -217,6 +217,7 @@ class LayeringTests(SynchronousTestCase):
                 "rights",
                 "account_commands",
                 "namespaces",
+                "work_steps",  # reads of ranges run in steps
             )
         }
         for name in ("reading", "protocols", "client", "web", "workers", "bench", "cli"):
