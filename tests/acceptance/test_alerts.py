@@ -190,6 +190,10 @@ class AlertTests(PrometheusTestCase):
 
     def test_full_disks(self) -> None:
         """Little space is reported first, then a follower without space, then a majority without space."""
+        # A state that fits into the reserve is sent to a full follower, which then may be not ready instead of behind.
+        for number in range(12):
+            self.first.request("PUT", f"/v1/kv/large{number}", os.urandom(100_000))
+        self.work(1)
         ballast = self.fill(self.third, free_bytes=2 << 20)
         self.expect("LowDiskSpace")
         ballast.unlink()

@@ -53,7 +53,7 @@ class EngineFaultTests(EngineNodesTestCase):
         damage_tables(damaged)
         damaged.start()
         self.wait_ready(damaged)
-        if self.engine == "rocksdb":  # LMDB has read a damaged page at its start
+        if "fetched from the leader" not in damaged.log():  # else the start has read a damaged page
             self.assertEqual(damaged.request("GET", "/v1/kv").status, 503)
         self.wait_until(lambda: "it serves again" in damaged.log(), "the repair", 90)
         self.assertIn("fetched from the leader", damaged.log())
