@@ -50,7 +50,7 @@ unit: $(VENV)/.tests ## Run only the quick unit tests
 functional: $(VENV)/.tests ## Run only the quick tests with real processes
 	@$(BIN)/python tests/run.py -j $(JOBS) --functional
 
-long: $(VENV)/.tests ## Run the tests that "make test" leaves out, except the acceptance tests
+long: $(VENV)/.installed ## Run the tests that "make test" leaves out, except the acceptance tests
 	@$(BIN)/python tests/run.py -j $(JOBS) --long $(FLAGS)
 
 # Without them, these tests are skipped.

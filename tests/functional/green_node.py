@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.functional.processes import FunctionalTestCase, environment
+from tests.functional.processes import FunctionalTestCase, environment, require_package
 
 CHECKS = ["calls", "waits", "renewal", "timeout", "interruption", "streams", "native_thread", "fork"]
 
@@ -22,6 +22,7 @@ class GreenTestCase(FunctionalTestCase):
 
     def check_program(self, library: str, when: str) -> None:
         """All checks of the program pass, and it ends without an error."""
+        require_package(library)
         command = [sys.executable, "-m", "tests.functional.greenprograms", library, when]
         try:
             done = subprocess.run(

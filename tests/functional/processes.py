@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +59,12 @@ def etcd_program(name: str, version: str | None = None) -> str:
     if program is None:
         raise SkipTest(f"{name}{f' {version}' if version else ''} is not installed; run make components")
     return str(program)
+
+
+def require_package(name: str) -> None:
+    """Skip the test if a package is missing that ``make test`` does not install."""
+    if find_spec(name) is None:
+        raise SkipTest(f"{name} is not installed; run make long")
 
 
 def _claim_ports() -> Iterator[int]:

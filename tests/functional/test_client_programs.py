@@ -9,7 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from tests.functional.processes import FunctionalTestCase, environment, free_port
+from tests.functional.processes import FunctionalTestCase, environment, free_port, require_package
 
 
 class ClientProgramTests(FunctionalTestCase):
@@ -80,6 +80,7 @@ class ClientProgramTests(FunctionalTestCase):
 
     def test_gunicorn(self) -> None:
         """gunicorn's workers share a client that was created before the fork, and count every request."""
+        require_package("gunicorn")
         port = free_port()
         command = [self.python, "-m", "gunicorn", "--preload", "--workers=3", f"--bind=127.0.0.1:{port}"]
         serving = subprocess.Popen(

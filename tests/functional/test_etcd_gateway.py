@@ -9,7 +9,7 @@ from random import Random
 from tests.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
 from tests.etcd.simulated_etcd import ANY_REQUEST
 from tests.functional.canaries import PASSWORD
-from tests.functional.processes import FunctionalTestCase, Node, environment
+from tests.functional.processes import FunctionalTestCase, Node, environment, require_package
 
 
 class GatewayTests(FunctionalTestCase):
@@ -50,6 +50,7 @@ class ClientTests(FunctionalTestCase):
 
     def run_client(self, name: str, node: Node, *arguments: str) -> None:
         """Run one in a process of its own, since these libraries leave threads behind."""
+        require_package("tooz" if name == "openstack" else name)
         command = [sys.executable, "-m", "tests.functional.gateway_clients", name, str(node.http_port), *arguments]
         done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=90, check=False)
         self.assertEqual(done.returncode, 0, done.stderr + self.logs())

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from tests.functional.closed_node import ClosedNodeTestCase
+from tests.functional.processes import require_package
 
 #: Not tested: new members would be contacted at generated addresses, and watches do not end.
 _EXCLUDED = "^/v1/cluster/members$|^/v1/watch$|/observe$"
@@ -25,6 +26,7 @@ class OpenApiTests(ClosedNodeTestCase):
 
     def test_conforms(self) -> None:
         """A node answers an administrator's generated requests, valid and invalid ones, as its description says."""
+        require_package("schemathesis")
         # No lease ends during the test, and no request waits for a lock: the next requests depend on the responses.
         node = self.closed_node(limits={"minLeaseTTL": 3600, "maxLockWait": 0.1})
         self.certs.add_user("alice")  # unlike a token or password, a certificate survives the generated requests
