@@ -59,7 +59,8 @@ class SlowRequests:
         source = request.operation, request.user, request.client
         if self._lines[source] >= MAX_SIMILAR_LINES or self._lines.total() >= MAX_LINES:
             self._suppressed += 1
-            self._count_unlogged(source)
+            if self._lines[source]:  # an older request may have had another cause
+                self._count_unlogged(source)
             return
         if not self._lines:
             self._interval_end = self._seconds() + INTERVAL_SECONDS

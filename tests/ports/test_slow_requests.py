@@ -181,6 +181,16 @@ class PortTests(SlowRequestTestCase):
             self.pause(self.nodes, LISTED_SECONDS)
             self.advance(LISTED_SECONDS + 1)
 
+    def test_count_without_lines(self):
+        """If others have used up the lines, a request does not count as one of an earlier interval."""
+        for hosts in ([0], [*[1, 2, 3, 4, 5, 6] * MAX_SIMILAR_LINES, 0]):
+            self.pause(self.followers)
+            for host in hosts:
+                self.put(self.leader, peer=ConnectionFacts(host=f"192.0.2.{host}", is_tls=True))
+            self.advance(2 + INTERVAL_SECONDS)
+        oldest = self.leader.replica.status()["slow_requests"][-1]
+        self.assertEqual((oldest["client"], oldest["count"]), ("192.0.2.0", 1))
+
     def test_threshold_and_access_log(self):
         """A new threshold applies at once, and the access log ends with the duration."""
         self.limit(self.leader, slow_request_seconds=2)
