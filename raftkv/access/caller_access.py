@@ -289,10 +289,22 @@ class Access:
             return store  # it has neither accounts nor namespaces
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
 
+    def _gets_directly(self, store: Store) -> bool:
+        """Other features raise the level too, and then a get has no right to check and no key to hide."""
+        return self._is_default and store.accounts.shows_all_keys and not self._journal.records_reads
+
+    def get(self, key: bytes) -> Record | None:
+        """Return ``state().get(key)``."""
+        store = self._key_value.state()
+        return (store if self._gets_directly(store) else self.state()).get(key)
+
     def getter(self) -> Callable[[bytes], Record | None]:
-        """Return ``state().get`` for many calls in this turn. A right to read all keys is checked only once."""
-        state, store, rights = self.state(), self._key_value.state(), self.rights
-        if state is store or self._journal.records_reads:
+        """Return :meth:`get` for many calls in this turn. A right to read all keys is checked only once."""
+        store, rights = self._key_value.state(), self.rights
+        if self._gets_directly(store):
+            return store.get
+        state = self.state()
+        if self._journal.records_reads:
             return state.get
         permissions, namespace = rights.permissions(), rights.namespace
         if permissions is None or namespace is None or not permissions.allows(READ, namespace.name, b"", b""):

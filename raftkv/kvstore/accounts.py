@@ -175,6 +175,11 @@ class Accounts:
         }
         return tuple(name for name, is_used in used.items() if is_used)
 
+    @property
+    def shows_all_keys(self) -> bool:
+        """Whether every caller may read every stored key: no user was changed, and all keys are in ``default``."""
+        return not (self.user_table.rows or self.namespace_table.rows or self.removed_namespaces.rows)
+
     def invalidate(self) -> None:
         """Discard what was derived from the tables; called after a change."""
         self.version = object()

@@ -198,7 +198,7 @@ class PlainKeys:
                 raise error
             if consistency == "stale":
                 staleness = staleness_header(access.staleness())
-            record = access.state().get(key, 0)
+            record = access.get(key)
             if record is None:
                 raise KeyNotFound(key)
             is_raw = self._is_raw

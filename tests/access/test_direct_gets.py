@@ -1,0 +1,34 @@
+"""Gets skip their checks only while a cluster has nothing to hide."""
+
+from raftkv.errors import Unauthenticated
+from tests.support.served_cluster import REMOTE, ServedClusterTestCase
+
+
+class DirectGetTests(ServedClusterTestCase):
+    """A stranger was admitted before there were accounts."""
+
+    is_closed = False
+
+    def setUp(self):
+        super().setUp()
+        self.expect(200, "PUT /v1/kv/a", body=b"1")
+        self.access = self.leader.authorizer.access_of(REMOTE)
+        self.assertEqual([get(b"a")[0] for get in self.gets()], [b"1", b"1"])
+
+    def gets(self):
+        return self.access.get, self.access.getter()
+
+    def test_closed(self):
+        """It is refused once the cluster is closed."""
+        self.close()
+        for get in self.gets():
+            self.assertRaises(Unauthenticated, get, b"a")
+
+    def test_other_namespace(self):
+        """It cannot name the stored key of another namespace."""
+        self.control("PUT /v1/namespaces/team", {})
+        self.control("PUT /ns/team/v1/kv/a", b"2")
+        store = self.leader.replica.state()
+        stored = store.accounts.namespace("team").key(b"a")
+        self.assertEqual(store.get(stored)[0], b"2")
+        self.assertEqual([get(stored) for get in self.gets()], [None, None])
