@@ -22,19 +22,22 @@ help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 # Reinstalled only if the requirements have changed. A stamp is written last, so a failed installation is repeated.
-$(VENV)/.product: setup.cfg pyproject.toml constraints.txt
+$(VENV)/.created: setup.cfg pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "raftkv needs Python 3.11 or later; run: make PYTHON=/path/to/python3.11"; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@touch $@
+
+$(VENV)/.product: $(VENV)/.created
 	$(INSTALL) --editable .
 	@touch $@
 
 # The tests import few modules of these packages, so compiling all of them would be wasted.
-$(VENV)/.tests: $(VENV)/.product
+$(VENV)/.tests: $(VENV)/.created
 	$(INSTALL) --no-compile --editable '.[test]'
 	@touch $@
 
-$(VENV)/.installed: $(VENV)/.product
+$(VENV)/.installed: $(VENV)/.created
 	$(INSTALL) --editable '.[dev]'
 	@touch $@
 
