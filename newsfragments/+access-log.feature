@@ -1,0 +1,1 @@
+Lines of ``httpAccessLog`` end with the duration in seconds.
