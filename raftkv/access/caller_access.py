@@ -290,7 +290,7 @@ class Access:
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
 
     def _gets_directly(self, store: Store) -> bool:
-        """Other features raise the level too, and then a get has no right to check and no key to hide."""
+        """Return whether a get needs no check and no audit, as in an encrypted cluster without accounts."""
         return self._is_default and store.accounts.shows_all_keys and not self._journal.records_reads
 
     def get(self, key: bytes) -> Record | None:

@@ -79,7 +79,7 @@ class SystemdTests(FunctionalTestCase):
         node.request("PUT", "/v1/kv/a", Random(1).randbytes(200_000))
         for day in range(1, 5):
             (volume / f"2001010{day}T000000Z.snapshot").write_bytes(node.request("GET", "/v1/snapshots/latest").body)
-        # Larger than each of these, the next backup replaces two.
+        # This makes the next backup larger than each of these, so that it replaces two.
         node.request("PUT", "/v1/kv/more", Random(3).randbytes(10_000))
 
         def metric(name: bytes) -> float:
