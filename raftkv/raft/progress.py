@@ -268,11 +268,11 @@ class PeerProgress:
         """Note the end of the transfer, and wait for the peer's next message before sending more.
 
         The peer may still be installing the snapshot; and if it has refused it, sending it again at once would end in a
-        tight loop.
+        tight loop. The next probe follows the snapshot even then, since a peer also refuses one whose entries it has.
         """
         if self.state is not ProgressState.SNAPSHOT:
             return
-        self.next_index = max(self.match_index, index if delivered else 0) + 1
+        self.next_index = max(self.match_index, index if delivered else self.pending_snapshot) + 1
         self._enter(ProgressState.PROBE)
         self._probe_sent = True
 

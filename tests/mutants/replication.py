@@ -362,7 +362,7 @@ MUTANTS = (
         edits=(
             Edit(
                 PROGRESS,
-                "        self.next_index = max(self.match_index, index if delivered else 0) + 1\n"
+                "        self.next_index = max(self.match_index, index if delivered else self.pending_snapshot) + 1\n"
                 "        self._enter(ProgressState.PROBE)\n",
                 "        self.match_index = max(self.match_index, index)\n"
                 "        self.next_index = self.match_index + 1\n"

@@ -360,6 +360,23 @@ class ElectionBugs(SynchronousTestCase):
 class ReplicationBugs(SynchronousTestCase):
     """The log and the commit index."""
 
+    def test_needless_snapshot(self) -> None:
+        """A peer refuses a snapshot whose entries it has. It still gets the later ones."""
+        cluster = Cluster("a", "b", "c")
+        cluster.elect("a")
+        cluster.cut.add(("c", "a"))  # loses the acknowledgements
+        cluster.propose("a", b"first")
+        cluster.stabilize()
+        cluster.take_snapshot("a")
+        cluster.do("a", lambda node: node.report_unreachable("c"))
+        self.assertEqual(cluster.snapshots_due, [("a", "c")])
+        cluster.heal()
+        cluster.send_snapshot(*cluster.snapshots_due.pop(), arrives=False)
+        cluster.propose("a", b"second")
+        cluster.tick("a")
+        cluster.deliver_all()
+        self.assertEqual((cluster.snapshots_due, cluster["c"].last_index), ([], cluster["a"].last_index))
+
     def test_commit_index_never_falls(self) -> None:
         """B13: a smaller commit index of a new leader changes nothing."""
         node = make_node()

@@ -145,9 +145,9 @@ class ProgressTests(SynchronousTestCase):
 
     def test_snapshot_finished(self) -> None:
         """After the transfer, the next message waits for a message of the peer."""
-        for delivered, next_index in ((True, 21), (False, 1)):
+        for delivered, next_index in ((True, 21), (False, 16)):
             peer = progress(next_index=3)
-            peer.snapshot_needed(20)
+            peer.snapshot_needed(15)
             peer.snapshot_finished(20, delivered=delivered)
             self.assertEqual((peer.next_index, peer.may_send_probe), (next_index, False))
             peer.heartbeat_answered(30)
