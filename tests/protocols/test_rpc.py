@@ -766,6 +766,16 @@ class ForwarderTests(RpcTestCase):
         self.assertEqual(done, [((0, b"a"),), ((0, b"b"),)])
         self.assertEqual(self.network.attempts, ["a:rpc"])
 
+    def test_refused_node(self) -> None:
+        """If the leader refuses this node, as after its removal, the client may repeat its write at another one."""
+        done: list[Any] = []
+        self.forwarder.write("a:rpc", [put(b"a", b"")], done.append)
+        self.network.flush()
+        self.key_value.commit(errors.Forbidden("only over TLS"))
+        self.network.flush()
+        self.assertEqual((done[0].code, done[0].outcome), ("no_leader", "not_applied"))
+        self.assertIn("only over TLS", str(done[0]))
+
     def test_keepalives_stay_separate(self) -> None:
         """The leader can answer a forwarded keepalive while that of an ended lease waits for a long command."""
         done: list[Any] = []
