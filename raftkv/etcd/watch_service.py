@@ -82,7 +82,7 @@ class _StreamWatches:
         elif request.watch_id == _NO_WATCH or (request.watch_id and request.watch_id in self.by_id):
             self.refuse("mvcc: duplicate watch ID provided on the WatchStream")
         elif request.start_revision < 0:
-            self.refuse("mvcc: required revision has been compacted")
+            self.refuse("etcdserver: mvcc: required revision has been compacted")
         else:
             watch_id = request.watch_id or self._new_id()
             watcher = self.by_id[watch_id] = _Watcher(self, watch_id, request)

@@ -22,6 +22,11 @@ class ProgressRequestTests(EtcdTestCase):
         stream.request(progress_request={})
         self.assertEqual(progress_of(stream), [5])
 
+    def test_negative_revision(self) -> None:
+        """A watch before the first revision is refused with the text that etcd's Go client recognises."""
+        (response,) = self.open("Watch", {"create_request": {**ALL_KEYS, "start_revision": -1}}).responses
+        self.assertEqual(response.cancel_reason, "etcdserver: mvcc: required revision has been compacted")
+
     def test_watch_falls_behind(self) -> None:
         """If a watch falls behind while the request waits for another one, it waits for both."""
         a, b = commands.put(b"a", b""), commands.put(b"b", b"")
