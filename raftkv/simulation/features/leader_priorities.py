@@ -40,6 +40,8 @@ class Priorities(Feature):
         cluster, live = self.cluster, self.simulation.liveness
         voters = cluster.committed_configuration().voters - set(cluster.allowed_failures.out_of_service)
         preferred = self._rng.choice(sorted(voters))
+        # If the message of a transfer is lost, the leader waits for 20 election timeouts before it tries again.
+        cluster.network.settings = replace(cluster.network.settings, loss=0.0)
         self._set(preferred, 100)
         live.require(lambda: cluster.leader() == preferred and live.is_in_sync(), f"the preferred {preferred} leads")
         self._set(preferred, DEFAULT_PRIORITY)

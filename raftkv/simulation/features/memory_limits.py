@@ -80,7 +80,7 @@ class MemoryLimits(Feature):
         for memory in self._memories.values():
             memory.buffer_bytes = memory.child_bytes = 0
 
-    def settle(self) -> None:
+    def recover(self) -> None:
         self.simulation.liveness.require(lambda: not self._levels(), "no memory is full")
 
     def _levels(self) -> list[str]:

@@ -66,6 +66,7 @@ class Ports(Feature):
         super().__init__(simulation)
         self._rng = random.Random(f"raftkv ports {simulation.seed}")
         self._floods = random.Random(f"raftkv floods {simulation.seed}")
+        self._floods_end = 0.0
         self._clients = {BURST_CLIENT, *(f"c{number}" for number in range(0, len(simulation.workload.clients), 2))}
         self._nodes: dict[str, NodeConnections] = {}
         # Requests that will be sent together, and the order in which they prefer the ports.
@@ -85,6 +86,9 @@ class Ports(Feature):
     def end(self) -> None:
         self._clients.remove(BURST_CLIENT)  # the final scenarios need its requests at exact times
 
+    def recover(self) -> None:
+        self.cluster.clock.run_until(self._floods_end)
+
     def _burst(self) -> None:
         if BURST_CLIENT in self._clients:
             name = self._rng.choice(self.cluster.names)
@@ -93,6 +97,7 @@ class Ports(Feature):
                 self.simulation.workload.read_from(name, "linearizable")
             if name in self._nodes and self._floods.random() < _FLOODED_SHARE:
                 floods.flood(self._nodes[name])
+                self._floods_end = self.cluster.clock.seconds() + floods.LONGEST_SECONDS
             self.start()
 
     # -- the nodes ---------------------------------------------------------------------------------------------------

@@ -20,6 +20,7 @@ _REQUESTS: Final = 200  # that are pending, and that arrive in each step
 _WAITED_SECONDS: Final = 1.0
 _STEPS: Final = 20
 _STEP_SECONDS: Final = 0.1
+LONGEST_SECONDS: Final = 3.0  #: of a flood, also on a node whose clock is slow
 
 
 def flood(node: NodeConnections) -> None:
