@@ -43,9 +43,9 @@ class PageTests(ProxyTestCase):
         self.wait_until(lambda: browser.run("ids.length"), "the watch to begin")
         written = []
         for number in range(ROUNDS):
-            leader = self.leader(nodes)
             # Every other time the majority is lost, so that the browser meets a cluster without a leader.
-            gone = [leader, *([node for node in nodes if node is not leader][:1] if number % 2 else [])]
+            # In these rounds each node dies at least once, and so does the one that serves the watch.
+            gone = [node for node in nodes if node is not nodes[number % 3]] if number % 2 else [self.leader(nodes)]
             for node in gone:
                 node.kill()
             if number % 2:

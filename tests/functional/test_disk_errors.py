@@ -6,7 +6,7 @@ import random
 import resource
 import subprocess
 
-from tests.functional.processes import TWISTD, FunctionalTestCase, Node, environment
+from tests.functional.processes import TWISTD, FunctionalTestCase, Node, environment, is_ready
 
 KIB = 1024
 STOPPED_ITSELF = 70
@@ -79,9 +79,14 @@ class DiskErrorTests(FunctionalTestCase):
         follower.stop()
         self.start(follower)
         self.wait_ready(follower)
-        self.limit(follower, 64)
+        # A leader may append entries at any time. Without one, the next write is that of a new term.
         others = [node for node in peers if node is not follower]
-        self.leader(others).request("POST", "/v1/cluster/transfer-leadership", {"to": follower.name})
+        for node in others:
+            node.kill()
+        self.wait_until(lambda: not is_ready(follower), "the follower to miss its leader")
+        self.limit(follower, 64)
+        for node in others:
+            node.start()
         line = self.last_line(follower)
         self.assertIn(f"write of {follower.data_dir}/hardstate failed", line)
         self.assertIn(TOO_LARGE, line)

@@ -140,9 +140,10 @@ func (c *cluster) Launch(t testutil.TB) {
 			ElectionMs: int64(m.ElectionTicks) * int64(m.TickMs), ProgressMs: m.WatchProgressNotifyInterval.Milliseconds(),
 			MaxTxnOps: c.cfg.MaxTxnOps, MaxBytes: c.cfg.MaxRequestBytes, TokenSeconds: m.TokenTTL,
 		}
+		enablesAuth := strings.Contains(t.Name(), "Auth") && !strings.Contains(t.Name(), "WithoutAuth")
 		if tls := m.ClientTLSInfo; tls != nil {
 			spec.CertFile, spec.KeyFile, spec.CAFile = tls.CertFile, tls.KeyFile, tls.TrustedCAFile
-		} else if launch.IsRaftkv && len(c.Members) > 1 && strings.Contains(t.Name(), "Auth") {
+		} else if launch.IsRaftkv && len(c.Members) > 1 && enablesAuth {
 			// raftkv refuses AuthEnable while its members accept plain text.
 			spec.CertFile, spec.KeyFile, spec.CAFile = TestTLSInfo.CertFile, TestTLSInfo.KeyFile, TestTLSInfo.TrustedCAFile
 			spec.RelayAddsTLS = true
