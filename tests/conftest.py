@@ -3,8 +3,12 @@
 from contextlib import chdir
 
 import pytest
+from twisted.logger import globalLogBeginner
 
 collect_ignore = ["acceptance"]  # these install programs or need root; a file that is named still runs
+
+# Until logging begins, Twisted keeps the latest events, and with them the nodes of earlier tests.
+globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
 
 
 @pytest.fixture(scope="session", autouse=True)

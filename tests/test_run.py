@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import pkgutil
+import subprocess
+import sys
 from collections import Counter
 from contextlib import redirect_stdout
 from pathlib import Path
@@ -83,6 +85,13 @@ class TierTests(SynchronousTestCase):
             self.assertNotRegex(name, r"^tests\.(acceptance|functional|seeds)\.")
         for name in (*long_names(), *QUICK["functional"], *QUICK["seeds"]):
             self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
+
+    def test_pytest_collects(self) -> None:
+        """pytest, which also creates each class that a module imports, can load all tests."""
+        command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-pno:cacheprovider", "--assert=plain"]
+        done = subprocess.run(command, cwd=run.ROOT, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout[-3000:])
+        self.assertNotIn("tests/acceptance/", done.stdout)
 
     def test_acceptance_is_no_package(self) -> None:
         """``trial tests`` does not find the tests that install programs or need root."""

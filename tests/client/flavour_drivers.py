@@ -98,7 +98,10 @@ class DeferredDriver(Driver):
     def stop(self) -> None:
         self.reactor.callFromThread(self.reactor.stop)
         self._thread.join(GUARD_SECONDS)
-        self.reactor._uninstallHandler() if hasattr(self.reactor, "_uninstallHandler") else None
+        # A reactor never closes this pipe, and select() fails once a process has a thousand files.
+        waker, self.reactor.waker = self.reactor.waker, None
+        if waker is not None:
+            waker.connectionLost(None)
 
 
 class BlockingDriver(Driver):

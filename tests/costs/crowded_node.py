@@ -92,6 +92,8 @@ class SmallJobs(EveryRequest):
 class CrowdedNode(ServedClusterTestCase):
     """Each method ``with_*`` adds things, and returns the revision that requests for the past read; 0 for the last."""
 
+    __test__ = False  # pytest would create one with the name of a test
+
     def __init__(self, engine):
         super().__init__()
         self._engine, self.nodes = engine, {}

@@ -16,6 +16,7 @@ EXPECTED = (
     ("users", "GET /v1/auth/users$|UserList", "it returns them"),
     ("users", "RoleList|RoleDelete|DELETE /v1/auth/roles", "it looks for the users of a role, and is rare"),
     ("users", "UserChangePassword", "it looks for an administrator, and a new feature level checks all names"),
+    ("users", "AuthEnable", "like any change of a user or role, it looks for an administrator"),
     ("leases|locks", "DELETE /v1/namespaces/", "it looks for the leases in it, among at most limits.maxLeases"),
     ("namespaces", "GET /v1/namespaces$|GET /metrics", "it returns them"),
     ("namespaces", "Maintenance/Status", "it adds up their sizes"),

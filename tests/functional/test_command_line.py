@@ -111,7 +111,12 @@ class CommandTests(CommandTestCase):
 
         with socket.create_server(("127.0.0.1", 0)) as silent:
             address = f"http://127.0.0.1:{silent.getsockname()[1]}"
-            waiting = subprocess.Popen([*RAFTKV, "get", "k", "-a", address], env=environment(), stderr=subprocess.PIPE)
+            waiting = subprocess.Popen(
+                [*RAFTKV, "get", "k", "-a", address],
+                env=environment(),
+                stderr=subprocess.PIPE,
+                preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+            )
             connection, _ = silent.accept()
             waiting.send_signal(signal.SIGINT)
             assert waiting.stderr is not None
