@@ -425,6 +425,7 @@ class History:
         self._objects.extendleft(reversed(earlier._objects))
         self._firsts[:0] = earlier._firsts
         self.versions = earlier.versions  # the later changes are added to it again
+        earlier._segments.clear()  # else the records that the compaction replaces stay in memory until its end
         self.compact(self._earlier_compaction)
         complete(self.forget_previous(WorkBudget()))
         return False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import random
+import tracemalloc
 
 import msgpack
 from twisted.trial.unittest import SynchronousTestCase
@@ -118,6 +119,23 @@ class PostponedHistoryTests(SynchronousTestCase):
         """Of a long history, only a limited part is postponed, since a read may have to wait for it."""
         self.patch(store_restorer, "POSTPONED_CHUNKS", 4)
         self.assertEqual(steps_left(start(snapshot(self.store))), 4)
+
+    def test_memory_of_compaction(self) -> None:
+        """A compaction that has waited for the history does not keep the records of a large delete twice."""
+        self.patch(snapshot_chunks, "CHUNK_CHANGES", 500)
+        self.patch(store_restorer, "POSTPONED_CHUNKS", 1)
+        self.patch(history, "KEPT_PREVIOUS_BYTES", 0)
+        apply(self.store, *[put(b"many/%d" % number, b"value") for number in range(20_000)])
+        apply(self.store, compact(self.store.revision), delete_range(b"many/", b"many0"))
+        chunks = snapshot(self.store)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        store = start(chunks)
+        before_bytes, _ = tracemalloc.get_traced_memory()
+        tracemalloc.reset_peak()
+        apply(store, compact(store.revision))
+        steps_left(store)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 1.1 * before_bytes)
 
     def test_discarded(self) -> None:
         """A store that was replaced stops loading."""
