@@ -317,7 +317,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="engine_overlay_bytes",
         kind=Size(MIB, 64 * GIB),
         unit="bytes",
-        doc="Memory for changes not yet in the engine, up to an eighth of the memory limit. Near it, writes slow down.",
+        doc="Memory for changes not yet in the engine, up to 1/16 of the memory limit. Near it, writes slow down.",
     ),
     Setting(
         key="raft.snapshotRateLimit",

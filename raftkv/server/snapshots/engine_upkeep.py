@@ -127,7 +127,7 @@ class EngineUpkeep:
         self._is_held, node = True, self._node
         self._log.warn(
             "{node_id}: the changes since the last commit are twice their limit of {size_bytes} bytes "
-            "({setting}, at most an eighth of the memory limit); entries wait for the commit",
+            "({setting}, at most a sixteenth of the memory limit); entries wait for the commit",
             size_bytes=self._overlay_bytes,
             node_id=node.node_id,
             setting="raft.engineOverlayBytes",
