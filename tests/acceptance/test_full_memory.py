@@ -12,6 +12,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 from tests.functional.processes import RAFTKV, Node, Response, environment, free_port
@@ -22,6 +23,7 @@ MIB = 1024 * 1024
 TIMING = {"electionTimeout": 3, "heartbeatInterval": 0.1, "logLevel": "info"}
 PATIENCE_SECONDS = 900
 SMALL_KEYS = 128  # in one write
+FORKED_WITHOUT_EXEC = 0x40  # in the flags of a process
 
 Write = Callable[[Node, int], Response]
 
@@ -35,6 +37,12 @@ def write_small(node: Node, number: int) -> Response:
         {"op": "put", "key": f"data/{number % 2}/{number}/{each}", "value": "12345678"} for each in range(SMALL_KEYS)
     ]
     return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
+
+
+def family_bytes(pid: int) -> int:
+    """Return the memory of a process and its descendants. Until its exec, a child only shares its parent's pages."""
+    flags = {each: int(Path(f"/proc/{each}/stat").read_text().rpartition(")")[2].split()[6]) for each in family(pid)}
+    return sum(memory_bytes(each) for each in flags if not flags[each] & FORKED_WITHOUT_EXEC)
 
 
 class Supervisor(threading.Thread):
@@ -51,7 +59,7 @@ class Supervisor(threading.Thread):
         while not self.ended.wait(0.02):
             for node in self.nodes:
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
-                    used_bytes = sum(map(memory_bytes, family(node.process.pid))) if node.is_running else 0
+                    used_bytes = family_bytes(node.process.pid) if node.is_running else 0
                     self.peak_mib[node.name] = max(self.peak_mib[node.name], used_bytes // MIB)
                     if used_bytes > node.settings["limits"]["maxMemoryBytes"]:
                         self.killed.add(node.name)
