@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
@@ -772,9 +773,10 @@ class ForwarderTests(RpcTestCase):
         self.forwarder.write("a:rpc", [put(b"a", b"")], done.append)
         self.network.flush()
         self.key_value.commit(errors.Forbidden("only over TLS"))
-        self.network.flush()
+        with capturedLogs() as events:
+            self.network.flush()
         self.assertEqual((done[0].code, done[0].outcome), ("no_leader", "not_applied"))
-        self.assertIn("only over TLS", str(done[0]))
+        self.assertIn("only over TLS", events[-1]["reason"])
 
     def test_keepalives_stay_separate(self) -> None:
         """The leader can answer a forwarded keepalive while that of an ended lease waits for a long command."""
