@@ -11,7 +11,7 @@ MIB = 1 << 20
 ENGINES = ("memory", "rocksdb", "lmdb")
 _STORAGES = ("encryption", "rocksdb", "lmdb", "mixed engines", "memory")
 
-DISK_BYTES = 512 * MIB
+DISK_BYTES = 1024 * MIB  #: LMDB needs seven times the data, which can be two bulk loads
 MEMORY_BYTES = 640 * MIB  #: the data segment of each process, which includes the stacks of its threads
 ELECTION_SECONDS = 3
 CALL_SECONDS = 60  #: for a call of a client with all its attempts

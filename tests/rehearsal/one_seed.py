@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import json
 import os
 import signal
@@ -143,6 +144,9 @@ def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequenc
     )
     result = {"counts": journal.counts, "faults": journal.faults, "doubts": journal.doubts}
     (folder / RESULT_FILE).write_text(json.dumps(result, indent=1))
+    if journal.faults:
+        with (folder / "threads.out").open("w") as stacks:  # shows where a client hangs
+            faulthandler.dump_traceback(stacks)
     os._exit(0)  # the clients' threads may be waiting for nodes that are gone
 
 
