@@ -1,1 +1,0 @@
-Lines of ``httpAccessLog`` end with the duration in seconds.

@@ -1,1 +1,0 @@
-**Several programs for etcd can share a cluster**, each with its own keys and quota: ``raftkv user set NAME --etcd-namespace NAMESPACE``. This needs feature level 6. ``raftkv snapshot to-etcd --namespace`` moves one of them to an etcd of its own.

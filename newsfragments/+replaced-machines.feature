@@ -1,1 +1,0 @@
-**With discovery, machines can be replaced under new names without a command.** When a new voter has joined, the leader takes the vote of a silent member that the source omits. ``discovery.voters`` states the size of the cluster, and ``discovery.replaceMembers: false`` turns this off.

@@ -1,1 +1,0 @@
-**Slow requests are logged with their cause**: a leader, a majority, the disk or the node's own work. ``limits.slowRequest`` is the threshold, one second by default. ``raftkv doctor`` and the dashboard show the latest ones.

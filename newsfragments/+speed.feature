@@ -1,1 +1,0 @@
-A keepalive over HTTP takes less than half the CPU time, watches at followers get their events 2 to 4 ms earlier, and a restart with a large state takes less CPU time. A node that receives a snapshot does not need the memory for two states.
