@@ -268,7 +268,8 @@ class PeerProgress:
         """Note the end of the transfer, and wait for the peer's next message before sending more.
 
         The peer may still be installing the snapshot; and if it has refused it, sending it again at once would end in a
-        tight loop. The next probe follows the snapshot even then, since a peer also refuses one whose entries it has.
+        tight loop. A peer also refuses a snapshot that it does not need, so the next probe always asks whether the
+        peer has the snapshot's last entry.
         """
         if self.state is not ProgressState.SNAPSHOT:
             return

@@ -30,7 +30,7 @@ _LEAST_FULL_SHARE: Final = 0.72
 _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
-_OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and their child process each take three times the overlay
+_OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and its child process each take three times the overlay
 
 _LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
