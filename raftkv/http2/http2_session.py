@@ -508,11 +508,17 @@ class Http2Session:
 
     # -- the end ------------------------------------------------------------------------------------------------------
 
+    def announce_end(self, reason: str) -> None:
+        """Ask the client to open no more streams, but serve those on their way (RFC 9113, 6.8)."""
+        self._send_goaway(MAX_31_BITS, Http2Code.NO_ERROR, reason)
+
     def go_away(self, code: Http2Code, reason: str) -> None:
         """Announce the last stream that is served. The client can safely repeat later requests elsewhere."""
         self.is_going_away = True
-        payload = self._last_served_id.to_bytes(4) + code.to_bytes(4) + reason.encode()
-        self._output += frame(frames.GOAWAY, 0, 0, payload)
+        self._send_goaway(self._last_served_id, code, reason)
+
+    def _send_goaway(self, last_id: int, code: Http2Code, reason: str) -> None:
+        self._output += frame(frames.GOAWAY, 0, 0, last_id.to_bytes(4) + code.to_bytes(4) + reason.encode())
 
     def close(self) -> None:
         """Cancel all streams, and discard the input."""

@@ -129,8 +129,8 @@ class H2Client:
 
     @property
     def goaway(self) -> tuple[int, int, str] | None:
-        """The last stream, the code and the reason."""
-        found = [data for kind, _, data in self.frames if kind == GOAWAY]
+        """The last stream, the code and the reason of the latest one."""
+        found = [data for kind, _, data in reversed(self.frames) if kind == GOAWAY]
         return (int.from_bytes(found[0][:4]), int.from_bytes(found[0][4:8]), found[0][8:].decode()) if found else None
 
     def set_window(self, size_bytes: int) -> None:

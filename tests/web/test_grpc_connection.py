@@ -9,7 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.etcd.response_memory import SizedResponse
-from raftkv.http2.http2_frames import PREFACE
+from raftkv.http2.http2_frames import MAX_31_BITS, PREFACE
 from raftkv.kvstore import commands
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_server import FAREWELL_SECONDS
@@ -274,11 +274,13 @@ class StopTests(GrpcTestCase):
         put, *waiting = (self.client.call(path) for path in (PUT, WATCH, "/v3lockpb.Lock/Lock"))
         drained = self.server.site.drain()
         self.server.clock.advance(FAREWELL_SECONDS)
+        self.client.exchange()
+        self.assertEqual([stream.status[0] for stream in waiting], [14, 14])
+        self.wait(1)
         self.client.call(PUT)
         self.assertEqual(self.client.goaway, (5, 0, "the node is stopping"))
-        self.assertEqual([stream.status[0] for stream in waiting], [14, 14])
         self.assertEqual([call.events for call in self.calls], [[], ["close"], ["close"]])
-        self.wait(2)
+        self.wait(1)
         self.assertFalse(self.client.transport.disconnecting)
         self.calls[0].reply({})
         self.wait(2)
@@ -286,13 +288,33 @@ class StopTests(GrpcTestCase):
         self.client.hang_up()
         self.successResultOf(drained)
 
+    def test_calls_on_their_way(self) -> None:
+        """Calls that cross the announcement get a status. grpcio would wait forever for a stream that is discarded."""
+        new = self.connect(greets=False)
+        self.server.site.drain()
+        new.exchange()
+        self.server.clock.advance(FAREWELL_SECONDS)
+        streams = []
+        for client in (self.client, new):
+            streams += client.call(WATCH), client.call(PUT)
+            self.assertEqual(client.goaway, (MAX_31_BITS, 0, "the node is stopping"))
+            self.calls[-1].reply({})
+        self.wait(2)
+        for client in (self.client, new):
+            client.exchange()
+            self.assertEqual((client.goaway[0], client.transport.disconnecting), (3, True))
+        self.assertEqual([stream.status[0] for stream in streams], [14, 0, 14, 0])
+
     def test_quiet_connection(self) -> None:
         """A connection with only a watch does not delay the stop."""
         self.client.call(WATCH)
         self.wait(2)
         self.server.site.drain()
+        self.client.exchange()
+        self.assertEqual(self.client.goaway[0], MAX_31_BITS)
         self.server.clock.advance(FAREWELL_SECONDS)
-        self.assertTrue(self.client.transport.disconnecting)
+        self.client.exchange()
+        self.assertEqual((self.client.goaway[0], self.client.transport.disconnecting), (1, True))
 
 
 class SharedEventTests(WatchApiTestCase):

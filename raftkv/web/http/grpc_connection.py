@@ -38,6 +38,7 @@ _SHORT_READS: Final = 4  # in a row, after which none is
 _PING_SECONDS: Final = 0.05
 _MAX_PINGS: Final = 64  # without a reply
 _FEW_RECORDS: Final = 8  # each may have a megabyte
+_STOPPING: Final = "the node is stopping"
 
 
 @implementer(IPushProducer)
@@ -74,6 +75,7 @@ class GrpcConnection(Protocol):
         )
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
+        self._accepts_until: float | None = None  # set when the stop is announced
         self.is_closed = False
         # input
         self.incomplete_bytes = 0
@@ -104,7 +106,7 @@ class GrpcConnection(Protocol):
         if self._refusal:
             self._reject(Http2Error(Http2Code.ENHANCE_YOUR_CALM, self._refusal))
         elif self._site.is_stopping:
-            self.close_if_idle()
+            self.announce_stop()
 
     def dataReceived(self, data: bytes) -> None:
         if self.is_closed:
@@ -334,8 +336,10 @@ class GrpcConnection(Protocol):
             self._flush()
         if len(self._calls) >= self.session.max_streams:
             self._site.note_full(self.last_context.peer.host, self.session.max_streams)
-        idle_seconds = NEXT_REQUEST_SECONDS if self.session.is_going_away else self.limits.idle_timeout_seconds
-        if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
+        if self._accepts_until is not None and now_seconds >= self._accepts_until:
+            self._go_away()
+            self.close_if_idle()
+        elif now_seconds >= self._active_seconds + self.limits.idle_timeout_seconds and self.is_idle:
             self.close()
 
     def _check_age(self, since: float | None, setting: str, what: str) -> None:
@@ -354,12 +358,21 @@ class GrpcConnection(Protocol):
         """Whether no request is served. Pings, and streams without any request, do not keep a connection open."""
         return not self.is_closed and not self.is_choked and all(call.is_silent for call in self._calls.values())
 
+    def announce_stop(self) -> None:
+        """Send the client to another node, but still accept the calls that are on their way.
+
+        grpcio repeats a discarded call by itself. If it cannot connect then, a stream hangs beyond its deadline.
+        """
+        if not self.is_closed and self._accepts_until is None:
+            self._accepts_until = self._seconds() + NEXT_REQUEST_SECONDS
+            self.session.announce_end(_STOPPING)
+            self._flush()
+
     def close_if_idle(self) -> None:
-        """Send the client to another node, since the server is stopping. Reads and writes in progress are answered."""
+        """End watches and waits, since the server is stopping. Reads and writes in progress are answered."""
         if self.is_closed:
             return
         is_quiet = self.spared_until <= self._seconds()
-        self.session.go_away(Http2Code.NO_ERROR, "the node is stopping")
         for call in [*self._calls.values()]:
             if call.may_never_end:
                 call.fail(server_error(codes.UNAVAILABLE, "server stopped"))
@@ -370,12 +383,16 @@ class GrpcConnection(Protocol):
 
     def close(self) -> None:
         """Close an idle connection. Its client reconnects when it has a request."""
-        if not self.session.is_going_away:
-            self.session.go_away(Http2Code.NO_ERROR, "the connection is idle")
+        self._go_away()
         self._flush()
         self._stop_serving()
         self._tcp.unregisterProducer()
         self._tcp.loseConnection()
+
+    def _go_away(self) -> None:
+        if not self.session.is_going_away:
+            reason = "the connection is idle" if self._accepts_until is None else _STOPPING
+            self.session.go_away(Http2Code.NO_ERROR, reason)
 
     def _reject(self, error: Http2Error) -> None:
         """Report a violation, stop reading, and close after the client had time to read the reason."""

@@ -207,6 +207,9 @@ class ApiSite(Factory):
         """
         self.is_stopping = True
         self.api.open_bodies.stop()
+        for connection in [*self._connections]:
+            if isinstance(connection, GrpcConnection):
+                connection.announce_stop()
         if not self._connections:
             return succeed(None)
         drained: Deferred[None] = Deferred()
