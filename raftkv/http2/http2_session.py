@@ -117,7 +117,7 @@ class Http2Session:
     :ivar streams: the open streams by id.
     :ivar max_streams: how many may be open. A client delays further requests, without an error.
     :ivar is_paused: set by a stream or by :meth:`receive`, which then keeps the remaining input. The owner clears it.
-    :ivar is_going_away: whether new streams are ignored.
+    :ivar is_going_away: whether the client was told to open no more streams.
     :ivar incomplete_since: when the incomplete preface or header block began; ``None`` if there is none.
     :ivar dequeued_bytes: total of the data that has left the queues of streams.
     :ivar pings: when the pings of :meth:`ping` that have no reply yet were sent. The owner may clear it.
@@ -242,8 +242,6 @@ class Http2Session:
         headers = self._decode(block)  # also for a stream that is refused, since it changes the table
         if stream_id > self._highest_id:
             self._highest_id = stream_id
-            if self.is_going_away:
-                return
             if len(self.streams) >= self.max_streams:
                 self._count_flood("refused streams")
                 self._reset(stream_id, Http2Code.REFUSED_STREAM)
@@ -509,15 +507,16 @@ class Http2Session:
     # -- the end ------------------------------------------------------------------------------------------------------
 
     def announce_end(self, reason: str) -> None:
-        """Ask the client to open no more streams, but serve those on their way (RFC 9113, 6.8)."""
-        self._send_goaway(MAX_31_BITS, Http2Code.NO_ERROR, reason)
+        """Ask the client once to open no more streams, but serve those on their way (RFC 9113, 6.8)."""
+        if not self.is_going_away:
+            self._send_goaway(MAX_31_BITS, Http2Code.NO_ERROR, reason)
 
     def go_away(self, code: Http2Code, reason: str) -> None:
-        """Announce the last stream that is served. The client can safely repeat later requests elsewhere."""
-        self.is_going_away = True
+        """Name the last stream that is served; no more input may be passed. The client can repeat later requests."""
         self._send_goaway(self._last_served_id, code, reason)
 
     def _send_goaway(self, last_id: int, code: Http2Code, reason: str) -> None:
+        self.is_going_away = True
         self._output += frame(frames.GOAWAY, 0, 0, last_id.to_bytes(4) + code.to_bytes(4) + reason.encode())
 
     def close(self) -> None:

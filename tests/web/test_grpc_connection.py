@@ -269,18 +269,17 @@ class StreamTests(GrpcTestCase):
 class StopTests(GrpcTestCase):
     """The server stops."""
 
+    ANNOUNCEMENT = (MAX_31_BITS, 0, "the node is stopping")
+
     def test_calls_in_progress(self) -> None:
-        """A write is answered, watches and waiting locks end with 14, and a later call is not served."""
+        """A write is answered, and watches and waiting locks end with 14."""
         put, *waiting = (self.client.call(path) for path in (PUT, WATCH, "/v3lockpb.Lock/Lock"))
         drained = self.server.site.drain()
         self.server.clock.advance(FAREWELL_SECONDS)
         self.client.exchange()
         self.assertEqual([stream.status[0] for stream in waiting], [14, 14])
-        self.wait(1)
-        self.client.call(PUT)
-        self.assertEqual(self.client.goaway, (5, 0, "the node is stopping"))
         self.assertEqual([call.events for call in self.calls], [[], ["close"], ["close"]])
-        self.wait(1)
+        self.wait(2)
         self.assertFalse(self.client.transport.disconnecting)
         self.calls[0].reply({})
         self.wait(2)
@@ -294,27 +293,26 @@ class StopTests(GrpcTestCase):
         self.server.site.drain()
         new.exchange()
         self.server.clock.advance(FAREWELL_SECONDS)
-        streams = []
         for client in (self.client, new):
-            streams += client.call(WATCH), client.call(PUT)
-            self.assertEqual(client.goaway, (MAX_31_BITS, 0, "the node is stopping"))
+            watch, put = client.open(WATCH), client.call(PUT)
+            self.assertEqual(client.goaway, self.ANNOUNCEMENT)
             self.calls[-1].reply({})
+            client.exchange()
+            self.assertEqual((watch.status[0], put.status[0]), (14, 0))
         self.wait(2)
         for client in (self.client, new):
             client.exchange()
-            self.assertEqual((client.goaway[0], client.transport.disconnecting), (3, True))
-        self.assertEqual([stream.status[0] for stream in streams], [14, 0, 14, 0])
+            self.assertEqual((client.goaway, client.transport.disconnecting), (self.ANNOUNCEMENT, True))
 
     def test_quiet_connection(self) -> None:
         """A connection with only a watch does not delay the stop."""
         self.client.call(WATCH)
         self.wait(2)
         self.server.site.drain()
-        self.client.exchange()
-        self.assertEqual(self.client.goaway[0], MAX_31_BITS)
-        self.server.clock.advance(FAREWELL_SECONDS)
-        self.client.exchange()
-        self.assertEqual((self.client.goaway[0], self.client.transport.disconnecting), (1, True))
+        for seconds, is_closing in ((0, False), (FAREWELL_SECONDS, True)):
+            self.server.clock.advance(seconds)
+            self.client.exchange()
+            self.assertEqual((self.client.goaway, self.client.transport.disconnecting), (self.ANNOUNCEMENT, is_closing))
 
 
 class SharedEventTests(WatchApiTestCase):

@@ -38,7 +38,6 @@ _SHORT_READS: Final = 4  # in a row, after which none is
 _PING_SECONDS: Final = 0.05
 _MAX_PINGS: Final = 64  # without a reply
 _FEW_RECORDS: Final = 8  # each may have a megabyte
-_STOPPING: Final = "the node is stopping"
 
 
 @implementer(IPushProducer)
@@ -75,7 +74,7 @@ class GrpcConnection(Protocol):
         )
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
-        self._accepts_until: float | None = None  # set when the stop is announced
+        self._ends_waits = False  # since the server is stopping
         self.is_closed = False
         # input
         self.incomplete_bytes = 0
@@ -107,6 +106,7 @@ class GrpcConnection(Protocol):
             self._reject(Http2Error(Http2Code.ENHANCE_YOUR_CALM, self._refusal))
         elif self._site.is_stopping:
             self.announce_stop()
+            self.close_if_idle()
 
     def dataReceived(self, data: bytes) -> None:
         if self.is_closed:
@@ -124,6 +124,8 @@ class GrpcConnection(Protocol):
         except Http2Error as error:
             self._reject(error)
             return
+        if self._ends_waits:
+            self._end_waits()
         if self.session.is_paused or len(data) >= _FULL_READ_BYTES:
             self._measure_wait()
         elif self._next_ping is not None and data:
@@ -336,10 +338,8 @@ class GrpcConnection(Protocol):
             self._flush()
         if len(self._calls) >= self.session.max_streams:
             self._site.note_full(self.last_context.peer.host, self.session.max_streams)
-        if self._accepts_until is not None and now_seconds >= self._accepts_until:
-            self._go_away()
-            self.close_if_idle()
-        elif now_seconds >= self._active_seconds + self.limits.idle_timeout_seconds and self.is_idle:
+        idle_seconds = NEXT_REQUEST_SECONDS if self._ends_waits else self.limits.idle_timeout_seconds
+        if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
             self.close()
 
     def _check_age(self, since: float | None, setting: str, what: str) -> None:
@@ -363,36 +363,34 @@ class GrpcConnection(Protocol):
 
         grpcio repeats a discarded call by itself. If it cannot connect then, a stream hangs beyond its deadline.
         """
-        if not self.is_closed and self._accepts_until is None:
-            self._accepts_until = self._seconds() + NEXT_REQUEST_SECONDS
-            self.session.announce_end(_STOPPING)
-            self._flush()
+        self.session.announce_end("the node is stopping")
+        self._flush()
 
     def close_if_idle(self) -> None:
-        """End watches and waits, since the server is stopping. Reads and writes in progress are answered."""
+        """End watches and waits from now on, since the server is stopping. Reads and writes are answered."""
         if self.is_closed:
             return
         is_quiet = self.spared_until <= self._seconds()
-        for call in [*self._calls.values()]:
-            if call.may_never_end:
-                call.fail(server_error(codes.UNAVAILABLE, "server stopped"))
+        self._ends_waits = True
+        self._end_waits()
         self._flush()
         # A busy client closes the connection itself. Our close with unread input would reset it, and lose responses.
         if is_quiet and self.is_idle:
             self.close()
 
+    def _end_waits(self) -> None:
+        for call in [*self._calls.values()]:
+            if call.may_never_end:
+                call.fail(server_error(codes.UNAVAILABLE, "server stopped"))
+
     def close(self) -> None:
         """Close an idle connection. Its client reconnects when it has a request."""
-        self._go_away()
+        if not self.session.is_going_away:
+            self.session.go_away(Http2Code.NO_ERROR, "the connection is idle")
         self._flush()
         self._stop_serving()
         self._tcp.unregisterProducer()
         self._tcp.loseConnection()
-
-    def _go_away(self) -> None:
-        if not self.session.is_going_away:
-            reason = "the connection is idle" if self._accepts_until is None else _STOPPING
-            self.session.go_away(Http2Code.NO_ERROR, reason)
 
     def _reject(self, error: Http2Error) -> None:
         """Report a violation, stop reading, and close after the client had time to read the reason."""
