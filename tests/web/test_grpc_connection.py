@@ -294,11 +294,13 @@ class StopTests(GrpcTestCase):
         new.exchange()
         self.server.clock.advance(FAREWELL_SECONDS)
         for client in (self.client, new):
-            watch, put = client.open(WATCH), client.call(PUT)
+            waiting = client.open(WATCH), client.call("/v3lockpb.Lock/Lock")
+            self.assertEqual(self.calls, [])  # so a refused client does not hold the lock
+            put = client.call(PUT)
             self.assertEqual(client.goaway, self.ANNOUNCEMENT)
-            self.calls[-1].reply({})
+            self.calls.pop().reply({})
             client.exchange()
-            self.assertEqual((watch.status[0], put.status[0]), (14, 0))
+            self.assertEqual([stream.status[0] for stream in (*waiting, put)], [14, 14, 0])
         self.wait(2)
         for client in (self.client, new):
             client.exchange()

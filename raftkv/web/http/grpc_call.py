@@ -59,6 +59,7 @@ _UNESCAPED: Final = bytes(range(32, 127)).replace(b"%", b"")
 
 _HEAD: Final = encode_response_head(200, _CONTENT_TYPE)
 _SUCCESS: Final = encode_fields((b"grpc-status", b"0"))
+STOPPED: Final = server_error(codes.UNAVAILABLE, "server stopped")
 _NOT_READ: Final = server_error(codes.UNAVAILABLE, "the responses of this call were not read in time")
 
 
@@ -91,6 +92,7 @@ class CallHost(Protocol):
     :ivar encoded_bytes: of the long responses that are being encoded.
     :ivar records_at_once: a response with more is encoded in steps; 0 while much output waits.
     :ivar interrupted: the call that has more messages than fitted into the last turn.
+    :ivar refuses_waits: whether it begins no call that may never end, since the server is stopping.
     :ivar is_closed: whether it has stopped serving. The socket may still be open.
     """
 
@@ -106,6 +108,7 @@ class CallHost(Protocol):
     encoded_bytes: int
     records_at_once: int
     interrupted: GrpcCall | None
+    refuses_waits: bool
     is_closed: bool
 
     def check_turn(self) -> None: ...
@@ -201,6 +204,9 @@ class GrpcCall(Http2Stream):
         self._method, self.route = method, method.path
         if b"origin" in headers:
             self.end(server_error(codes.PERMISSION_DENIED, "permission denied"))
+            return
+        if self._connection.refuses_waits and (method.streams_responses or method.path in WAITING_METHODS):
+            self.end(STOPPED)
             return
         self._timeout = headers.get(b"grpc-timeout", b"")[:32]  # most calls end before it has to be parsed
         token = headers.get(b"token") or headers.get(b"authorization", b"")

@@ -26,7 +26,7 @@ from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.sending import limit_silence, send_at_once
-from raftkv.web.http.grpc_call import STEP_BYTES, GrpcCall
+from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 
 OTHER_STREAMS: Final = 1000  #: that a connection may have, besides as many as ``limits.maxHTTPWatchers``
@@ -74,7 +74,7 @@ class GrpcConnection(Protocol):
         )
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
-        self._ends_waits = False  # since the server is stopping
+        self.refuses_waits = False
         self.is_closed = False
         # input
         self.incomplete_bytes = 0
@@ -124,8 +124,6 @@ class GrpcConnection(Protocol):
         except Http2Error as error:
             self._reject(error)
             return
-        if self._ends_waits:
-            self._end_waits()
         if self.session.is_paused or len(data) >= _FULL_READ_BYTES:
             self._measure_wait()
         elif self._next_ping is not None and data:
@@ -338,7 +336,7 @@ class GrpcConnection(Protocol):
             self._flush()
         if len(self._calls) >= self.session.max_streams:
             self._site.note_full(self.last_context.peer.host, self.session.max_streams)
-        idle_seconds = NEXT_REQUEST_SECONDS if self._ends_waits else self.limits.idle_timeout_seconds
+        idle_seconds = NEXT_REQUEST_SECONDS if self.refuses_waits else self.limits.idle_timeout_seconds
         if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
             self.close()
 
@@ -371,17 +369,14 @@ class GrpcConnection(Protocol):
         if self.is_closed:
             return
         is_quiet = self.spared_until <= self._seconds()
-        self._ends_waits = True
-        self._end_waits()
+        self.refuses_waits = True
+        for call in [*self._calls.values()]:
+            if call.may_never_end:
+                call.fail(STOPPED)
         self._flush()
         # A busy client closes the connection itself. Our close with unread input would reset it, and lose responses.
         if is_quiet and self.is_idle:
             self.close()
-
-    def _end_waits(self) -> None:
-        for call in [*self._calls.values()]:
-            if call.may_never_end:
-                call.fail(server_error(codes.UNAVAILABLE, "server stopped"))
 
     def close(self) -> None:
         """Close an idle connection. Its client reconnects when it has a request."""
