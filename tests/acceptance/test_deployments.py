@@ -14,7 +14,7 @@ from tests.acceptance.container_image import ImageTestCase
 from tests.acceptance.container_processes import HOST, instructions
 from tests.functional.canaries import PASSWORD
 from tests.functional.manual_commands import guide
-from tests.functional.processes import ROOT, FunctionalTestCase
+from tests.functional.processes import ROOT, FunctionalTestCase, environment
 
 COMPOSE = ROOT / "deploy" / "container"
 
@@ -32,7 +32,9 @@ class SchemaTests(FunctionalTestCase):
             (tools / "pip", "install", "--quiet", "check-jsonschema"),
             (tools / "check-jsonschema", "--builtin-schema", "vendor.compose-spec", *COMPOSE.glob("compose*.yaml")),
         ):
-            done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
+            done = subprocess.run(
+                list(map(str, command)), env=environment(), capture_output=True, text=True, check=False
+            )
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_workflow(self) -> None:

@@ -24,7 +24,7 @@ from twisted.trial.unittest import SkipTest
 
 from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase, version_of
 from tests.functional.manual_commands import PRELUDE, blocks, guide
-from tests.functional.processes import RAFTKV, ROOT, STEADY, Node, etcd_program, files_in, free_port
+from tests.functional.processes import RAFTKV, ROOT, STEADY, Node, environment, etcd_program, files_in, free_port
 from tests.offline.backups import BCRYPT_HASH
 from tests.support.served_cluster import PASSWORD, cheap_hash
 
@@ -242,7 +242,7 @@ class SharedClusterTests(KubernetesTestCase):
         self.addCleanup(shutil.rmtree, home, ignore_errors=True)
         subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", home], check=True)
         install = (sys.executable, "-m", "pip", "--python", f"{home}/bin/python", "install", "-q", "--no-compile")
-        subprocess.run([*install, "patroni[etcd3]==4.1.*", "psycopg2-binary"], check=True)
+        subprocess.run([*install, "patroni[etcd3]==4.1.*", "psycopg2-binary"], env=environment(), check=True)
         password = (self.folder / "db.password").read_text().strip()
         settings = yaml.safe_load(self.localized(blocks(PAGE, "Add tenants", "yaml")[0]).replace("PASSWORD", password))
         settings["etcd3"]["cacert"] = shutil.copy(settings["etcd3"]["cacert"], home)
