@@ -68,15 +68,15 @@ def build(suite: str) -> None:
         _fetch_aetcd()
         return
     _fetch_go()
+    found = versions()
+    if not found["golang-etcd-server-dev"].startswith(f"{found['etcd']}-"):
+        raise SystemExit(f"etcd and its tests have different versions, {found}; delete {FOLDER}")
     run_go(["test", "-c", "-vet=off", f"-overlay={_overlay()}"], _program(suite), _GO_SUITES[suite][0])
 
 
 def _fetch_go() -> None:
     if not _DEBIAN.exists():
         subprocess.run([HERE / "unpack_suites.sh", _DEBIAN], check=True)
-    found = versions()
-    if not found["golang-etcd-server-dev"].startswith(f"{found['etcd']}-"):
-        raise SystemExit(f"etcd and its tests have different versions, {found}; delete {FOLDER}")
 
 
 def run_go(command: list[str], program: str | Path, source: str) -> None:
