@@ -61,8 +61,8 @@ components: ## Install programs that some tests need (as root)
 	@install="$(APT_INSTALL) $$(cat tests/components.txt)"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@# Debian has no Consul.
-	@command -v consul >/dev/null || test -x .components/bin/consul || \
-		micromamba create -qy -p "$(CURDIR)/.components" -c conda-forge consul
+	@command -v consul >/dev/null || test -x .components/consul/bin/consul || \
+		micromamba create -qy -p "$(CURDIR)/.components/consul" --override-channels -c conda-forge consul
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
 	@test -x .components/kubernetes/bin/kube-apiserver || micromamba create -qy -p "$(CURDIR)/.components/kubernetes" \
 		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34

@@ -50,7 +50,7 @@ class DiscoveryTestCase(CommandTestCase):
 
     def start_consul(self, **settings: Any) -> Node:
         """Start a real Consul, which contacts no other machine."""
-        program = shutil.which("consul") or shutil.which(ROOT / ".components" / "bin" / "consul")
+        program = shutil.which("consul") or shutil.which(ROOT / ".components" / "consul" / "bin" / "consul")
         if program is None:
             raise SkipTest("consul is not installed; run make components")
         consul = self.make_node("consul")
