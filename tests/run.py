@@ -28,13 +28,13 @@ from twisted.python.lockfile import FilesystemLock
 ROOT = Path(__file__).resolve().parent.parent
 TEMPORARY = ROOT / "_trial_temp"
 
-#: For each option, the steps. The second tier of a step only computes, and gets the time in which the first one waits.
+#: For each option, the steps. The tiers of a step run side by side.
 PLANS = {
     "test": [("unit",), ("functional", "seeds")],
     "unit": [("unit",)],
     "functional": [("functional",)],
     "long": [("long-unit",), ("long-functional", "long-seeds")],
-    "acceptance": [("acceptance",)],
+    "acceptance": [("acceptance", "acceptance-beside")],
 }
 
 # More processes than cores, since these tests wait for up to half of their time: for nodes, or for the clients' timers.
@@ -101,21 +101,19 @@ def run_trial(name: str, command: list[str], output: TextIO) -> TierResult:
     return TierResult(name, counts, time.monotonic() - began, without_components)
 
 
-def run_tier(tier: str, jobs: int, output: TextIO, *before: str) -> TierResult:
-    """Run a tier.
-
-    :param before: a command that runs it, such as ``nice``.
-    """
+def run_tier(tier: str, jobs: int, output: TextIO) -> TierResult:
+    """Run a tier. Seeds only compute, so they get the time in which other tests wait."""
+    nice = ["nice", "-n19"] if tier.endswith("seeds") else []
     options = [f"--jobs={jobs}", f"--temp-directory={TEMPORARY / tier}"]
-    return run_trial(tier, [*before, sys.executable, "-m", "tests.tiers", tier, *options], output)
+    return run_trial(tier, [*nice, sys.executable, "-m", "tests.tiers", tier, *options], output)
 
 
 def run_step(tiers: tuple[str, ...], jobs: int) -> list[TierResult]:
-    """Run a tier, and the others beside it at the lowest priority. Their output follows its own."""
+    """Run a tier, and the others beside it. Their output follows its own."""
     first, *others = tiers
     output = io.StringIO()
     with ThreadPoolExecutor(1) as pool:
-        beside = [pool.submit(run_tier, tier, jobs, output, "nice", "-n19") for tier in others]
+        beside = [pool.submit(run_tier, tier, jobs, output) for tier in others]
         results = [run_tier(first, jobs + _WAITING_JOBS.get(first.removeprefix("long-"), 0), sys.stdout)]
         results += [each.result() for each in beside]
     print(output.getvalue(), end="")

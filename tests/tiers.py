@@ -31,6 +31,20 @@ QUICK = {
     ],
     "seeds": ["tests.seeds.test_seeds.SeedTests.test_from_2000000000"],
 }
+#: Acceptance tests run one at a time, since many build packages in the checkout. These do not, and run beside the rest.
+_BESIDE = [
+    "tests.acceptance.test_alerts",
+    "tests.acceptance.test_all_costs",
+    "tests.acceptance.test_discovery_matrix",
+    "tests.acceptance.test_etcd_differences",
+    "tests.acceptance.test_freed_connections",
+    "tests.acceptance.test_freed_requests",
+    "tests.acceptance.test_http_workers",
+    "tests.acceptance.test_more_seeds",
+    "tests.acceptance.test_power_loss",
+    "tests.acceptance.test_proxy_configurations",
+    "tests.acceptance.test_replaced_machines",
+]
 
 
 def modules_of(tier: str) -> list[str]:
@@ -38,8 +52,11 @@ def modules_of(tier: str) -> list[str]:
     kind = tier.removeprefix("long-")
     if tier in QUICK:
         return QUICK[tier]
+    if tier == "acceptance-beside":
+        return _BESIDE
     if tier == "acceptance":  # has no __init__.py, so that "trial tests" leaves it out
-        return sorted(f"tests.acceptance.{path.stem}" for path in TESTS.glob("acceptance/test_*.py"))
+        modules = {f"tests.acceptance.{path.stem}" for path in TESTS.glob("acceptance/test_*.py")}
+        return sorted(modules.difference(_BESIDE))
     if kind in _OWN_TIER:
         return [f"tests.{kind}"]
     packages = {path.parent.name for path in TESTS.glob("*/__init__.py")} - set(_OWN_TIER)
