@@ -21,7 +21,6 @@ from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.disk_condition import LogRoom, Room
 from raftkv.raft.node import RaftNode
-from raftkv.raft.ready import SoftState
 
 _SPARE_SHARE: Final = 8  # share of the reserve that must stay free when it is refilled
 _KEPT_SHARE: Final = 16  # share of a segment that is kept for entries without commands, which are always appended
@@ -142,9 +141,6 @@ class DiskSpaceMonitor:
             self._begin_to_look()
         elif self._node.wants_look:
             self._begin_to_look()
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: the leader checks as often as the others."""
 
     def tick(self) -> None:
         """Check at the first tick and then at each election timeout, unless a check is still running."""

@@ -39,6 +39,11 @@ class Participant(Protocol):
     def tick(self) -> None:
         """One tick of Raft's logical time has passed."""
 
+
+@runtime_checkable
+class RoleObserver(Protocol):
+    """A participant that also learns of elections."""
+
     def soft_state_changed(self, state: SoftState) -> None:
         """The role, the term or the leader changed."""
 
@@ -114,6 +119,7 @@ class Driver(Service):
         self._fatal = fatal
         self._participants: list[Participant] = []
         self._gatherers: list[Callable[[], None]] = []
+        self._role_observers: list[RoleObserver] = []
         self._append_observers: list[AppendObserver] = []
         self._checks: list[Callable[[], None]] = []  # called in each turn, before the output of the core is taken
         self._beginnings: list[Callable[[], None]] = []  # called once, in the next turn
@@ -169,6 +175,8 @@ class Driver(Service):
         self._participants.append(participant)
         if isinstance(participant, Gatherer):
             self._gatherers.append(participant.gather)
+        if isinstance(participant, RoleObserver):
+            self._role_observers.append(participant)
         if isinstance(participant, AppendObserver):
             self._append_observers.append(participant)
 
@@ -451,8 +459,8 @@ class Driver(Service):
             term=state.term,
             leader=state.leader,
         )
-        for participant in self._participants:
-            participant.soft_state_changed(state)
+        for observer in self._role_observers:
+            observer.soft_state_changed(state)
 
     def _connect(self) -> None:
         """Connect to all members, and to former members that do not know yet that they were removed.

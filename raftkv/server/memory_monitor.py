@@ -128,9 +128,6 @@ class MemoryMonitor:
 
     # -- measuring -----------------------------------------------------------------------------------------------
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def appended(self, entries: Sequence[Entry]) -> None:
         """Measure between two ticks, since a burst could use up the reserve in that time."""
         for entry in entries:

@@ -32,7 +32,6 @@ from raftkv.persistence.file_access import read_note, write_note
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.node import RaftNode
-from raftkv.raft.ready import SoftState
 
 _log = Logger()
 
@@ -179,9 +178,6 @@ class SoleMemberAlarm:
             _log.warn("{node_id}: {reason}", node_id=config.node_id, reason=reason, alarm=alarm.name)
         elif config.is_alone and node.configuration.members.keys() == {node.node_id}:
             _log.info("{node_id} is a cluster of one; {what}", node_id=config.node_id, what=more_nodes_advice(config))
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do."""
 
     def tick(self) -> None:
         """End the alarm if there is another member."""

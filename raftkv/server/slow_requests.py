@@ -9,7 +9,6 @@ from typing import Any, Final
 from twisted.logger import Logger
 
 from raftkv.interfaces import RequestReport
-from raftkv.raft.ready import SoftState
 from raftkv.server.wait_history import Cause, WaitHistory
 
 INTERVAL_SECONDS: Final = 10.0
@@ -40,9 +39,6 @@ class SlowRequests:
         self._lines: Counter[object] = Counter()  # of this interval, by operation and caller
         # By operation and caller, and kind of cause; with their times, the oldest first.
         self._latest: dict[tuple[object, str], tuple[float, dict[str, Any]]] = {}
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: the next tick sees the change."""
 
     def tick(self) -> None:
         """Record what the node waits for, and end an interval."""

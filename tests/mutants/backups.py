@@ -357,7 +357,7 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/server/snapshots/engine_upkeep.py",
-                "return is_full and self._snapshotter.lacked_room",
+                "return is_full and self._snapshotter.has_failed",
                 "return is_full",
             ),
         ),

@@ -411,7 +411,7 @@ MUTANTS = (
         name="failed-snapshot-unseen",
         rule="A snapshot that could not be written raises an alarm.",
         reference="our design",
-        edits=(Edit(SNAPSHOTTER, "self.has_failed = self._lacked_room = True", "self._lacked_room = True"),),
+        edits=(Edit(SNAPSHOTTER, '"snapshot_failed": self.has_failed', '"snapshot_failed": False'),),
         hints=("tests.server.test_snapshotter",),
     ),
     Mutant(

@@ -59,9 +59,6 @@ class EngineUpkeep:
         state_machine.on_unreadable(lambda error: engine.read_failed(error.__context__ or error))
         engine.on_damage(self._damaged)
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def appended(self, entries: Sequence[Entry]) -> None:
         """Prefetch the records of entries that are applied soon."""
         store = self._state_machine.store
@@ -100,7 +97,7 @@ class EngineUpkeep:
     def overlay_lacks_room(self) -> bool:
         """Return whether the overlay is full, and the disk has no space to commit it."""
         is_full = overlay_of(self._state_machine.store).size_bytes >= self._overlay_bytes
-        return is_full and self._snapshotter.lacked_room
+        return is_full and self._snapshotter.has_failed
 
     def _throttle(self) -> float:
         """Slow down writes that outrun a commit. If the commit hangs, apply nothing until it ends."""

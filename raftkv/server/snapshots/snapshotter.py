@@ -93,7 +93,7 @@ class Snapshotter(Service):
     :param compaction_limit: returns up to which index the log can be compacted, at most the given one.
     :ivar states: saves and loads the states.
     :ivar taken: number of snapshots since the start; ``failed`` is the number of failed attempts.
-    :ivar has_failed: whether the last attempt failed.
+    :ivar has_failed: whether the last attempt failed for lack of space; any other failure stops the node.
     :ivar has_given_up: whether it takes no more snapshots, because the node stops.
     :ivar wrong_state: found since the last load began; :mod:`raftkv.server.state.state_repair` replaces it.
     """
@@ -126,7 +126,6 @@ class Snapshotter(Service):
         self._covered_work = AppliedWork()  # of the store, when that snapshot was captured
         self._covered_forgotten_bytes = 0  # likewise
         self._cost = ThresholdCost(node_id=node.node_id, seconds=clock.seconds)
-        self._lacked_room = False  # for the last snapshot
         self._is_lean = False  # only one snapshot and the log after it are left
         self._relief_seconds = 0.0  # earliest time of the next snapshot because of a full disk
         self._node = node
@@ -245,9 +244,6 @@ class Snapshotter(Service):
         if self._schedule.may_take(store.cluster_time_ms, is_due=is_new and is_due):
             self._take_periodic()
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def tick(self) -> None:
         """Note the members that receive a snapshot, and take one that is overdue; called by the driver."""
         node, storage = self._node, self._storage
@@ -326,11 +322,6 @@ class Snapshotter(Service):
         """
         size_bytes = self.states.size_bytes if self._node.snapshot_index else 0  # the log then has the whole state
         return None if size_bytes is None else size_bytes + self._storage.log_bytes()
-
-    @property
-    def lacked_room(self) -> bool:
-        """Whether the last snapshot failed for lack of space."""
-        return self._lacked_room
 
     @property
     def settings(self) -> SnapshotSettings:
@@ -489,7 +480,7 @@ class Snapshotter(Service):
         if index > self._node.snapshot_index:
             self._node.snapshot_taken(index)
             self._storage.snapshot_taken(index)
-        self.has_failed = self._lacked_room = False
+        self.has_failed = False
         self.tidy()
         return info
 
@@ -510,7 +501,7 @@ class Snapshotter(Service):
             self._disk_failed(failure)
             return failure
         # The incomplete file has no name yet, and the log still contains everything.
-        self.has_failed = self._lacked_room = True
+        self.has_failed = True
         self._log.warn("{node_id}: {reason}", node_id=self._node.node_id, reason=error)
         self.tidy()  # removes older snapshots, so that there is space for the next attempt
         return failure
@@ -594,7 +585,7 @@ class Snapshotter(Service):
             raise
         if is_written:
             if self._next_export > self._next_take:  # the last failure was that of an export
-                self.has_failed = self._lacked_room = False
+                self.has_failed = False
             self.tidy()
         return info
 
@@ -658,7 +649,7 @@ class Snapshotter(Service):
 
     @property
     def _is_short(self) -> bool:
-        return self._node.disk_is_full or self._lacked_room
+        return self._node.disk_is_full or self.has_failed
 
     def _cut_log(self, snapshots: Sequence[SnapshotInfo]) -> None:
         if not self.states.is_replacing:
@@ -796,7 +787,7 @@ class Snapshotter(Service):
 
     def _load_attempted(self, failure: Failure | None) -> None:
         if failure is None:
-            self.has_failed = self._lacked_room = False
+            self.has_failed = False
         else:
             self._did_not_take(failure)
 

@@ -67,9 +67,6 @@ class SpaceReclaimer:
         self._seen_count = 0  # of saved states
         self._finished_count = -1  # the same, when no more could be freed
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def tick(self) -> None:
         """Free space if that is worthwhile. Unless the disk is full, wait for a pause between the usual snapshots."""
         snapshotter, now = self._snapshotter, self._seconds()
@@ -114,7 +111,7 @@ class SpaceReclaimer:
 
     def _has_shrunk(self) -> bool:
         forgotten_bytes, relief_bytes = self._snapshotter.forgotten_bytes, self._settings.relief_bytes
-        if self._node.disk_is_full or self._snapshotter.lacked_room:
+        if self._node.disk_is_full or self._snapshotter.has_failed:
             return forgotten_bytes > relief_bytes // 8
         least_bytes = max(2 * relief_bytes, (self._snapshotter.states.size_bytes or 0) // 4)
         return forgotten_bytes - self._storage.log_bytes() > least_bytes

@@ -44,9 +44,6 @@ class ClockCheck:
         """Return the active alarms."""
         return ["clock_skew"] if self._seconds() < self._alarm_until else []
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def applied(self, entry: Entry, results: object) -> None:
         """Note an applied entry."""
         self._entry = entry

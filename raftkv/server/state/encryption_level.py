@@ -17,7 +17,6 @@ from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.raft.node import RaftNode
-from raftkv.raft.ready import SoftState
 from raftkv.server.requests.proposals import Proposals
 
 
@@ -41,9 +40,6 @@ class EncryptionLevel:
         self._under_way = False
         self._awaited = ""
         self._is_delayed = False
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: any member can make the request."""
 
     def tick(self) -> None:
         """Request the level if that is due."""

@@ -15,7 +15,7 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE
 from raftkv.raft.node import RaftNode
-from raftkv.raft.ready import Role, SoftState
+from raftkv.raft.ready import Role
 from raftkv.server.requests.proposals import Proposals
 
 
@@ -52,9 +52,6 @@ class InitialAccounts:
         if self._read is None or (store := self._store()).revision or store.last_number:
             return None
         return NoLeader("the accounts of auth.initial are not in force on this node yet")
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: the next tick proposes."""
 
     def tick(self) -> None:
         """Propose the accounts, unless the log of this leader may have them."""

@@ -55,9 +55,6 @@ class LeaderTask:
         self._submit = submit
         self._under_way = False
 
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: cluster time continues under a new leader."""
-
     @property
     def _may_propose(self) -> bool:
         return self._node.role is Role.LEADER and not self._under_way

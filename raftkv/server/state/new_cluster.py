@@ -16,7 +16,6 @@ from twisted.python.failure import Failure
 from raftkv.errors import RaftKVError
 from raftkv.kvstore import Store
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
-from raftkv.raft.ready import SoftState
 
 
 class NewCluster:
@@ -47,9 +46,6 @@ class NewCluster:
         """Return whether the cluster is new, and has never had the level of labels."""
         self.tick()
         return self._is_new
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: any member may become the leader."""
 
     def tick(self) -> None:
         """Remove the file if that is due."""

@@ -25,7 +25,7 @@ from raftkv.interfaces import Consistency, Identity, IForwarder
 from raftkv.membership import MemberDirectory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.quorum import has_quorum
-from raftkv.raft.ready import Role, SoftState
+from raftkv.raft.ready import Role
 
 DIGEST_INTERVAL: Final = 1024  #: indexes between two digests; the same on all nodes, so that they can compare
 KEPT_NOTES: Final = 64  #: digests of each member
@@ -421,9 +421,6 @@ class Quarantine:
             self._fatal(failure.value)
 
     # -- the driver's turn ---------------------------------------------------------------------------------------
-
-    def soft_state_changed(self, state: SoftState) -> None:
-        """Nothing to do: a leader in quarantine transfers leadership at the next tick."""
 
     def tick(self) -> None:
         """Repeat unanswered calls, and transfer leadership away from a node in quarantine."""

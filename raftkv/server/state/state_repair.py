@@ -83,9 +83,6 @@ class StateRepair:
         """Return the active alarms."""
         return ["snapshot_wrong"] if self._lost or self._seconds() < self._alarm_until else []
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def tick(self) -> None:
         """Begin the repair of a fault that was found since the last tick."""
         wrong = self._snapshotter.wrong_state

@@ -63,9 +63,6 @@ class UnencryptedMembers:
         """Return the calls that other nodes make."""
         return {EXPECT_ENCRYPTION: self._notified}
 
-    def soft_state_changed(self, state: object) -> None:
-        """Nothing to do."""
-
     def tick(self) -> None:
         """Ask the peers if that is due. One that does not answer keeps its last result."""
         if self._seconds() < self._next_check_seconds:
