@@ -88,11 +88,10 @@ def alarm_table() -> str:
 def metric_table() -> str:
     """Return the table of all metrics."""
     rows = (
-        f"| `{name}{{{','.join(metric.labels)}}}` | ".replace("{}", "")
-        + f"{metric.kind} | {as_code(metric.help)} | {as_code(metric.advice)} |\n"
+        f"| `{name}{{{','.join(metric.labels)}}}` | ".replace("{}", "") + f"{metric.kind} | {as_code(metric.help)} |\n"
         for name, metric in METRICS.items()
     )
-    return "\n| metric | type | meaning | what to do |\n| --- | --- | --- | --- |\n" + "".join(rows) + "\n"
+    return "\n| metric | type | meaning |\n| --- | --- | --- |\n" + "".join(rows) + "\n"
 
 
 def with_tables(page: str, *tables: str) -> str:
