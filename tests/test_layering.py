@@ -160,7 +160,7 @@ class LayeringTests(SynchronousTestCase):
             *("errors", "interfaces", "config", "kvstore", "transport", "access"),
             *("protocols", "web", "daemon", "quick_imports", "__version__"),
         },
-        "daemon": {"transport", "errors", "config", "interfaces"},
+        "daemon": {"transport", "persistence", "errors", "config", "interfaces"},
     }
 
     # The libraries that the parts without I/O may import, besides the standard library without IMPURE.

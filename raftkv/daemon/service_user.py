@@ -19,6 +19,8 @@ from typing import Any
 from twisted.application.service import Service
 
 from raftkv.errors import ConfigurationError
+from raftkv.persistence.disk import LocalDisk
+from raftkv.persistence.own_files import LOG_FILES, STATE_FILES, TABLES, own_names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,7 +193,8 @@ def _below(folder: str, names: Iterable[str]) -> Iterator[str]:
         path = os.path.join(folder, name)
         yield path
         if os.path.isdir(path) and _may_use(path, os.R_OK):
-            yield from (entry.path for entry in os.scandir(path))
+            for own in own_names(LocalDisk(folder), name, *LOG_FILES, *STATE_FILES, TABLES):
+                yield os.path.join(path, own)
 
 
 def _may_use(path: str, mode: int) -> bool:

@@ -29,6 +29,7 @@ from raftkv.persistence.data_directory import (
     store_meta,
 )
 from raftkv.persistence.file_access import storage_errors
+from raftkv.persistence.own_files import STATE_FILES, TABLES, own_names
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
@@ -131,12 +132,12 @@ class SavedStates:
             except CorruptData:
                 continue  # no start can use this commit, and a start reports it
         with storage_errors("read", f"{self._disk.root}/{ENGINE_FOLDER}"):
-            return [name for name in self._disk.names(ENGINE_FOLDER) if name not in used]
+            return [name for name in own_names(self._disk, ENGINE_FOLDER, TABLES) if name not in used]
 
     def report_table_keys(self, of_jobs: Iterable[str] = ()) -> None:
         """Report the keys of all tables to the keyring, and those with which running jobs write."""
         with storage_errors("read", f"{self._disk.root}/{ENGINE_FOLDER}"):
-            names = self._disk.names(ENGINE_FOLDER)
+            names = own_names(self._disk, ENGINE_FOLDER, TABLES)
         if self.keyring.tracks_files:  # a power loss must not restore a table or a temporary file with another key
             for folder in (ENGINE_FOLDER, COMMIT_FOLDER, SNAPSHOT_FOLDER):
                 with storage_errors("fsync", f"{self._disk.root}/{folder}"):
@@ -146,7 +147,7 @@ class SavedStates:
     def remove_commits(self) -> None:
         """Remove all commits, but not their tables."""
         with storage_errors("remove", f"{self._disk.root}/{COMMIT_FOLDER}"):
-            for name in self._disk.names(COMMIT_FOLDER):
+            for name in own_names(self._disk, COMMIT_FOLDER, *STATE_FILES):
                 discard(self._disk, f"{COMMIT_FOLDER}/{name}")
             self._disk.sync_folder(COMMIT_FOLDER)
 
@@ -175,7 +176,7 @@ class SavedStates:
             job = partial(export_snapshot, job_name, read_commit(self._disk, commit, self.keyring))
             written = SealedEngine(engine, self.keyring).run(job)
             self.snapshots.install(temporary_file(SNAPSHOT_FOLDER, job_name), written)
-        elif commit is None and (damaged := self._disk.names(COMMIT_FOLDER)):
+        elif commit is None and (damaged := own_names(self._disk, COMMIT_FOLDER, *STATE_FILES)):
             path = f"{self._disk.root}/{COMMIT_FOLDER}/{damaged[-1]}"
             raise CorruptData(path, 0, f"no commit is readable; start with raft.engine: {meta.engine} to repair it")
         self.remove_commits()

@@ -29,10 +29,12 @@ from raftkv.engine.table_folders import TableFolders
 from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import read_note, read_whole, storage_errors, write_note
+from raftkv.persistence.own_files import own_names
 
 T = TypeVar("T")
 
 _MIB: Final = 1024 * 1024
+_DATABASE_FILES: Final = re.compile(r"\d+\.sst|CURRENT|IDENTITY|MANIFEST-\d+")
 _INVENTORY: Final = "inventory"  # RocksDB takes a truncated manifest for a crash, and silently opens an older state
 _WASTE: Final = "waste"  # a note with the dead bytes by file
 _COMPACTED: Final = "compacted"  # a folder in that of an incomplete table
@@ -256,10 +258,10 @@ class RocksEngine(TableFolders):
         """Return the size of each shared file, which has its own checksums, and the checksum of the other data."""
         folder, inventory = f"{ENGINE_FOLDER}/{name}", {}
         with storage_errors("read", self._path(name)):
-            for file in self.disk.names(folder):
+            for file in own_names(self.disk, folder, _DATABASE_FILES):
                 if file.endswith(_SHARED_SUFFIX):
                     inventory[file] = os.path.getsize(f"{self._path(name)}/{file}")
-                elif file.startswith(("CURRENT", "IDENTITY", "MANIFEST-")):
+                else:
                     inventory[file] = checksums.value(read_whole(self.disk, f"{folder}/{file}"))
         return inventory
 

@@ -47,6 +47,7 @@ from raftkv.persistence.data_directory import (
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.hard_state import HARD_STATE_FILE
+from raftkv.persistence.own_files import LOG_FILES, STATE_FILES, own_names
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import SnapshotMeta
@@ -160,17 +161,21 @@ def refuse_used(disk: IDisk) -> None:
     """
     with storage_errors("read", disk.root):
         # A refused attempt leaves empty folders.
-        names = [name for name in _FILES if disk.exists(name)] + [name for name in _FOLDERS if disk.names(name)]
+        names = [name for name in _FILES if disk.exists(name)] + [name for name in _FOLDERS if _own_names(disk, name)]
     if names:
         raise ConfigurationError(
             f"data directory {disk.root} is not empty: {names[0]!r} belongs to a node; expected one without data"
         )
 
 
+def _own_names(disk: IDisk, folder: str) -> list[str]:
+    return own_names(disk, folder, *(LOG_FILES if folder == LOG_FOLDER else STATE_FILES))
+
+
 def _clear(disk: IDisk) -> None:
     """Remove the created files as far as possible; the next attempt refuses a directory with remaining ones."""
     made = [name for file in _FILES for name in (file, file + TEMPORARY_SUFFIX) if disk.exists(name)]
-    for name in (*made, *(f"{folder}/{name}" for folder in _FOLDERS for name in disk.names(folder))):
+    for name in (*made, *(f"{folder}/{name}" for folder in _FOLDERS for name in _own_names(disk, folder))):
         with contextlib.suppress(OSError):
             disk.remove(name)
 

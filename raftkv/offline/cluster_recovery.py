@@ -41,11 +41,12 @@ from raftkv.persistence.data_directory import (
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import NO_KEY
+from raftkv.persistence.own_files import STATE_FILES, own_names
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
-from raftkv.snapshot.snapshot_directory import PARTIAL_SUFFIX, SUFFIX, SnapshotDirectory, snapshot_name
+from raftkv.snapshot.snapshot_directory import SnapshotDirectory, snapshot_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotWriter, verify_file
 from raftkv.snapshot.snapshot_format import SnapshotHead
 
@@ -229,7 +230,7 @@ def finish_recovery(disk: IDisk, meta: Meta, settings: LogSettings) -> Meta:
         if disk.exists(_FIRST_SNAPSHOT):
             disk.rename(_FIRST_SNAPSHOT, first)
         disk.sync_folder(SNAPSHOT_FOLDER)
-    folders = [folder for folder in (COMMIT_FOLDER, SNAPSHOT_FOLDER) if disk.names(folder)]
+    folders = [folder for folder in (COMMIT_FOLDER, SNAPSHOT_FOLDER) if own_names(disk, folder, *STATE_FILES)]
     if disk.exists(first):
         newest = verify_file(disk, first, first.rpartition("/")[2], settings.keyring)
         with opened_log(disk, meta, newest, settings) as (storage, _):  # empties the log, and stores the term
@@ -282,8 +283,8 @@ def _remove_old_files(disk: IDisk, meta: Meta, keyring: Keyring, folder: str) ->
     """Remove all snapshots or commits but those of the new cluster."""
     kept = {info.name for info in _snapshots(disk, meta.cluster_id, keyring).beside(folder).list()}
     with storage_errors("remove", f"{disk.root}/{folder}"):
-        for name in disk.names(folder):
-            if name not in kept and name.endswith((SUFFIX, TEMPORARY_SUFFIX, PARTIAL_SUFFIX)):
+        for name in own_names(disk, folder, *STATE_FILES):
+            if name not in kept:
                 disk.remove(f"{folder}/{name}")
         disk.sync_folder(folder)
 

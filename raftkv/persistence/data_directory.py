@@ -34,6 +34,7 @@ from raftkv.persistence.file_access import (
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateFile, create_hard_state
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.persistence.log_segment import HEADER_BYTES, log_identity, segment_name
+from raftkv.persistence.own_files import SEGMENTS, STATE_FILES, TEMPORARY_NOTES, own_names
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, create_log
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import HardState
@@ -137,18 +138,18 @@ def open_directory(
     meta = load_meta(disk)
     if meta is not None:
         check_meta(meta, root=disk.root, node_id=node_id, cluster_id=cluster_id)
-        remove_temporary_files(disk, "")
+        remove_temporary_files(disk, "", TEMPORARY_NOTES)
         return meta
     _refuse_data_without_meta(disk)
     new_cluster_id, incarnation = make_identity()
     meta = Meta(cluster_id=new_cluster_id, node_id=node_id, incarnation=incarnation)
     make_snapshot_folder(disk)
-    remove_temporary_files(disk, "")
+    remove_temporary_files(disk, "", TEMPORARY_NOTES)
     return complete_directory(disk, meta, settings)
 
 
 def make_snapshot_folder(disk: IDisk) -> None:
-    """Create the folder for snapshots. Once it contains a file, the directory no longer counts as new."""
+    """Create the folder for snapshots. Once it contains one, the directory no longer counts as new."""
     with storage_errors("create", f"{disk.root}/{SNAPSHOT_FOLDER}"):
         disk.make_folder(SNAPSHOT_FOLDER)
         disk.sync_folder("")
@@ -170,11 +171,11 @@ def _refuse_data_without_meta(disk: IDisk) -> None:
     def refuse(name: str, what: str) -> None:
         raise CorruptData(f"{disk.root}/{name}", 0, f"{what}, but the file meta, which identifies the node, is missing")
 
-    if disk.names(SNAPSHOT_FOLDER):
+    if own_names(disk, SNAPSHOT_FOLDER, *STATE_FILES):
         refuse(SNAPSHOT_FOLDER, "there are snapshots")
-    if disk.names(COMMIT_FOLDER):
+    if own_names(disk, COMMIT_FOLDER, *STATE_FILES):
         refuse(COMMIT_FOLDER, "there are commits of a storage engine")
-    segments = [name for name in disk.names(LOG_FOLDER) if name.endswith(".segment")]
+    segments = own_names(disk, LOG_FOLDER, SEGMENTS)
     first = f"{LOG_FOLDER}/{segment_name(1)}"
     if segments and (segments != [segment_name(1)] or read_whole(disk, first)[HEADER_BYTES:].strip(b"\0")):
         refuse(LOG_FOLDER, "there is a log")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Final
@@ -16,9 +17,10 @@ from typing import Any, Final
 from raftkv import checksums
 from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.interfaces import IDisk
+from raftkv.persistence.own_files import own_names
 
 _NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-TEMPORARY_SUFFIX = ".tmp"  #: a start removes files with this suffix: a crash interrupted their creation
+TEMPORARY_SUFFIX = ".tmp"  #: of a file that is being created; a start removes those that a crash has left
 
 
 class NoRoomForFile(NoRoom):
@@ -95,13 +97,13 @@ def write_whole(disk: IDisk, name: str, data: bytes) -> None:
         disk.sync_folder(os.path.dirname(name))
 
 
-def remove_temporary_files(disk: IDisk, folder: str) -> list[str]:
+def remove_temporary_files(disk: IDisk, folder: str, kind: re.Pattern[str]) -> list[str]:
     """Remove incomplete files that a crash left in a folder; return their names.
 
     The folder is then synced. After a killed process or a failed sync, a rename may exist in memory only, and
     everything that the node writes later depends on it.
     """
-    leftovers = [name for name in disk.names(folder) if name.endswith(TEMPORARY_SUFFIX)]
+    leftovers = own_names(disk, folder, kind)
     with storage_errors("remove", f"{disk.root}/{folder}"):
         for name in leftovers:
             disk.remove(f"{folder}/{name}" if folder else name)

@@ -179,14 +179,16 @@ def mended_segment_header(data: bytes) -> SegmentHeader | None:
     return None
 
 
-def begins_log(sector: bytes) -> bool:
-    """Return whether the header is valid and says that the log begins with this segment."""
+def begins_log(sector: bytes, name: str, identity: bytes) -> bool:
+    """Return whether the log with this identity begins with this file, so that earlier segments can be deleted.
+
+    A copy under another name, or a segment of another log, proves nothing.
+    """
     try:
         header = decode_segment_header(sector, "")
     except DamagedLog:
         return False  # reported later, when the segment is read
-    begins: bool = header.begins
-    return begins
+    return header.begins and header.identity == identity and segment_name(header.sequence) == name
 
 
 def _is_version_1(sector: bytes) -> bool:

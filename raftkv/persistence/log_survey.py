@@ -35,8 +35,10 @@ from raftkv.persistence.log_segment import (
     key_salt,
     log_salt,
     mended_segment_header,
+    segment_name,
     used_bytes,
 )
+from raftkv.persistence.own_files import SEGMENTS, own_names
 from raftkv.persistence.segmented_log import LOG_FOLDER
 from raftkv.persistence.surveyed_log import LogSlot, SurveyedLog
 
@@ -149,15 +151,15 @@ class _Surveyor:
     def survey(self) -> Survey:
         found = self._found
         with storage_errors("read", f"{self._disk.root}/{LOG_FOLDER}"):
-            names = [name for name in self._disk.names(LOG_FOLDER) if name.endswith(".segment")]
-        begin = max((number for number, name in enumerate(names) if begins_log(read_head(self._disk, name))), default=0)
+            names = own_names(self._disk, LOG_FOLDER, SEGMENTS)
+        begins = (begins_log(read_head(self._disk, name), name, self._identity) for name in names)
+        begin = max((number for number, is_first in enumerate(begins) if is_first), default=0)
         found.void = [f"{LOG_FOLDER}/{name}" for name in names[:begin]]
         if not names:
             self._gap(LOG_FOLDER, 0, 0, "the log is missing: its folder contains no segment")
         for name in names[begin:]:
             file = f"{LOG_FOLDER}/{name}"
-            number = name.partition(".")[0]
-            sequence = int(number) if number.isdigit() else found.next_sequence
+            sequence = int(name.partition(".")[0])
             if not self._is_first and sequence != found.next_sequence:
                 self._gap(file, 0, 0, "a segment before this one is missing")
             found.next_sequence = sequence + 1
@@ -180,6 +182,8 @@ class _Surveyor:
             header = mended
         if header.identity != self._identity:
             return None, "the segment belongs to another data directory"
+        if f"{LOG_FOLDER}/{segment_name(header.sequence)}" != file:
+            return None, f"the file contains segment {header.sequence}, which does not match its name"
         return header, ""
 
     def _possible_ciphers(self, file: str, header: SegmentHeader | None, sequence: int) -> list[FileCipher]:

@@ -40,6 +40,7 @@ from raftkv.persistence.log_segment import (
     segment_name,
     without_last_zeros,
 )
+from raftkv.persistence.own_files import SEGMENTS, TEMPORARY_SEGMENTS, own_names
 from raftkv.raft.log import TermRuns
 from raftkv.raft.messages import Entry, EntryKind
 
@@ -202,9 +203,9 @@ class SegmentedLog:
         :raises raftkv.errors.KeyUnavailable: the key of a segment is missing or wrong.
         """
         folder = f"{self._disk.root}/{LOG_FOLDER}"
-        remove_temporary_files(self._disk, LOG_FOLDER)
+        remove_temporary_files(self._disk, LOG_FOLDER, TEMPORARY_SEGMENTS)
         with storage_errors("read", folder):
-            names = self._disk.names(LOG_FOLDER)
+            names = own_names(self._disk, LOG_FOLDER, SEGMENTS)
         if not names:
             raise DamagedLog(folder, 0, "the log is missing: its folder contains no segment")
         names = names[self._void_segments(names) :]
@@ -267,7 +268,7 @@ class SegmentedLog:
                 file = self._disk.open(name)
                 sector = file.read_at(0, HEADER_BYTES)
                 file.close()
-            if begins_log(sector):
+            if begins_log(sector, names[number], self._identity):
                 self._remove(names[:number])
                 return number
         return 0

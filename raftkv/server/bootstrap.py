@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
-from raftkv.errors import DamagedLog
+from raftkv.errors import CorruptData, DamagedLog
 from raftkv.interfaces import FoundingReport, Identity, IDisk, IForwarder, Joined, Standing
 from raftkv.membership import Founding, Joining, join_request
 from raftkv.membership.discovered_founding import DiscoveredFounding
@@ -145,14 +145,25 @@ class Bootstrap:
         self._waiting = OrderedServices()  # the services of the present state, until the node runs
         self._search: ClusterSearch | None = None
         self._joining: Joining | None = None
+        self._has_repaired = False
 
     def run_node(self) -> None:
-        """Add the services of a node that knows its cluster; if its log is damaged, those of the repair first."""
+        """Add the services of a node that knows its cluster; if its log is damaged, those of the repair first.
+
+        :raises raftkv.errors.CorruptData: the log is damaged directly after a repair, so another would not help.
+        """
         try:
             parts = self._make_node()
         except DamagedLog as damage:
             if self._make_repair is None:
                 raise
+            if self._has_repaired:
+                reason = (
+                    f"the log is still damaged after its repair ({damage.reason}); check the disk, and replace this "
+                    "node or start it with an empty data directory if the other members are healthy"
+                )
+                raise CorruptData(damage.path, damage.offset, reason) from damage
+            self._has_repaired = True
             self._wait_with(self._make_repair(damage, self._end_waiting))
         else:
             add_parts(self._services, parts)

@@ -31,6 +31,7 @@ from raftkv.errors import CorruptData, InvariantViolation, KeyUnavailable, Stora
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, remove_temporary_files, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
+from raftkv.persistence.own_files import TEMPORARY_ARCHIVES, own_names
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.snapshot.snapshot_directory import SUFFIX as SNAPSHOT_SUFFIX
 from raftkv.snapshot.snapshot_file import FramedFile, SnapshotInfo, SnapshotReader, SnapshotWriter, discard, open_reader
@@ -130,8 +131,8 @@ class ArchiveFolder:
         """
         self._prepare()
         with storage_errors("read", self._folder):
-            remove_temporary_files(self.disk, self.path)
-            names = [name for name in self.disk.names(self.path) if parse_name(name)]
+            remove_temporary_files(self.disk, self.path, TEMPORARY_ARCHIVES)
+            names = own_names(self.disk, self.path, _NAME)
         for name in sorted(names, key=lambda name: (parse_name(name) or (0, 0, ""))[1], reverse=True):
             try:
                 reader = self.open(name)

@@ -17,6 +17,7 @@ from raftkv.persistence.data_directory import SNAPSHOT_FOLDER
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, remove_temporary_files, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.key_file import NO_KEY
+from raftkv.persistence.own_files import RECEIVED_PARTS, SNAPSHOTS, STATE_FILES, TEMPORARY_SNAPSHOTS, own_names
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_file import (
     CheckedFrames,
@@ -34,7 +35,6 @@ from raftkv.snapshot.snapshot_format import SnapshotHead
 SUFFIX = ".snapshot"
 PARTIAL_SUFFIX = ".partial"
 
-_NAME = re.compile(r"\d{20}-\d{20}\.snapshot", re.ASCII)
 _DIGEST = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 Unreadable = Callable[[CorruptData], None]  #: called with the error of each damaged file
@@ -75,7 +75,7 @@ class SnapshotDirectory:
 
         :raises raftkv.errors.KeyUnavailable: the key of a snapshot is missing or wrong.
         """
-        remove_temporary_files(self._disk, self._folder)
+        remove_temporary_files(self._disk, self._folder, TEMPORARY_SNAPSHOTS)
         self._report_keys()
 
     def finish_rotation(self) -> None:
@@ -90,7 +90,7 @@ class SnapshotDirectory:
             self.keyring.report(self._folder, [NO_KEY])
             return
         with storage_errors("read", f"{self._disk.root}/{self._folder}"):
-            names = [name for name in self._disk.names(self._folder) if _NAME.match(name)]
+            names = [name for name in own_names(self._disk, self._folder, *STATE_FILES) if SNAPSHOTS.match(name)]
         key_ids = set()
         for name in names:
             file = f"{self._folder}/{name}"
@@ -147,10 +147,9 @@ class SnapshotDirectory:
         """Return the size of the files that this node is writing."""
         size_bytes = 0
         with storage_errors("read", f"{self._disk.root}/{self._folder}"):
-            for name in self._disk.names(self._folder):
-                if name.endswith(TEMPORARY_SUFFIX):
-                    with closing(self._disk.open(f"{self._folder}/{name}")) as file:
-                        size_bytes += file.size()
+            for name in own_names(self._disk, self._folder, TEMPORARY_SNAPSHOTS):
+                with closing(self._disk.open(f"{self._folder}/{name}")) as file:
+                    size_bytes += file.size()
         return size_bytes
 
     def newest_meta(self) -> SnapshotMeta | None:
@@ -324,8 +323,7 @@ class SnapshotDirectory:
 
     def _names(self) -> Sequence[str]:
         with storage_errors("read", f"{self._disk.root}/{self._folder}"):
-            names = reversed(self._disk.names(self._folder))
-        return [name for name in names if _NAME.fullmatch(name)]
+            return own_names(self._disk, self._folder, SNAPSHOTS)[::-1]
 
     def _open(self, name: str) -> SnapshotReader:
         reader = open_reader(SnapshotReader, self._disk, f"{self._folder}/{name}", self.keyring)
@@ -353,6 +351,6 @@ class SnapshotDirectory:
             self._disk.sync_folder(self._folder)
 
     def _remove_partial_files(self, keep: str) -> None:
-        for name in self._disk.names(self._folder):
-            if name.endswith(PARTIAL_SUFFIX) and name != keep:
+        for name in own_names(self._disk, self._folder, RECEIVED_PARTS):
+            if name != keep:
                 discard(self._disk, f"{self._folder}/{name}")

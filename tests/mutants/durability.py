@@ -499,8 +499,22 @@ MUTANTS = (
         name="damaged-segments-kept",
         rule="A repaired log begins with new segments; the content of damaged ones does not count.",
         reference="our design, B41",
-        edits=(Edit(LOG, "            if begins_log(sector):\n", "            if False:\n"),),
+        edits=(Edit(LOG, "if begins_log(sector, names[number], self._identity):", "if False:"),),
         hints=DAMAGE,
+    ),
+    Mutant(
+        name="other-files-taken-for-own",
+        rule="A node reads and deletes only files whose whole name is one of its own.",
+        reference="our design, B41",
+        edits=(Edit("raftkv/persistence/own_files.py", "kind.fullmatch(name)", "kind.match(name)"),),
+        hints=("tests.persistence.test_own_files",),
+    ),
+    Mutant(
+        name="copied-segment-begins-log",
+        rule="The copy of a segment is no reason to delete the segments before it.",
+        reference="our design, B41",
+        edits=(Edit("raftkv/persistence/log_segment.py", " and segment_name(header.sequence) == name", ""),),
+        hints=("tests.persistence.test_own_files",),
     ),
     Mutant(
         name="another-nodes-segment",

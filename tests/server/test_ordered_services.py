@@ -140,6 +140,15 @@ class RepairStateTests(SynchronousTestCase):
         self.problem, self.repaired = None, repaired
         return [self.repair]
 
+    def test_damage_after_the_repair(self) -> None:
+        """A repair that leaves the log damaged is not repeated: the process stops, and names the file."""
+        self.problem = DamagedLog("log/1", 0, "a record is damaged")
+        self.repaired()
+        self.clock.advance(0)
+        self.repair.stopping.callback(None)
+        self.assertEqual(self.events, ["start repair", "stop repair"])
+        self.assertRegex(str(*self.errors), "log/1.* still damaged after its repair .*a record is damaged")
+
     def test_node_follows_the_repair(self) -> None:
         """The node starts only after the repair has stopped, since both use the same ports."""
         self.repaired()

@@ -15,6 +15,7 @@ from raftkv.errors import CorruptData
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS
+from raftkv.persistence.own_files import TABLES, own_names
 from raftkv.snapshot.snapshot_file import discard
 from raftkv.testing.disk import MemoryDisk
 
@@ -84,4 +85,6 @@ class SimulatedEngine:
         discard(self.disk, f"{ENGINE_FOLDER}/{name}")
 
     def size_bytes(self) -> int:
-        return sum(len(self.disk.read(f"{ENGINE_FOLDER}/{name}")) for name in self.disk.names(ENGINE_FOLDER))
+        return sum(
+            len(self.disk.read(f"{ENGINE_FOLDER}/{name}")) for name in own_names(self.disk, ENGINE_FOLDER, TABLES)
+        )
