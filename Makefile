@@ -91,20 +91,20 @@ systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated mach
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@test -d .components/debian-12-systemd || \
 		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl
-	@$(BIN)/python tests/run.py -j $(JOBS) tests.systemd.scenarios
+	@$(BIN)/python tests/run.py -j $(JOBS) tests.tools.systemd.scenarios
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
-	@$(BIN)/python -m tests.conformance $(FLAGS)
+	@$(BIN)/python -m tests.tools.conformance $(FLAGS)
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
 	@$(BIN)/python -m raftkv.testing --seeds $(SEEDS) --jobs 0 $(FLAGS)
 
 rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under checks (SEED=1-10 FLAGS="--jobs 3")
-	@$(BIN)/python -m tests.rehearsal --seed $(SEED) $(FLAGS)
+	@$(BIN)/python -m tests.tools.rehearsal --seed $(SEED) $(FLAGS)
 
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
-	@$(BIN)/python -m tests.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
+	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
 bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 35 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(INSTALL) --editable '.[bench]' || \

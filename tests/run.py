@@ -139,7 +139,7 @@ def main(arguments: list[str] | None = None) -> int:
     for name in [*PLANS][1:]:
         which.add_argument(f"--{name}", dest="plan", action="store_const", const=name, help=f"only the {name} tests")
     parser.add_argument("--require-components", action="store_true", help="fail a test whose component is missing")
-    parser.add_argument("modules", nargs="*", help="what to run instead of a tier, such as tests.raft")
+    parser.add_argument("modules", nargs="*", help="what to run instead of a tier, such as tests.unit.raft")
     options = parser.parse_args(arguments)
     # A plain "trial" wants the same folder. It replaces one with its marker, and chooses another while that is locked.
     if (lock := FilesystemLock(f"{TEMPORARY}.lock")).lock():

@@ -17,7 +17,6 @@ from twisted.trial.runner import TestLoader
 TESTS = Path(__file__).resolve().parent
 LONG_TESTS = TESTS / "long_tests.txt"
 
-_OWN_TIER = ("functional", "acceptance", "seeds")  # packages; the tests of all others are unit tests
 #: What ``make test`` runs of these packages: the promises of the README, and ten mixed seeds.
 QUICK = {
     "functional": [
@@ -57,10 +56,7 @@ def modules_of(tier: str) -> list[str]:
     if tier == "acceptance":  # has no __init__.py, so that "trial tests" leaves it out
         modules = {f"tests.acceptance.{path.stem}" for path in TESTS.glob("acceptance/test_*.py")}
         return sorted(modules.difference(_BESIDE))
-    if kind in _OWN_TIER:
-        return [f"tests.{kind}"]
-    packages = {path.parent.name for path in TESTS.glob("*/__init__.py")} - set(_OWN_TIER)
-    return sorted(f"tests.{name}" for name in (*packages, *(path.stem for path in TESTS.glob("test_*.py"))))
+    return [f"tests.{kind}"]
 
 
 def long_names() -> list[str]:

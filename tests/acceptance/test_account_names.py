@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 from tests.functional.processes import RAFTKV, environment
-from tests.released.programs import MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
 
 USER = "/v1/auth/users/system:Apiserver"
 

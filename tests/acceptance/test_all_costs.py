@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.costs.crowded_node import CROWDS
-from tests.costs.sweep import growing, reason_for
+from tests.unit.costs.crowded_node import CROWDS
+from tests.unit.costs.sweep import growing, reason_for
 
 
 class AllCostsTests(SynchronousTestCase):

@@ -8,8 +8,8 @@ from multiprocessing import get_context
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.starts.advice import failures
-from tests.starts.enumeration import all_cases
+from tests.unit.starts.advice import failures
+from tests.unit.starts.enumeration import all_cases
 
 
 class AllStartsTests(SynchronousTestCase):

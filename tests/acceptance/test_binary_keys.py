@@ -10,7 +10,7 @@ from tests.functional.commands import CommandTestCase
 from tests.functional.dashboard_user import DashboardTestCase
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import environment
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
 
 OLD_CLIENT = """
 import json, sys

@@ -7,7 +7,7 @@ import subprocess
 from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
-from tests.released.programs import (
+from tests.support.released.programs import (
     FIRST_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,

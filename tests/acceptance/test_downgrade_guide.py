@@ -6,11 +6,11 @@ import re
 from pathlib import Path
 
 from raftkv.config import SETTINGS
-from tests.discovery.source_servers import NameServer
 from tests.functional.load import Load
 from tests.functional.operator_shell import OperatorTestCase, commands_in, section
 from tests.functional.processes import ROOT, Node, free_port
-from tests.released.programs import released_program
+from tests.support.released.programs import released_program
+from tests.unit.discovery.source_servers import NameServer
 
 NEW_SETTINGS = {
     "discovery.replaceMembers": True,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from itertools import product
 
-from tests.engine import test_sealed_nodes
 from tests.functional.processes import STEADY, Node
 from tests.functional.sealed_test_case import SMALL, SealedTestCase, texts_in
-from tests.released.programs import MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
+from tests.unit.engine import test_sealed_nodes
 
 ENGINES = ("rocksdb", "lmdb", "memory")
 

@@ -13,7 +13,7 @@ from tests.functional.engine_nodes import EngineNodesTestCase, damage_tables
 from tests.functional.load import Load
 from tests.functional.processes import Node, free_port, sleep
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import FIRST_RELEASE, released_program
 
 OFTEN: dict[str, Any] = {"snapshotInterval": 0.3, "snapshotThreshold": 4096, "logSegmentBytes": 65536}
 

@@ -19,11 +19,11 @@ from raftkv.protocols.rpc_port.rpc_messages import GET
 from raftkv.transport.descriptors import raise_limit
 from tests.functional.processes import STEADY, Node, free_port
 from tests.functional.worker_test_case import WorkerTestCase
-from tests.ports.every_request import EveryRequest, Sent, grpc_call, rpc_messages
 from tests.support import served_cluster
 from tests.support.reference_cycles import REPORT_SIGNAL
-from tests.web.api_test_case import request
-from tests.web.grpc_test_case import WATCH
+from tests.unit.ports.every_request import EveryRequest, Sent, grpc_call, rpc_messages
+from tests.unit.web.api_test_case import request
+from tests.unit.web.grpc_test_case import WATCH
 
 RESET_AT_CLOSE = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 #: Twisted's cycles for a job in a thread and for the lookup of a name; docs/decisions/pauses.md describes this limit.

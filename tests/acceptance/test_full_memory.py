@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.functional.processes import RAFTKV, Node, Response, environment, free_port
-from tests.rehearsal.machine import family, memory_bytes
-from tests.released.programs import MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
+from tests.tools.rehearsal.machine import family, memory_bytes
 
 MIB = 1024 * 1024
 TIMING = {"electionTimeout": 3, "heartbeatInterval": 0.1, "logLevel": "info"}

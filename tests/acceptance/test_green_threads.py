@@ -12,7 +12,7 @@ from urllib.request import ProxyHandler, build_opener
 from raftkv.client.sync import KVClient
 from tests.functional import green_node
 from tests.functional.processes import environment, free_port
-from tests.tlsproxy import Authority, Proxy
+from tests.support.tlsproxy import Authority, Proxy
 
 APPLICATION = "tests.acceptance.green_application"
 CALLS = 12

@@ -7,7 +7,7 @@ import shutil
 
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
-from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
 
 
 def history_of(node: Node) -> str | None:

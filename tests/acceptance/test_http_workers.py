@@ -20,23 +20,30 @@ from twisted.trial.unittest import SkipTest
 from raftkv.client.sync import KVClient
 from tests.functional.processes import environment
 from tests.functional.worker_test_case import WorkerTestCase, is_alive
-from tests.workers import test_worker_faults
-from tests.workers.repeated_cases import repeat, suite_of
+from tests.unit.workers import test_worker_faults
+from tests.unit.workers.repeated_cases import repeat, suite_of
 
 for topic in (
     *("conditional_requests", "spellings", "error_responses", "lease_routes", "lock_routes", "range_routes"),
     *("transaction_routes", "snapshot_routes", "cluster_routes", "dashboard_routes", "etcd_gateway"),
 ):
-    repeat(globals(), f"tests.web.test_{topic}")
-repeat(globals(), "tests.web.test_watch_routes", "test_buffer", "test_server_stops", "test_cut_off", "test_slow_reader")
+    repeat(globals(), f"tests.unit.web.test_{topic}")
 repeat(
     globals(),
-    "tests.web.test_http_connection",
+    "tests.unit.web.test_watch_routes",
+    "test_buffer",
+    "test_server_stops",
+    "test_cut_off",
+    "test_slow_reader",
+)
+repeat(
+    globals(),
+    "tests.unit.web.test_http_connection",
     *("test_client_that_does_not_read", "test_long_answers_pause_with_the_transport", "test_read_ahead_is_bounded"),
     "test_connection_that_does_not_end",
 )
 for topic in ("access_journal", "logins", "revocation", "route_rights"):
-    repeat(globals(), f"tests.access.test_{topic}")
+    repeat(globals(), f"tests.unit.access.test_{topic}")
 for topic in ("tls", "reload", "credentials", "secrets", "invalid_clients", "keyvalue", "watching", "etcd_grpc"):
     repeat(globals(), f"tests.functional.test_{topic}")
 for seed in range(2, 10):

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.functional.processes import Node, free_port
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.released.programs import SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase, released_program
 
 MIB = 1024 * 1024
 

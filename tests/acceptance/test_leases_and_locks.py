@@ -76,7 +76,7 @@ class CancelledAcquisitionTests(OneNodeTestCase):
         self.addCleanup(probe.close)
         for name, (driver, client) in self.make_clients([self.node]).items():
             if name == "Blocking":
-                continue  # no thread can be cancelled; tests/client/test_granting.py interrupts one at each moment
+                continue  # no thread can be cancelled; tests/unit/client/test_granting.py interrupts one at each moment
             for number in range(300):
                 holder = probe.lock(f"{name}/{number}", ttl=60).acquire()
                 lock = client.lock(f"{name}/{number}", ttl=60)

@@ -6,7 +6,7 @@ import os
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import Node, free_port
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
 
 
 class LabelTests(MixedClusterTestCase):

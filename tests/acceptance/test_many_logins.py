@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
-from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase
 
 
 class ManyLoginsTests(MixedClusterTestCase):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.functional import test_rolling_upgrades
-from tests.released.programs import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE
+from tests.support.released.programs import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE
 
 
 class FirstReleaseTests(test_rolling_upgrades.RollingTests):

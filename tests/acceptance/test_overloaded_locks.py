@@ -6,8 +6,8 @@ import json
 import subprocess
 from pathlib import Path
 
-from tests.conformance.suites import run_go
 from tests.functional.processes import STEADY, FunctionalTestCase
+from tests.tools.conformance.suites import run_go
 
 
 class OverloadedLockTests(FunctionalTestCase):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, free_port
-from tests.released.programs import THIRD_RELEASE, released_program
+from tests.support.released.programs import THIRD_RELEASE, released_program
 
 
 class OwnWriteTests(FunctionalTestCase):

@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from tests.functional.processes import Node
-from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
 
 
 class PeerConnectionTestCase(MixedClusterTestCase):

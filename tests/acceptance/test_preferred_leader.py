@@ -10,7 +10,7 @@ from twisted.internet.task import deferLater
 
 from tests.functional.load import Load
 from tests.functional.processes import free_port
-from tests.released.programs import MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
 
 
 class PreferredLeaderTests(MixedClusterTestCase):

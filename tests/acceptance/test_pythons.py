@@ -77,7 +77,7 @@ class PythonTestCase(ClientProgramTests):
 
     def test_unit_tests(self) -> None:
         """The unit tests of the clients pass."""
-        self.call(self.python, "-m", "twisted.trial", f"--temp-directory={self.folder / 'trial'}", "tests.client")
+        self.call(self.python, "-m", "twisted.trial", f"--temp-directory={self.folder / 'trial'}", "tests.unit.client")
 
 
 def test_suite() -> TestSuite:

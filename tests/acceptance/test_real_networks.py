@@ -16,7 +16,7 @@ from benchmarks.hosts.isolated_run import Scenario, run
 from benchmarks.hosts.namespaces import missing
 from benchmarks.network import ROWS
 from tests.acceptance import host_scenarios
-from tests.released.programs import THIRD_RELEASE, released_program
+from tests.support.released.programs import THIRD_RELEASE, released_program
 
 # A recovery that is left to TCP takes 25 seconds or more, and so counts as none.
 SETUP = Setup(tls=True, scale=0.3, patience_seconds=20)

@@ -11,11 +11,11 @@ from twisted.trial.unittest import SkipTest
 
 from tests.functional.processes import FunctionalTestCase, environment
 from tests.functional.smalldisk import NoSmallDisk, require_small_disks
-from tests.rehearsal.machine import family
+from tests.tools.rehearsal.machine import family
 
 
 class RehearsalTests(FunctionalTestCase):
-    """``python -m tests.rehearsal``."""
+    """``python -m tests.tools.rehearsal``."""
 
     timeout = 600
 
@@ -24,7 +24,7 @@ class RehearsalTests(FunctionalTestCase):
             require_small_disks(self.folder)
         except NoSmallDisk as error:
             raise SkipTest(str(error)) from None
-        command = [sys.executable, "-m", "tests.rehearsal", "--folder=seeds", *options]
+        command = [sys.executable, "-m", "tests.tools.rehearsal", "--folder=seeds", *options]
         process = subprocess.Popen(command, cwd=self.folder, env=environment(), stdout=subprocess.PIPE, text=True)
         self.addCleanup(process.__exit__, None, None, None)
         self.addCleanup(process.terminate)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 
 from tests.functional.commands import run_here
-from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
 
 
 class RecoveryTests(MixedClusterTestCase):

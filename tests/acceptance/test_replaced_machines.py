@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.processes import Node
-from tests.released.programs import MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
 class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import FunctionalTestCase
-from tests.released.programs import NEWEST_RELEASE, released_program
+from tests.support.released.programs import NEWEST_RELEASE, released_program
 
 
 class WorkerTests(FunctionalTestCase):

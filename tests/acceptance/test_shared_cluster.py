@@ -25,8 +25,8 @@ from twisted.trial.unittest import SkipTest
 from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase, version_of
 from tests.functional.manual_commands import PRELUDE, blocks, guide
 from tests.functional.processes import RAFTKV, ROOT, STEADY, Node, environment, etcd_program, files_in, free_port
-from tests.offline.backups import BCRYPT_HASH
 from tests.support.served_cluster import PASSWORD, cheap_hash
+from tests.unit.offline.backups import BCRYPT_HASH
 
 PAGE = "tenants.md"
 EVENTS = "/api/v1/namespaces/default/events"

@@ -7,8 +7,8 @@ import time
 from datetime import UTC, datetime
 
 from raftkv.transport.certificate_authority import CertificateFolder
-from tests.daemon.notify_socket import Receiver
 from tests.functional.processes import FunctionalTestCase, free_port, is_ready
+from tests.unit.daemon.notify_socket import Receiver
 
 
 class RestartTests(FunctionalTestCase):

@@ -10,7 +10,7 @@ import time
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import TWISTD, free_port, is_ready
-from tests.released.programs import SECOND_RELEASE, THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import SECOND_RELEASE, THIRD_RELEASE, MixedClusterTestCase, released_program
 
 #: Starts twistd with a pause after each step of a long command, so that few keys take long.
 SLOW_STEPS = (

@@ -15,10 +15,10 @@ import grpc
 from raftkv.kvstore import Store, commands
 from raftkv.kvstore.account_commands import set_open, set_role, set_user
 from raftkv.kvstore.rights import Grant
-from tests.etcd.etcd_model import BY_NAME
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import RAFTKV, Node, environment, etcd_program
-from tests.offline.backups import BCRYPT_HASH, apply, random_store, write_backup
+from tests.unit.etcd.etcd_model import BY_NAME
+from tests.unit.offline.backups import BCRYPT_HASH, apply, random_store, write_backup
 
 LARGEST = {"key_bytes": 64 * 1024, "value_bytes": 4 * 1024**2}
 MEMORY_KIB = 256 * 1024

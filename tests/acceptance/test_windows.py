@@ -15,7 +15,7 @@ from unittest import SkipTest
 from raftkv.cli import COMMANDS, NOT_ON_WINDOWS
 from raftkv.client.sync import KVClient
 from tests.functional.processes import PATIENCE_SECONDS, ROOT, FunctionalTestCase, free_port
-from tests.tlsproxy import Authority, Proxy
+from tests.support.tlsproxy import Authority, Proxy
 
 PYTHON = ROOT / ".components" / "windows" / "python.exe"  # 3.11: later versions make a call that Wine 8 lacks
 PROGRAMS = str(Path(__file__).with_name("windows_programs.py"))

@@ -9,7 +9,7 @@ from raftkv.kvstore.snapshot_chunks import HISTORY, RECORDS
 from raftkv.persistence.disk import LocalDisk
 from raftkv.simulation.features.wrong_snapshots import falsify
 from tests.functional.processes import RAFTKV, STEADY, Node, is_ready
-from tests.released.programs import THIRD_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase
 
 
 class WrongSnapshotTests(MixedClusterTestCase):

@@ -16,10 +16,10 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from tests.etcd.etcd_model import BY_NAME, KEYS, RandomRequests
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, etcd_program, free_port
 from tests.support.served_cluster import cheap_hash
-from tests.web.grpc_test_case import ClientStream, message, request_headers
+from tests.unit.etcd.etcd_model import BY_NAME, KEYS, RandomRequests
+from tests.unit.web.grpc_test_case import ClientStream, message, request_headers
 
 _LEASES = (1001, 2**63 - 1, 0, 5)  # the last two never exist
 _POLL_SECONDS = 0.03

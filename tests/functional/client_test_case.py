@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.client.flavour_drivers import DRIVERS, Driver
 from tests.functional.processes import FunctionalTestCase, Node
+from tests.unit.client.flavour_drivers import DRIVERS, Driver
 
 
 class ClientTestCase(FunctionalTestCase):

@@ -11,9 +11,9 @@ from typing import Any
 from twisted.trial.unittest import SkipTest
 
 from raftkv.client import KVClient, NativeClient, aio, sync
-from tests.discovery.source_servers import NameServer
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import ROOT, Node, free_port
+from tests.unit.discovery.source_servers import NameServer
 
 SHARED_FILE = """\
 httpAddr: 127.0.0.1:${HTTP}

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.client import Put
-from tests.client.flavour_drivers import Driver
 from tests.functional.backup_test_case import BackupTestCase
 from tests.functional.client_test_case import ClientTestCase
 from tests.functional.processes import Node
+from tests.unit.client.flavour_drivers import Driver
 
 
 class CacheTests(ClientTestCase, BackupTestCase):

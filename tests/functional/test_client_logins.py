@@ -13,9 +13,9 @@ from raftkv import errors
 from raftkv.client import CertificateRefused, NativeClient, sync
 from raftkv.testing import LocalCluster
 from raftkv.transport.certificate_authority import CertificateFolder
-from tests.client.fakecluster import GUARD_SECONDS
-from tests.client.flavour_drivers import DeferredDriver, FlavouredTestCase, in_all_flavours
 from tests.functional.canaries import PASSWORD
+from tests.unit.client.fakecluster import GUARD_SECONDS
+from tests.unit.client.flavour_drivers import DeferredDriver, FlavouredTestCase, in_all_flavours
 
 
 class ClosedTestCase(FlavouredTestCase):

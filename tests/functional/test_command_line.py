@@ -13,7 +13,7 @@ import yaml
 
 from tests.functional.commands import CommandTestCase, run_here
 from tests.functional.processes import RAFTKV, STEADY, environment, free_port
-from tests.tlsproxy import Authority, Proxy
+from tests.support.tlsproxy import Authority, Proxy
 
 # The command with other default addresses, because the real ones may be in use on a test machine.
 _RAFTKV_AT = [

@@ -9,9 +9,9 @@ from twisted.internet.threads import deferToThread
 
 from raftkv.client import KVClient, NativeClient, RequestTimeout, aio, sync
 from raftkv.client.discovered_route import client_source
-from tests.discovery.source_servers import serve_tcp
 from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.processes import free_port
+from tests.unit.discovery.source_servers import serve_tcp
 
 
 class SourceTests(DiscoveryTestCase):

@@ -6,10 +6,10 @@ import subprocess
 import sys
 from random import Random
 
-from tests.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
-from tests.etcd.simulated_etcd import ANY_REQUEST
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node, environment, require_package
+from tests.unit.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
+from tests.unit.etcd.simulated_etcd import ANY_REQUEST
 
 
 class GatewayTests(FunctionalTestCase):

@@ -10,7 +10,7 @@ from unittest import skipUnless
 from tests.functional.canaries import PASSWORD
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import Node, environment
-from tests.web.grpc_test_case import PUT, RANGE, message
+from tests.unit.web.grpc_test_case import PUT, RANGE, message
 
 # In its own process, since grpcio starts threads.
 AETCD = """

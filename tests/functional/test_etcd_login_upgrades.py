@@ -6,7 +6,7 @@ import time
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
-from tests.released.programs import SECOND_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase
 
 TTL_SECONDS = 12
 

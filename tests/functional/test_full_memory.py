@@ -7,7 +7,7 @@ import sys
 
 from tests.functional.commands import run_here
 from tests.functional.processes import FunctionalTestCase
-from tests.rehearsal.machine import memory_bytes
+from tests.tools.rehearsal.machine import memory_bytes
 
 LIMIT_BYTES = 128 * 1024 * 1024
 

@@ -9,7 +9,7 @@ from raftkv.access.passwords import hash_password
 from tests.functional.canaries import PASSWORD
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT
-from tests.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import FIRST_RELEASE, released_program
 
 
 class InitialAccountsTests(ClusterTestCase):

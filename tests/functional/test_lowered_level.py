@@ -6,7 +6,7 @@ import subprocess
 
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import RAFTKV, environment
-from tests.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import FIRST_RELEASE, released_program
 
 
 class LoweredLevelTests(ClusterTestCase):

@@ -6,7 +6,7 @@ import json
 
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
-from tests.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import FIRST_RELEASE, released_program
 
 
 class ForwardedPortTests(CommandTestCase):

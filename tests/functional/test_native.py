@@ -10,8 +10,8 @@ from twisted.internet.defer import gatherResults
 
 from raftkv import errors
 from raftkv.client import DeleteRange, Get, NativeClient, Put, Range, Transaction, exists, missing
-from tests.client.flavour_drivers import DeferredDriver
 from tests.functional.processes import FunctionalTestCase, Node
+from tests.unit.client.flavour_drivers import DeferredDriver
 
 
 class NativeTestCase(FunctionalTestCase):

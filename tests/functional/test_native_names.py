@@ -7,9 +7,9 @@ import socket
 
 from raftkv.client.native import NativeClient
 from raftkv.errors import RequestTimeout
-from tests.client.flavour_drivers import DeferredDriver
-from tests.dialing.hosts import FakeDns
 from tests.functional.processes import FunctionalTestCase
+from tests.unit.client.flavour_drivers import DeferredDriver
+from tests.unit.dialing.hosts import FakeDns
 
 
 class NativeNameTests(FunctionalTestCase):

@@ -6,8 +6,8 @@ import grpc
 
 from raftkv.config import parse_config
 from raftkv.etcd import cluster_service
-from tests.etcd.etcd_model import BY_NAME
 from tests.functional.processes import ROOT, FunctionalTestCase
+from tests.unit.etcd.etcd_model import BY_NAME
 
 
 class ReachedAddressTests(FunctionalTestCase):

@@ -1,7 +1,7 @@
 """Data of a released revision can be opened, and a cluster of that revision can be upgraded node by node.
 
-``tests/released/REVISION`` has the data directories of three nodes, an archive and a backup, and everything that must
-be readable from them. ``features.*`` has the same for single nodes with optional features.
+``tests/support/released/REVISION`` has the data directories of three nodes, an archive and a backup, and everything
+that must be readable from them. ``features.*`` has the same for single nodes with optional features.
 """
 
 from __future__ import annotations
@@ -19,9 +19,15 @@ from urllib.parse import quote
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, Node
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, released_program
+from tests.support.released.programs import (
+    FIRST_RELEASE,
+    NEWEST_RELEASE,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    released_program,
+)
 
-RELEASED = ROOT / "tests" / "released"
+RELEASED = ROOT / "tests" / "support" / "released"
 
 
 def unpack(archive: Path, folder: Path) -> None:

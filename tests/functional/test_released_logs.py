@@ -15,9 +15,15 @@ from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import NODE_AUTHOR
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
-from tests.kvstore.accounts_test_case import on_prefix
-from tests.kvstore.helpers import restore, snapshot
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, released_program
+from tests.support.released.programs import (
+    FIRST_RELEASE,
+    NEWEST_RELEASE,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    released_program,
+)
+from tests.unit.kvstore.accounts_test_case import on_prefix
+from tests.unit.kvstore.helpers import restore, snapshot
 
 REPLAY = """
 import sys, msgpack

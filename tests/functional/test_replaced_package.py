@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from tests.functional.processes import ROOT, FunctionalTestCase, Node
-from tests.released.programs import SECOND_RELEASE, released_program
+from tests.support.released.programs import SECOND_RELEASE, released_program
 
 
 class ReplacedPackageTests(FunctionalTestCase):

@@ -11,7 +11,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.functional.load import Load
 from tests.functional.operator_shell import OperatorTestCase, commands_in, section
 from tests.functional.processes import ROOT, free_port, sleep
-from tests.released.programs import FIRST_RELEASE, NEWEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, released_program
+from tests.support.released.programs import (
+    FIRST_RELEASE,
+    NEWEST_RELEASE,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    released_program,
+)
 
 
 class ReleaseTableTests(SynchronousTestCase):

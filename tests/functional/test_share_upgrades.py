@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 from tests.functional.processes import RAFTKV, environment
-from tests.released.programs import SECOND_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase
 
 
 class MixedTests(MixedClusterTestCase):

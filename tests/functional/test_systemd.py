@@ -9,8 +9,8 @@ import signal
 import subprocess
 from random import Random
 
-from tests.daemon.notify_socket import Receiver
 from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
+from tests.unit.daemon.notify_socket import Receiver
 
 ANALYZE = shutil.which("systemd-analyze")
 UNIT = ROOT / "deploy" / "systemd" / "raftkv.service"

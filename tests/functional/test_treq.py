@@ -8,8 +8,8 @@ from typing import Any
 
 from treq.client import HTTPClient
 
-from tests.client.flavour_drivers import DeferredDriver
 from tests.functional.processes import FunctionalTestCase
+from tests.unit.client.flavour_drivers import DeferredDriver
 
 
 class TreqTests(FunctionalTestCase):

@@ -6,7 +6,7 @@ import json
 
 from raftkv.client import KVClient, NativeClient
 from tests.functional.commands import CommandTestCase
-from tests.released.programs import THIRD_RELEASE, released_program
+from tests.support.released.programs import THIRD_RELEASE, released_program
 
 
 class TunnelTests(CommandTestCase):

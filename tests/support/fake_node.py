@@ -181,7 +181,7 @@ class FakeNode:
         return self.store
 
     def watch(self, request: WatchRequest, receiver: WatchReceiver) -> IWatch:
-        raise NotImplementedError  # tests.web.api_test_case puts real ones in its place
+        raise NotImplementedError  # tests.unit.web.api_test_case puts real ones in its place
 
     def _call(self, call: Callable[[], None]) -> None:
         if self.holds:

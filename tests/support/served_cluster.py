@@ -27,7 +27,7 @@ from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
 from raftkv.transport.connection_facts import ConnectionFacts
-from tests.web.api_test_case import Response, Transport, request
+from tests.unit.web.api_test_case import Response, Transport, request
 
 CONTROL = ConnectionFacts(host="unix", is_control=True)
 REMOTE = ConnectionFacts(host="192.0.2.1", is_tls=True)

@@ -1,0 +1,1 @@
+"""Checks that are run by hand, each with its target in the Makefile."""

@@ -1,0 +1,46 @@
+"""Violations of the guarantees of the Python clients."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
+RETRY = "raftkv/client/retry.py"
+
+MUTANTS = (
+    Mutant(
+        name="refusal-hides-lost-attempt",
+        rule="A refusal before the log says nothing about an earlier attempt that was lost.",
+        reference="our design",
+        edits=(Edit(RETRY, "type(error) in _RECORDED_RESULTS and ", ""),),
+        hints=("tests.unit.client.test_outcomes",),
+    ),
+    Mutant(
+        name="client-gives-back-held-lock",
+        rule="A cancelled request does not release a lock that the program holds with the same lease.",
+        reference="our design",
+        edits=(Edit(LOCK_PROGRAM, "if tenure.holders and not tenure.is_released:", "if False:"),),
+        hints=("tests.unit.client.test_granting",),
+    ),
+    Mutant(
+        name="client-accepts-released-token",
+        rule="A client does not accept a token whose release may still arrive.",
+        reference="our design",
+        edits=(Edit(LOCK_PROGRAM, "        if tenure.is_released:\n", "        if False:\n"),),
+        hints=("tests.unit.client.test_granting",),
+    ),
+    Mutant(
+        name="update-drops-lease",
+        rule="An update keeps the lease of its key.",
+        reference="our design",
+        edits=(Edit("raftkv/client/key_calls.py", "lease=old.lease or None", "lease=None"),),
+        hints=("tests.unit.client.test_update",),
+    ),
+    Mutant(
+        name="semaphore-admits-one-more",
+        rule="A waiter holds a slot only when fewer keys than the limit are older than its own.",
+        reference="our design",
+        edits=(Edit("raftkv/client/programs/semaphore_program.py", "len(older) >= ", "len(older) > "),),
+        hints=("tests.seeds.test_semaphore_simulation",),
+    ),
+)

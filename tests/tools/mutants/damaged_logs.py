@@ -1,0 +1,177 @@
+"""Violations while a damaged log is made whole."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+REPAIR = "raftkv/persistence/log_repair.py"
+REPAIRING = "raftkv/server/log_repair_service.py"
+
+REPAIRING_TESTS = ("tests.unit.server.test_log_entries_source", "tests.unit.server.test_log_repair_service")
+REPAIR_TESTS = ("tests.unit.persistence.test_log_repair",)
+
+MUTANTS = (
+    Mutant(
+        name="damaged-node-gives-itself-a-voice",
+        rule="A majority without the damaged node decides which entries may be given up.",
+        reference="B41, B42",
+        edits=(
+            Edit(
+                REPAIRING,
+                "        votes = dict.fromkeys(others - {self._node_id}, True)\n",
+                "        votes = dict.fromkeys(others | {self._node_id}, True)\n",
+            ),
+        ),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="damaged-members-count-as-lacking",
+        rule="A damaged member without an entry does not count as a member that never had it.",
+        reference="B41",
+        edits=(Edit(REPAIRING, "                if not answer.is_damaged:\n", "                if True:\n"),),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="damaged-log-counts-as-proof",
+        rule="A node that may have lost entries reports this when it is asked for them.",
+        reference="B41, B42",
+        edits=(Edit(REPAIRING, "EntriesAnswer(is_damaged=node.may_lack_entries)", "EntriesAnswer()"),),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="removed-member-counts-as-lacking",
+        rule="A removed member without an entry does not count, since the entry may be later than its removal.",
+        reference="B41",
+        edits=(
+            Edit(
+                REPAIRING,
+                "            if self._is_removed():\n                return fail(Removed())",
+                "            if False:\n                return fail(Removed())",
+            ),
+        ),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="supplied-from-another-log",
+        rule="Only a log with the entry of the given index and term may supply the entries before it.",
+        reference="section 5.3, B41",
+        edits=(
+            Edit(
+                REPAIRING,
+                "        if node.term_at(request.anchor_index) != request.anchor_term or previous_term is None:\n",
+                "        if previous_term is None:\n",
+            ),
+        ),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="supplied-from-a-log-that-was-cut",
+        rule="A log that was cut while it was read supplies nothing.",
+        reference="B41",
+        edits=(
+            Edit(
+                REPAIRING,
+                "        if not entries or self._node.term_at(request.anchor_index) != request.anchor_term:\n",
+                "        if not entries:\n",
+            ),
+        ),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="supplied-before-its-sync",
+        rule="Only entries that are on the disk of a member are supplied.",
+        reference="B4, B41",
+        edits=(
+            Edit(
+                REPAIRING,
+                "request.first + MAX_ENTRIES, node.stable_index + 1)",
+                "request.first + MAX_ENTRIES, node.last_index + 1)",
+            ),
+        ),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="missing-entry-decides-for-all",
+        rule="A node that lacks one entry may still have the next one.",
+        reference="B41",
+        edits=(Edit(REPAIRING, "                lacking.clear()\n", ""),),
+        hints=REPAIRING_TESTS,
+    ),
+    Mutant(
+        name="supplied-across-a-gap",
+        rule="A damaged log does not supply entries before its own gap.",
+        reference="B41",
+        edits=(
+            Edit(
+                REPAIR,
+                "        if any(request.first <= each <= request.anchor_index for each in log.unconfirmed):\n",
+                "        if False:\n",
+            ),
+        ),
+        hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="invalid-entries-accepted",
+        rule="Supplied entries are refused if they are not consecutive, or were not requested.",
+        reference="B41",
+        edits=(
+            Edit(
+                REPAIR,
+                "        if answer.previous_term is None or not self._is_valid(request, answer):\n",
+                "        if answer.previous_term is None:\n",
+            ),
+        ),
+        hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="vote-with-a-truncated-log",
+        rule="A node that has lost the end of its log may vote only after it has caught up.",
+        reference="B42",
+        edits=(Edit(REPAIR, "        if (holes or self._end_lost) and self.term:", "        if holes and self.term:"),),
+        hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="repaired-log-not-synced",
+        rule="A repaired log replaces the old one after all of it is on disk.",
+        reference="B44",
+        edits=(
+            Edit(
+                REPAIR,
+                "                self._write_entries(file, header, cipher)\n                file.sync()\n",
+                "                self._write_entries(file, header, cipher)\n",
+            ),
+        ),
+        hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="repaired-folder-not-synced",
+        rule="The folder is synced after the repaired log got its name.",
+        reference="B44",
+        edits=(Edit(REPAIR, "            self._disk.sync_folder(LOG_FOLDER)\n", ""),),
+        hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="log-kept-after-a-gap",
+        rule="If an entry is lost on all nodes, the entries after it are discarded as well.",
+        reference="B45",
+        edits=(
+            Edit(
+                REPAIR,
+                "            log.truncate(min(holes) - 1, log.term_at(min(holes) - 1) or 0)\n",
+                "            log.truncate(max(holes) - 1, log.term_at(max(holes) - 1) or 0)\n",
+            ),
+        ),
+        hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="snapshot-of-another-log",
+        rule="If the snapshot does not fit the damaged log, the log is discarded.",
+        reference="B46",
+        edits=(
+            Edit(
+                REPAIR, "        elif certain_from <= index and known not in (None, term):\n", "        elif False:\n"
+            ),
+        ),
+        hints=REPAIR_TESTS,
+    ),
+)

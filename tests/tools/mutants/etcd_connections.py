@@ -1,0 +1,93 @@
+"""Violations of the rules by which one gRPC connection carries a whole program, such as Kubernetes."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+CALL = "raftkv/web/http/grpc_call.py"
+CONNECTION = "raftkv/web/http/grpc_connection.py"
+MEMORY = "raftkv/etcd/response_memory.py"
+RANGES = "raftkv/etcd/sorted_ranges.py"
+SWAP = "raftkv/etcd/compare_and_swap.py"
+LARGE_READS = "tests.unit.web.test_grpc_large_reads"
+LIMITS = "tests.unit.web.test_grpc_limits"
+
+
+def _mutant(name: str, rule: str, edit: Edit, hint: str) -> Mutant:
+    return Mutant(name=name, rule=rule, reference="our design", edits=(edit,), hints=(hint,))
+
+
+MUTANTS = (
+    _mutant(
+        "swap-without-right-to-read",
+        "A compare-and-swap needs the right to read its key, also in a batch.",
+        Edit("raftkv/etcd/call_batches.py", " and access.checks_rights:", " and False:"),
+        "tests.unit.etcd.test_etcd_rights",
+    ),
+    _mutant(
+        "failed-swap-reads-stale",
+        "A compare-and-swap that has failed reads its key after a barrier.",
+        Edit(SWAP, "await call.barrier()", 'await call.barrier("stale")'),
+        "tests.unit.etcd.test_call_batches",
+    ),
+    _mutant(
+        "swap-fails-although-compare-holds",
+        "A compare-and-swap fails only at a revision at which its compare is false.",
+        Edit(SWAP, "return await kv_service.transact(call, request)", "pass"),
+        "tests.unit.etcd.test_call_batches",
+    ),
+    _mutant(
+        "held-ping-keeps-window-small",
+        "The ping that measures the bandwidth is answered as soon as data waits.",
+        Edit("raftkv/http2/http2_session.py", "if self._queued_bytes:", "if False:"),
+        LIMITS,
+    ),
+    _mutant(
+        "batched-reads-do-not-wait",
+        "A read of one large value waits for memory, also in a batch.",
+        Edit("raftkv/etcd/call_batches.py", "elif memory.has_room(size_bytes):", "elif True:"),
+        LARGE_READS,
+    ),
+    _mutant(
+        "reads-wait-for-stalled-clients",
+        "A client that does not read delays large reads only for a while.",
+        Edit(MEMORY, "if self._are_clients_stalled(self._others_bytes(reservation)):", "if False:"),
+        LARGE_READS,
+    ),
+    _mutant(
+        "encoding-is-not-reserved",
+        "The memory of a response stays reserved until it is encoded.",
+        Edit(CALL, "self._reserve(outcome.size_bytes)", "pass"),
+        "tests.unit.web.test_grpc_connection",
+    ),
+    _mutant(
+        "short-range-without-limit",
+        "Only a range with a limit is shortened; its client expects pages.",
+        Edit(RANGES, "return bool(self._limit) and self._selection", "return self._selection"),
+        "tests.unit.etcd.test_large_values",
+    ),
+    _mutant(
+        "remembered-count-without-check",
+        "A remembered count is used only with the read of a page, which checks rights and compaction.",
+        Edit(RANGES, "0 if found.is_count_only else", "0 if False else"),
+        "tests.unit.etcd.test_etcd_services",
+    ),
+    _mutant(
+        "unread-stream-ends-connection",
+        "An unread stream does not end the other calls of its connection.",
+        Edit(CONNECTION, "not (self.is_choked or self.session.is_blocked)", "False"),
+        LIMITS,
+    ),
+    _mutant(
+        "deadline-excuses-any-reset",
+        "Immediate resets are a flood even if the calls have deadlines.",
+        Edit(CALL, "return _DEADLINE_RESET_COST if", "return 0 if"),
+        LIMITS,
+    ),
+    _mutant(
+        "one-compaction-is-regular",
+        "A single Compact does not lift the limits of the history.",
+        Edit("raftkv/etcd/client_compaction.py", "store, _REPEATED_CALL, now_ms", "store, _ANY_CALL, now_ms"),
+        "tests.unit.etcd.test_client_compaction",
+    ),
+)

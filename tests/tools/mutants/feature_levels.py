@@ -1,0 +1,216 @@
+"""Violations of the rules for feature levels, and of the commands that need level 1."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+CHANGES = "raftkv/server/requests/level_changes.py"
+DIRECTORY = "raftkv/membership/member_directory.py"
+LEASES = "raftkv/kvstore/lease_commands.py"
+JOINING = "raftkv/membership/membership_service.py"
+PEERS = "raftkv/protocols/raft_port/known_peers.py"
+RANGES = "raftkv/kvstore/ranges.py"
+STORE = "raftkv/kvstore/store.py"
+TRANSACTIONS = "raftkv/kvstore/transactions.py"
+
+LEVEL_TESTS = ("tests.unit.server.test_feature_level",)
+STORE_TESTS = ("tests.unit.kvstore.test_feature_level_1", "tests.unit.kvstore.test_stateful")
+
+MUTANTS = (
+    Mutant(
+        name="chosen-lease-of-a-ticket",
+        rule="A client cannot choose the number of a lock's ticket for a lease.",
+        reference="B105",
+        edits=(Edit(LEASES, " or self.locks.get(lease) is not None:\n", ":\n"),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="counter-meets-a-chosen-lease",
+        rule="The numbers of leases and tickets skip the leases that clients have numbered.",
+        reference="B105",
+        edits=(
+            Edit(LEASES, "        while self.leases.get(self.last_number) is not None:\n", "        while False:\n"),
+        ),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="replaced-lease-keeps-its-keys",
+        rule="A chosen lease that replaces an expired one does not get its keys.",
+        reference="B105",
+        edits=(
+            Edit(
+                LEASES,
+                "            yield from self._end(lease, now_ms)\n        self.leases.add(lease",
+                "            self.leases.drop(lease)\n        self.leases.add(lease",
+            ),
+        ),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="level-lowered-with-chosen-leases",
+        rule="The feature level cannot be lowered while a lease has a number above the counter.",
+        reference="our design",
+        edits=(Edit(STORE, "if level == 0 and (names := self._features_in_use()):", "if False and (names := ()):"),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="digest-without-alarms",
+        rule="States with different alarms have different digests.",
+        reference="B38",
+        edits=(
+            Edit(
+                STORE,
+                "alarms=self.alarms,\n        )\n\n    # -- commands",
+                "alarms=(),\n        )\n\n    # -- commands",
+            ),
+        ),
+        hints=("tests.unit.kvstore.test_digest",),
+    ),
+    Mutant(
+        name="missing-value-differs",
+        rule="By etcd's rules, a compare of a missing key's value is false, whatever the operator.",
+        reference="B104",
+        edits=(Edit(TRANSACTIONS, "return not self._has_etcd_rules and _compare(None", "return _compare(None"),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="empty-range-always-holds",
+        rule="By etcd's rules, a range without keys is compared like a missing key.",
+        reference="B104",
+        edits=(Edit(TRANSACTIONS, " if is_empty and self._has_etcd_rules else True", " if False else True"),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="nested-compare-sees-changes",
+        rule="By etcd's rules, compares of nested transactions see the state before the whole transaction.",
+        reference="B104",
+        edits=(Edit(TRANSACTIONS, "self._decisions.pop(0) if self._has_etcd_rules else ", ""),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="deletes-may-not-overlap",
+        rule="By etcd's rules, a transaction can delete a key several times.",
+        reference="B104",
+        edits=(
+            Edit(
+                TRANSACTIONS,
+                "        if self._has_etcd_rules and self._records.get(key) is None:\n",
+                "        if False:\n",
+            ),
+        ),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="refused-transaction-uses-a-number",
+        rule="A refused transaction changes nothing, not even the next number of a lease.",
+        reference="our design",
+        edits=(Edit(TRANSACTIONS, "                self._leases_and_locks.last_number = last_number\n", ""),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="counter-never-ends",
+        rule="Later increments do not extend the time to live of a counter.",
+        reference="our design",
+        edits=(
+            Edit(
+                TRANSACTIONS,
+                "    if record is not None:\n        return record[4]\n",
+                "    if record is not None and not ttl_ms:\n        return record[4]\n",
+            ),
+        ),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="complete-range-without-a-limit",
+        rule="The size of a complete range in the log is limited, also with many small records.",
+        reference="our design",
+        edits=(Edit(TRANSACTIONS, "len(shown[0]) + RECORD_BYTES", "len(shown[0])"),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="bounds-ignored",
+        rule="A sorted range has only the records within its bounds.",
+        reference="B104",
+        edits=(Edit(RANGES, "    if selection != ranges.Selection(sort_by):\n", "    if False:\n"),),
+        hints=STORE_TESTS,
+    ),
+    Mutant(
+        name="level-raised-for-old-programs",
+        rule="The feature level rises only if every member supports it.",
+        reference="B106",
+        edits=(Edit(CHANGES, "LevelNotSupported(write.feature_level, members) if members else None", "None"),),
+        hints=LEVEL_TESTS,
+    ),
+    Mutant(
+        name="unknown-members-support-all",
+        rule="A member that has not connected to the leader counts as one that supports level 0.",
+        reference="B106",
+        edits=(Edit(DIRECTORY, "(self.feature_level(name) or 0) < level", "self.feature_level(name) == 0 < level"),),
+        hints=("tests.unit.membership.test_member_directory",),
+    ),
+    Mutant(
+        name="level-not-raised-first",
+        rule="The level is raised before the first command that needs it.",
+        reference="B106",
+        edits=(Edit(CHANGES, "                writes.append(_level_change(level))\n", ""),),
+        hints=LEVEL_TESTS,
+    ),
+    Mutant(
+        name="new-leader-trusts-the-applied-level",
+        rule="A new leader does not rely on the applied level before it has applied the entries of former leaders.",
+        reference="B106",
+        edits=(
+            Edit(
+                CHANGES,
+                "store.feature_level if store.applied_index >= self._changed_index else self._changed_level",
+                "max(store.feature_level, self._changed_level)",
+            ),
+        ),
+        hints=LEVEL_TESTS,
+    ),
+    Mutant(
+        name="old-program-connects",
+        rule="A node refuses peers that do not support the feature level in use.",
+        reference="B106",
+        edits=(Edit(PEERS, "        if identity.feature_level < required_level:\n", "        if False:\n"),),
+        hints=("tests.unit.protocols.test_peer",),
+    ),
+    Mutant(
+        name="old-program-joins",
+        rule="A node that does not support the feature level in use cannot join.",
+        reference="B106",
+        edits=(Edit(JOINING, "        if type(level) is not int or level < required_level:\n", "        if False:\n"),),
+        hints=("tests.unit.membership.test_cluster",),
+    ),
+    Mutant(
+        name="binary-put-at-any-level",
+        rule="A put of a binary key needs level 4.",
+        reference="B106",
+        edits=(Edit("raftkv/server/requests/write_batches.py", "if not inner[2].isascii():", "if False:"),),
+        hints=("tests.unit.ports.test_binary_keys",),
+    ),
+    Mutant(
+        name="level-lowered-with-past-binary-key",
+        rule="The level stays while a readable revision has a binary key.",
+        reference="B106",
+        edits=(
+            Edit(
+                "raftkv/kvstore/records.py",
+                'chain(self.keys(b"", None, reverse=False), changed)',
+                'self.keys(b"", None, reverse=False)',
+            ),
+        ),
+        hints=("tests.unit.ports.test_binary_keys",),
+    ),
+    Mutant(
+        name="binary-key-for-old-client",
+        rule="A native client below level 4 gets only UTF-8 keys.",
+        reference="B106",
+        edits=(
+            Edit(
+                "raftkv/protocols/rpc_port/rpc_connection.py", "hello.identity.feature_level < TENANCY_LEVEL", "False"
+            ),
+        ),
+        hints=("tests.unit.ports.test_binary_keys",),
+    ),
+)

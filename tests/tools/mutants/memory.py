@@ -1,0 +1,196 @@
+"""Violations of the rules about memory: what leaves it, and what is read back from the disk."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+DRIVER = "raftkv/server/driver.py"
+LEADERSHIP = "raftkv/raft/leadership.py"
+LOADING = "raftkv/persistence/log_index.py"
+LOG = "raftkv/raft/log.py"
+NODE = "raftkv/raft/node.py"
+PERSISTENT_LOG = "raftkv/persistence/segmented_log.py"
+READING = "raftkv/persistence/log_index.py"
+RECOVERY = "raftkv/raft/state.py"
+REPLICATION = "raftkv/raft/replication.py"
+STATE = "raftkv/raft/state.py"
+STATE_MACHINE = "raftkv/server/state/state_machine.py"
+
+READBACK = ("tests.unit.raft.test_readback",)
+READERS = ("tests.unit.persistence.test_log_index",)
+
+MUTANTS = (
+    Mutant(
+        name="memory-freed-before-the-sync",
+        rule="Only entries that are on the node's own disk are removed from memory.",
+        reference="our design, B4",
+        edits=(Edit(LOG, "min(index, self.stable_index) + 1 - self.cached_index", "index + 1 - self.cached_index"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="memory-freed-before-commitment",
+        rule="Uncommitted entries stay in memory, since their total size is limited.",
+        reference="our design",
+        edits=(Edit(NODE, "state.log.trim(state.commit_index,", "state.log.trim(state.log.last_index,"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="memory-never-freed",
+        rule="The size of the log in memory is limited.",
+        reference="our design",
+        edits=(Edit(NODE, "if state.log.exceeds_spare_cache:", "if False:"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="entries-read-for-an-earlier-leadership",
+        rule="Entries that were read for an earlier leadership are not sent.",
+        reference="our design",
+        edits=(Edit(REPLICATION, "or progress is None or progress.reading != wanted:", "or progress is None:"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="two-questions-for-a-peer",
+        rule="One portion at a time is read for each peer.",
+        reference="our design",
+        edits=(Edit(REPLICATION, "        if progress.reading is None:\n", "        if True:\n"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="read-entries-not-compared",
+        rule="Entries that are read from the disk must have the expected terms.",
+        reference="B42",
+        edits=(
+            Edit(
+                STATE,
+                "            if (entry.index, entry.term) != (index, self.log.term_at(index)):\n",
+                "            if False:\n",
+            ),
+        ),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="compacted-while-read",
+        rule="A peer gets a snapshot if its next entries are compacted before they are read.",
+        reference="section 7",
+        edits=(
+            Edit(
+                REPLICATION,
+                "            self._offer_snapshot(wanted.peer, progress)\n            return\n",
+                "            return\n",
+            ),
+        ),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="missing-entry-passed-over",
+        rule="A committed entry that the disk does not give back stops the node before it is applied.",
+        reference="B51",
+        edits=(
+            Edit(
+                STATE,
+                "            if not entries:\n                raise",
+                "            if False:\n                raise",
+            ),
+        ),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="read-before-a-snapshot-applied-after-it",
+        rule="Entries that were read for a state are not applied after a snapshot has replaced it.",
+        reference="B47",
+        edits=(
+            Edit(
+                STATE,
+                "        elif entries and entries[0].index != start:\n            entries = ()",
+                "        elif False:\n            entries = ()",
+            ),
+            Edit(STATE, "        if wanted.start == self.last_applied + 1:\n", "        if True:\n"),
+        ),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="read-back-before-a-snapshot-came",
+        rule="Entries that were read for the state machine are discarded when a later snapshot arrives.",
+        reference="our design, B39",
+        edits=(Edit(STATE, "        elif entries and entries[0].index != start:\n", "        elif False:\n"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="configurations-not-loaded",
+        rule="After a start, all configurations in the log are known, even if not all entries are in memory.",
+        reference="B21",
+        edits=(Edit(RECOVERY, "[*(on_disk.configurations if on_disk is not None else ()), *entries]", "[*entries]"),),
+        hints=READBACK,
+    ),
+    Mutant(
+        name="replaced-entries-read",
+        rule="Entries that a conflict has replaced are never read back.",
+        reference="section 5.3",
+        edits=(Edit(PERSISTENT_LOG, "        self._map.truncate_after(kept)\n", ""),),
+        hints=READERS,
+    ),
+    Mutant(
+        name="read-payload-not-checked",
+        rule="The checksum of each entry that is read is verified.",
+        reference="B41",
+        edits=(Edit(READING, "if not payload_checks_out(data, record, payload):", "if False:"),),
+        hints=READERS,
+    ),
+    Mutant(
+        name="removed-while-read-is-an-error",
+        rule="A segment that is removed before it is read is not a disk error.",
+        reference="our design",
+        edits=(Edit(READING, "if self._map.find(extent.first_index) is None:", "if False:"),),
+        hints=READERS,
+    ),
+    Mutant(
+        name="everything-loaded",
+        rule="A start loads no more of the log than its bound.",
+        reference="our design",
+        edits=(Edit(LOADING, "while self._bytes > self._cache_bytes and", "while False and"),),
+        hints=READERS,
+    ),
+    Mutant(
+        name="applier-overrun",
+        rule="While a snapshot is restored, later committed entries stay on disk.",
+        reference="our design",
+        edits=(
+            Edit(
+                DRIVER,
+                "node.may_apply(not acknowledges_first and not self._applier.is_behind)",
+                "node.may_apply(not acknowledges_first)",
+            ),
+        ),
+        hints=("tests.unit.server.test_driver",),
+    ),
+    Mutant(
+        name="applier-never-caught-up",
+        rule="After a restore, the postponed entries are applied.",
+        reference="our design",
+        edits=(Edit(STATE_MACHINE, "            self._caught_up()\n", "            pass\n"),),
+        hints=("tests.unit.server.test_state_machine",),
+    ),
+    Mutant(
+        name="failing-leader-does-not-resign",
+        rule="A leader whose disk fails lets another node lead at once.",
+        reference="B50",
+        edits=(Edit(DRIVER, "            self._transport.send(words)\n", "            pass\n"),),
+        hints=("tests.unit.server.test_driver",),
+    ),
+    Mutant(
+        name="words-of-a-broken-core",
+        rule="A node that has broken an invariant sends no more messages.",
+        reference="our design",
+        edits=(
+            Edit(DRIVER, "may_speak = isinstance(error, StorageError) and self.running", "may_speak = self.running"),
+        ),
+        hints=("tests.unit.server.test_driver",),
+    ),
+    Mutant(
+        name="lease-after-a-resignation",
+        rule="A failing leader that has asked another node to lead no longer uses its lease.",
+        reference="B10",
+        edits=(Edit(LEADERSHIP, '        self._step_down("this process is ending")\n', ""),),
+        hints=("tests.unit.raft.test_disk_stalls",),
+    ),
+)

@@ -1,0 +1,84 @@
+"""A new client continues the session of a closed one."""
+
+from __future__ import annotations
+
+import os
+import ssl
+import time
+
+from raftkv.client import process, session
+from raftkv.errors import OutcomeUnknown
+from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+
+
+class SessionTests(FlavouredTestCase):
+    def write(self, client):
+        self.run_call(lambda: client.increment("n"))
+        return self.cluster.seen[-1].number
+
+    def block(self, **options):
+        client = self.make(**options)
+        number = self.write(client)
+        self.run_call(client.close)
+        return number
+
+    def test_in_a_row(self):
+        """Clients in a row share one id and its sequence, and each of their writes is applied."""
+        numbers = [self.block() for _ in range(5)]
+        self.assertEqual(numbers, [(numbers[0][0], str(each)) for each in range(1, 6)])
+        self.assertEqual(self.run_call(lambda: self.client.get("n")), "5")
+
+    def test_one_at_a_time(self):
+        """Only one client gets a session, even if its last one was closed twice."""
+        first, _ = self.write(self.client)
+        self.run_call(self.client.close)
+        second = self.make()
+        self.run_call(self.client.close)
+        self.assertEqual(self.write(second), (first, "2"))
+        self.assertNotEqual(self.block()[0], first)
+
+    def test_other_settings(self):
+        """Other addresses, credentials, namespaces or entropy get another session."""
+        first, _ = self.block()
+        self.addCleanup(self.driver.run, self.driver.make(self.cluster.addresses[0]).close)
+        for options in (
+            {"token": "t"},
+            {"user": "u", "password": "p"},
+            {"namespace": "n"},
+            {"tls": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)},
+            {"entropy": lambda size: os.urandom(size)},
+        ):
+            self.make(**options)
+        self.assertEqual(self.block(), (first, "2"), "none of them has taken it")
+
+    def test_unknown_outcome(self):
+        """A session ends with its client if a write has timed out, or was pending at the close."""
+        self.cluster.plan("hang")
+        pending = self.driver.start(lambda: self.client.set("k", "v"))
+        self.cluster.wait_for(lambda: self.cluster.seen)
+        self.run_call(self.client.close)
+        self.assertRaises(OutcomeUnknown, pending.result, 20)
+        client = self.make(timeout=1)
+        self.cluster.plan("hang")
+        self.fails(OutcomeUnknown, lambda: client.set("k", "v"))
+        self.run_call(client.close)
+        self.block()
+        self.assertEqual(len({seen.number[0] for seen in self.cluster.seen}), 3)
+
+    def test_restored_process(self):
+        """Copies of a process that are restored from an image do not continue the session in that image."""
+        first, _ = self.block()
+        self.patch(session, "wall_seconds", lambda: time.time() + 60)
+        self.assertNotEqual(self.block()[0], first)
+
+    def test_fork(self):
+        """A child gets neither the parent's closed sessions, nor those of inherited clients that it closes."""
+        parents = {self.block()[0]}
+        inherited = self.make()
+        parents.add(self.block()[0])
+        self.patch(process, "_process", process.Process())
+        self.run_call(inherited.close)
+        self.assertNotIn(self.block()[0], parents)
+
+
+in_all_flavours(globals(), SessionTests)

@@ -1,0 +1,121 @@
+"""One asyncio client in several event loops, one after the other and at once."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import warnings
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.client.aio import KVClient
+from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
+from tests.unit.client.flavour_drivers import AsyncioDriver
+
+
+class LoopTests(SynchronousTestCase):
+    """Loops come and go, and the client stays."""
+
+    def setUp(self) -> None:
+        self.cluster = FakeCluster()
+        self.addCleanup(self.cluster.close)
+        self.client = KVClient(*self.cluster.addresses)
+
+    def numbers(self) -> list[tuple[str | None, str | None]]:
+        """Return under which ids and numbers writes came."""
+        return [seen.number for seen in self.cluster.seen]
+
+    def test_several_runs(self) -> None:
+        """The client works in one event loop after another, with the same ID, and closes its connections."""
+        gc.collect()  # what other tests have left
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            for number in range(20):
+                self.assertEqual(asyncio.run(self.client.increment("n")).value, number + 1)
+            gc.collect()
+        self.assertEqual([str(warning.message) for warning in caught], [])
+        self.assertEqual(self.numbers(), [(self.numbers()[0][0], str(number + 1)) for number in range(20)])
+        self.cluster.wait_for(lambda: not self.cluster._open)
+
+    def test_loop_that_was_dropped(self) -> None:
+        """A loop that is closed in the middle of calls leaves none of their numbers or places to the next."""
+        client = KVClient(*self.cluster.addresses, max_connections=1)
+        self.cluster.plan("hang")
+        loop = asyncio.new_event_loop()
+        calls = [loop.create_task(client.increment("n")) for _ in range(3)]
+        while not self.cluster.seen:
+            loop.run_until_complete(asyncio.wait(calls, timeout=0.01))
+        for call in calls:
+            call._log_destroy_pending = False  # type: ignore[attr-defined]  # which is what this test is about
+        loop.close()
+        self.assertEqual(asyncio.run(client.increment("n")).value, 1)
+        self.assertEqual(len({client_id for client_id, _ in self.numbers()}), 2)
+        del calls
+        gc.collect()
+        self.assertEqual(asyncio.run(client.increment("n")).value, 2)
+
+    def test_watch(self) -> None:
+        """In another event loop, a watch continues after its last event."""
+        watch = self.client.watch("k")
+
+        async def change(value: str) -> str | None:
+            await watch.ready()
+            await self.client.set("k", value)
+            return (await watch.__anext__()).record.text
+
+        self.assertEqual([asyncio.run(change(value)) for value in "abc"], ["a", "b", "c"])
+
+    def test_held(self) -> None:
+        """A lock whose loop has ended is lost, since nothing keeps it; another can be taken with the same client."""
+        lock = self.client.lock("l")
+        asyncio.run(lock.acquire())
+        self.assertTrue(lock.lost)
+
+        async def block() -> bool:
+            async with self.client.lock("other") as other:
+                return other.lost
+
+        self.assertFalse(asyncio.run(block()))
+
+    def test_at_once(self) -> None:
+        """A call in a second event loop fails while the first one runs, before anything is sent."""
+        first, second = AsyncioDriver(), AsyncioDriver()
+        self.addCleanup(first.stop)
+        self.addCleanup(second.stop)
+        first.run(lambda: self.client.increment("n"))
+        for call in self.calls():
+            with self.assertRaisesRegex(RuntimeError, "in another event loop"):
+                second.run(call)
+        self.assertEqual(len(self.cluster.seen), 1)
+        self.assertEqual(first.run(lambda: self.client.increment("n")).value, 2)
+        first.run(self.client.close)
+
+    def calls(self) -> list[Callable[[], Coroutine[Any, Any, Any]]]:
+        return [
+            lambda: self.client.increment("n"),
+            self.client.lock("l").acquire,
+            self.client.lease(10).start,
+            self.client.watch("k").ready,
+        ]
+
+    def test_close_from_another_thread(self) -> None:
+        """Closing a watch outside its event loop ends a pending iteration in the loop."""
+        driver = AsyncioDriver()
+        self.addCleanup(driver.stop)
+        watch = self.client.watch("k")
+        driver.run(watch.ready)
+        waiting = driver.start(watch.__anext__)
+        watch.close()
+        self.assertIsInstance(waiting.exception(GUARD_SECONDS), StopAsyncIteration)
+        driver.run(self.client.close)
+
+    def test_no_loop(self) -> None:
+        """If no event loop runs, as in the child of a fork within a coroutine, a call fails and sends nothing."""
+        for call in self.calls():
+            running = call()
+            with self.assertRaisesRegex(RuntimeError, "no event loop runs in this process"):
+                running.send(None)
+            running.close()
+        self.assertEqual(self.cluster.seen, [])

@@ -1,0 +1,107 @@
+"""Semaphores, in every flavour of the client."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from raftkv import errors
+from raftkv.client import ClientClosed
+from tests.unit.client.fakecluster import GUARD_SECONDS
+from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+
+
+class SemaphoreTests(FlavouredTestCase):
+    """The semaphore ``s``. Its leases are so long that no keepalive is due."""
+
+    def hold(self, limit: int = 1, ttl: float = 600) -> Any:
+        return self.enter(self.client.semaphore("s", limit, ttl=ttl))
+
+    def requests(self) -> Counter[str]:
+        return Counter("/".join(seen.line.split("/")[:3]) for seen in [*self.cluster.seen] if "/v1/" in seen.line)
+
+    def wait(self, limit: int = 1, client: Any = None) -> Any:
+        """Begin a wait, and return its future once it is in the queue."""
+        watches = self.requests()["GET /v1/watch"]
+        waiting = self.driver.start((client or self.client).semaphore("s", limit, ttl=600).acquire)
+        self.cluster.wait_for(lambda: self.requests()["GET /v1/watch"] > watches)
+        return waiting
+
+    def assert_queue(self, *slots: Any) -> None:
+        names = sorted(slot.fence.name for slot in slots)
+        self.assertEqual(self.all_of(self.client.keys(prefix="s.")), names)
+        self.assertEqual([lock.name for lock in self.all_of(self.client.locks())], names)
+
+    def test_order_and_cost(self) -> None:
+        """Waiters are served in order, whichever holder leaves. A turn takes three writes, and a wait one read."""
+        first, current = self.hold(2), self.hold(2)
+        waiters = [self.wait(2) for _ in range(4)]
+        while waiters:
+            self.assertFalse(any(each.done() for each in waiters))
+            self.assertTrue(self.run_call(current.release))
+            current = waiters.pop(0).result(GUARD_SECONDS)
+        self.leave(first)
+        self.leave(current)
+        requests = self.requests()
+        del requests["GET /v1/watch"]
+        self.assertEqual(requests, {"POST /v1/locks": 6, "POST /v1/txn": 6, "DELETE /v1/locks": 6, "GET /v1/kv": 4})
+        self.assert_queue()
+
+    def test_time_limit(self) -> None:
+        """A wait that ends leaves nothing, and its object can be acquired later."""
+        holder = self.hold()
+        for wait in (0, 0.1):
+            slot = self.client.semaphore("s", 1, wait=wait)
+            self.assertEqual(str(self.fails(errors.LockHeld, slot.acquire)), "all slots of the semaphore 's' are held")
+            self.assert_queue(holder)
+        self.leave(holder)
+        self.assert_queue(self.run_call(slot.acquire))
+
+    def test_other_limit(self) -> None:
+        """Another limit is refused until the semaphore is unused."""
+        holder = self.hold(2)
+        for limit in (1, 3):
+            error = self.fails(errors.Conflict, self.client.semaphore("s", limit).acquire)
+            self.assertIn("is in use with the limit 2", str(error))
+        self.leave(holder)
+        self.assert_queue(self.hold(3))
+
+    def test_invalid(self) -> None:
+        """Invalid arguments are refused at once."""
+        for wrong in ({"limit": 0}, {"limit": True}, {"limit": 1.5}, {"name": ""}, {"wait": -1}, {"ttl": 0}):
+            self.assertRaises(errors.BadRequest, self.client.semaphore, **{"name": "s", "limit": 1, **wrong})
+
+    def test_closed(self) -> None:
+        """Closing the client ends its wait, and gives up its place."""
+        holder, other = self.hold(), self.make()
+        waiting = self.wait(client=other)
+        self.run_call(other.close)
+        self.assertRaises(ClientClosed, waiting.result, GUARD_SECONDS)
+        self.assert_queue(holder)
+
+    def test_expired(self) -> None:
+        """The slot of a silent holder passes on, and its writes are refused."""
+        holder, waiting = self.hold(ttl=200), self.wait()
+        self.cluster.advance(201)
+        successor = waiting.result(GUARD_SECONDS)
+        self.run_call(lambda: self.client.set("k", "v", lock=successor))
+        self.fails(errors.LockNotHeld, lambda: self.client.set("k", "v", lock=holder))
+        self.fails(errors.LockNotHeld, self.leaving(holder))
+
+    def test_deleted_keys(self) -> None:
+        """If the queue is deleted, its holder learns of the loss, and its waiter joins again."""
+        holder, waiting = self.hold(ttl=3), self.wait()
+        self.run_call(lambda: self.client.delete_prefix("s."))
+        self.assertTrue(self.run_call(holder.when_lost))
+        self.assertFalse(self.run_call(holder.release))
+        self.assert_queue(waiting.result(GUARD_SECONDS))
+
+    def test_restored(self) -> None:
+        """A wait continues in a cluster that has lost the queue."""
+        _holder, waiting = self.hold(), self.wait()
+        self.cluster.replace_store()
+        self.cluster.break_connections()
+        self.assert_queue(waiting.result(GUARD_SECONDS))
+
+
+in_all_flavours(globals(), SemaphoreTests)

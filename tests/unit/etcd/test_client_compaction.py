@@ -1,0 +1,51 @@
+"""A client that compacts regularly through etcd's API decides how much history there is."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftkv.errors import Overloaded
+from raftkv.kvstore import commands
+from tests.unit.etcd.simulated_etcd import EtcdTestCase
+from tests.unit.server.trio import NAMES
+
+
+class ClientCompactionTests(EtcdTestCase):
+    """The leader keeps five revisions by itself."""
+
+    settings = replace(EtcdTestCase.settings, history_max_revisions=5)
+
+    def churn(self) -> int:
+        """Write more revisions than are kept even for pages, and return the compact revision afterwards."""
+        self.native(*(commands.put(b"k", b"%d" % number) for number in range(30)))
+        self.run_for(2.5)
+        return self.replica(self.node).state().compact_revision
+
+    def test_below_automatic_compaction(self) -> None:
+        """The first call for a revision succeeds although the leader was faster, and a repeat fails, as in etcd."""
+        self.assertGreater(self.churn(), 3)
+        for revision in (0, 2, 3):
+            self.call("Compact", revision=revision)
+        for revision in (-1, 0, 2, 3):
+            self.assert_fails(11, "has been compacted", "Compact", revision=revision)
+        self.assert_fails(11, "future revision", "Compact", revision=99)
+
+    def test_regular_calls(self) -> None:
+        """After the second call, no leader compacts, even after all nodes have restarted. No level is raised."""
+        self.call("Compact", revision=self.churn() + 1)
+        self.assertGreater(revision := self.churn(), 30)
+        self.call("Compact", revision=revision + 1)
+        self.assertEqual(self.churn(), revision + 1)
+        for name in NAMES:
+            self.cluster.crash(name, power_loss=True)
+        for name in NAMES:
+            self.cluster.start(name)
+        self.stabilize()
+        self.assertEqual((self.churn(), self.replica(self.node).state().feature_level), (revision + 1, 0))
+
+    def test_no_session_left(self) -> None:
+        """The history is compacted even if the call cannot be remembered."""
+        revision = self.churn() + 1
+        self.patch(self.api._authorizer, "write_as_node", lambda commands, done: done(Overloaded()))
+        self.call("Compact", revision=revision)
+        self.assertEqual(self.replica(self.cluster.leader()).state().compact_revision, revision)

@@ -1,0 +1,209 @@
+"""A state that continues in a new cluster, and a restore up to an earlier revision."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.errors import Compacted, InvariantViolation
+from raftkv.etcd.lock_service import is_contender
+from raftkv.kvstore import Store
+from raftkv.kvstore.commands import (
+    LEASE_NOT_FOUND,
+    LOCK_HELD,
+    LOCK_NOT_HELD,
+    OK,
+    Command,
+    delete,
+    expire,
+    fenced,
+    grant,
+    in_session,
+    keepalive,
+    lock,
+    pack_batch,
+    put,
+    unlock,
+    wall_time_ms,
+)
+from tests.unit.kvstore.helpers import apply, restore, snapshot
+
+MARGIN = 1000
+
+
+def a_life(store: Store) -> None:
+    """Let a bit of everything happen."""
+    apply(store, put(b"a", b"1"), put(b"b", b"2"), put(b"gone", b"3"), at_ms=5000)
+    apply(store, put(b"a", b"4"), delete(b"gone"), grant(60_000), at_ms=6500)
+    apply(store, put(b"c", b"5", lease=1), in_session(b"client", 7, put(b"d", b"6")), at_ms=7000)
+    apply(store, lock(b"l", ttl_ms=60_000), at_ms=9000)
+
+
+class DeposedHoldersTests(SynchronousTestCase):
+    """A recovery at 9 s. Lease 1 holds a lock, 2 waits for it, 3 holds one of etcd's, and 4 has only a key."""
+
+    def setUp(self) -> None:
+        store = Store()
+        apply(store, grant(10_000), grant(20_000), grant(10_000), grant(10_000))
+        apply(store, put(b"held", b"", lease=1), put(b"etcd/3", b"", lease=3), put(b"plain", b"", lease=4))
+        self.token = apply(store, lock(b"l", lease=1), lock(b"l", lease=2, wait_ms=99_000), at_ms=9000)[0][1]
+        self.before = {key: record[:4] for key, record in store.scan(b"", None, 9)}
+        store.begin_anew(MARGIN)
+        store.depose_holders(is_contender)
+        self.store = restore(snapshot(store))
+
+    def test_clients_learn_of_the_loss(self) -> None:
+        """The token neither writes nor releases, and only the lease without a lock can be renewed."""
+        refused = apply(self.store, fenced(b"l", self.token, put(b"k", b"")), unlock(b"l", token=self.token))
+        self.assertEqual([result[0] for result in refused], [LOCK_NOT_HELD] * 2)
+        renewed = apply(self.store, *map(keepalive, (1, 2, 3, 4)))
+        self.assertEqual([result[0] for result in renewed], [*[LEASE_NOT_FOUND] * 3, OK])
+
+    def test_blocked(self) -> None:
+        """The lock is free after the whole time to live of the waiter, which may have acquired it."""
+        self.assertEqual(apply(self.store, lock(b"l", ttl_ms=1), at_ms=28_999)[0][0], LOCK_HELD)
+        status, token, lease, _ = apply(self.store, lock(b"l", ttl_ms=1), at_ms=29_000)[0]
+        self.assertEqual(status, OK)
+        self.assertGreater(min(token, lease), MARGIN)
+
+    def test_election(self) -> None:
+        """The next leader creates the election's key anew, since observers take its create_revision for the token."""
+        for end, at_ms in ((expire(9), 1000), (unlock(b"e"), 0)):
+            store, campaign = Store(), lock(b"e", ttl_ms=1000, wait_ms=9000, key=b"e", value=b"v")
+            apply(store, campaign)
+            for _ in range(2):  # a second recovery finds the holder that the first one has made
+                store.begin_anew(MARGIN)
+                store.depose_holders(is_contender)
+                store = restore(snapshot(store))
+            apply(store, campaign)
+            apply(store, end, at_ms=at_ms)
+            self.assertEqual(store.get(b"e")[1], store.lock(b"e").token)
+
+    def test_keys(self) -> None:
+        """The keys of all leases keep their revisions, and end after a whole time to live."""
+        apply(self.store, expire(9), at_ms=18_999)
+        self.assertEqual({key: record[:4] for key, record in self.store.scan(b"", None, 9)}, self.before)
+        apply(self.store, expire(9), at_ms=19_000)
+        self.assertEqual(self.store.key_count, 0)
+
+
+class BeginAnewTests(SynchronousTestCase):
+    """The state of a restored cluster."""
+
+    def setUp(self) -> None:
+        self.store = Store()
+        a_life(self.store)
+        self.old_revision = self.store.revision
+        self.store.begin_anew(MARGIN)
+
+    def test_watchers_of_the_old_cluster(self) -> None:
+        """B61: watches and reads at revisions of the old cluster fail as compacted."""
+        store = self.store
+        self.assertEqual((store.revision, store.compact_revision), (self.old_revision + MARGIN,) * 2)
+        for revision in (1, self.old_revision, self.old_revision + 1, store.revision - 1):
+            self.assertRaises(Compacted, store.changes, revision, 10)
+            self.assertRaises(Compacted, store.get, b"a", revision)
+        self.assertEqual(store.changes(store.revision, 10), [(store.revision, [])])
+        self.assertEqual(store.get(b"a", store.revision), store.get(b"a"))
+        answers = apply(store, put(b"a", b"new"))
+        self.assertEqual(answers, [(OK, self.old_revision + MARGIN + 1)])
+        self.assertEqual([n for n, _ in store.changes(store.compact_revision + 1, 10)], [store.revision])
+
+    def test_what_stays(self) -> None:
+        """Records keep their revisions, leases their deadlines, locks their tokens, and sessions their results."""
+        twin = Store()
+        a_life(twin)
+        self.assertEqual(
+            [self.store.get(key) for key in (b"a", b"b", b"c", b"d", b"gone")],
+            [twin.get(key) for key in (b"a", b"b", b"c", b"d", b"gone")],
+        )
+        self.assertEqual(self.store.leases(limit=9), twin.leases(limit=9))
+        self.assertEqual(self.store.locks(limit=9), twin.locks(limit=9))
+        token = self.store.locks(limit=9)[0].token
+        again = apply(self.store, in_session(b"client", 7, put(b"d", b"6")), fenced(b"l", token, put(b"e", b"")))
+        self.assertEqual(again, [(OK, 7), (OK, self.store.revision)])
+
+    def test_numbers(self) -> None:
+        """Later leases and locks of the old cluster do not exist in the new one."""
+        old = Store()
+        a_life(old)
+        ((_, granted), (_, taken, _, ticket)) = apply(old, grant(60_000), lock(b"m", ttl_ms=60_000), at_ms=9500)
+        ((_, fresh), (_, token, _, fresh_ticket)) = apply(self.store, grant(60_000), lock(b"m", ttl_ms=60_000))
+        self.assertTrue(fresh > granted + 900 and token > taken + 900 and fresh_ticket > ticket + 900)
+        refused = apply(self.store, keepalive(granted), unlock(b"m", token=taken), fenced(b"m", taken, put(b"x", b"")))
+        self.assertNotIn(OK, [status for status, *_ in refused])
+        self.assertEqual(refused[2], (LOCK_NOT_HELD, token))
+
+    def test_snapshot(self) -> None:
+        """The new state has valid snapshots, with equal bytes after a restore."""
+        self.assertEqual(snapshot(restore(snapshot(self.store))), snapshot(self.store))
+        apply(self.store, delete(b"a"), put(b"a", b"7"), put(b"z", b"8"), at_ms=10_000)
+        self.store.tidy(1000)
+        twin = restore(snapshot(self.store))
+        self.assertEqual((twin.digest(), snapshot(twin)), (self.store.digest(), snapshot(self.store)))
+        self.assertEqual(twin.changes(twin.compact_revision, 10), self.store.changes(twin.compact_revision, 10))
+
+    def test_refused(self) -> None:
+        """It is refused without a margin, or while a snapshot is being taken."""
+        self.assertRaises(InvariantViolation, self.store.begin_anew, 0)
+        view = self.store.capture()
+        self.assertRaises(InvariantViolation, self.store.begin_anew, 1)
+        view.close()
+
+
+class UpToTests(SynchronousTestCase):
+    """Entries applied in part."""
+
+    def test_middle_of_an_entry(self) -> None:
+        """The commands of an entry are applied only up to the requested revision."""
+        commands = [put(b"a", b"1"), delete(b"none"), put(b"b", b"2"), grant(1000), put(b"c", b"3")]
+        payload = pack_batch(50, 0, commands)
+        store, twin = Store(), Store()
+        self.assertFalse(store.apply_up_to(1, payload, 2))
+        twin.apply(1, pack_batch(50, 0, commands[:3]))
+        self.assertEqual((store.digest(), store.applied_index), (twin.digest(), 1))
+        self.assertEqual(store.cluster_time_ms, 50)
+        self.assertRaises(InvariantViolation, store.apply_up_to, 1, payload, 2)
+        self.assertRaises(InvariantViolation, store.apply_up_to, 2, b"\xc1", 9)
+
+    def test_whole_entry(self) -> None:
+        """An entry before the requested revision is applied completely."""
+        store, twin = Store(), Store()
+        a_life(twin)
+        entries: tuple[tuple[int, list[Command]], ...] = (
+            (5000, [put(b"a", b"1"), put(b"b", b"2"), put(b"gone", b"3")]),
+            (6500, [put(b"a", b"4"), delete(b"gone"), grant(60_000)]),
+            (7000, [put(b"c", b"5", lease=1), in_session(b"client", 7, put(b"d", b"6"))]),
+            (9000, [lock(b"l", ttl_ms=60_000)]),
+        )
+        for index, (at_ms, commands) in enumerate(entries, 1):
+            self.assertTrue(store.apply_up_to(index, pack_batch(at_ms, 0, commands), 99))
+        self.assertEqual(snapshot(store), snapshot(twin))
+
+    def test_several_revisions_at_once(self) -> None:
+        """A command that uses several revisions may exceed the requested one."""
+        store = Store()
+        apply(store, grant(1000), grant(1000), put(b"a", b"", lease=1), put(b"b", b"", lease=2))
+        store.apply_up_to(2, pack_batch(5000, 0, [expire(9)]), 3)
+        self.assertEqual(store.revision, 4)
+
+
+class WallTimeTests(SynchronousTestCase):
+    """When an entry was made."""
+
+    def test_read_without_the_commands(self) -> None:
+        """The wall time of a payload can be read without unpacking its commands."""
+        for cluster, wall in ((0, 0), (2**40, 1_795_408_000_123), (2**63, 2**63)):
+            self.assertEqual(wall_time_ms(pack_batch(cluster, wall, [put(b"k", b"v" * 10_000)])), wall)
+            self.assertEqual(wall_time_ms(pack_batch(cluster, wall, [])), wall)
+
+    def test_garbage(self) -> None:
+        """Malformed payloads are refused."""
+        for payload in (
+            b"",
+            b"\x94\x02",
+            b"\xc1" * 40,
+            b"\x93\x02\x00\x00",
+            b"\x94\x01\x00\x00\x90",
+            b"\x94\x02\x00\xa0\x90",
+        ):
+            self.assertRaises(ValueError, wall_time_ms, payload)

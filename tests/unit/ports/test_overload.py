@@ -1,0 +1,217 @@
+"""An overloaded node refuses the same requests on every path, and gRPC measures the wait in its connections."""
+
+from __future__ import annotations
+
+import json
+
+from raftkv.access.overload import overload_error
+from raftkv.http2.http2_frames import PING
+from raftkv.kvstore import commands
+from raftkv.protocols.rpc_port.rpc_messages import WRITE
+from raftkv.transport import request_queue
+from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
+from tests.unit.ports import request_paths
+from tests.unit.ports.connections import GrpcClient, connect
+from tests.unit.ports.paths_test_case import PathsTestCase
+from tests.unit.ports.request_paths import KV, LEASE, OK, Request, delete, get, grant, keepalive, put, revoke, swap
+from tests.unit.web.api_test_case import request
+from tests.unit.web.grpc_test_case import PUT, GrpcTestCase, message
+from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
+
+
+def resign(key, *, count=1, otherwise=""):
+    """Delete a key after comparisons; otherwise ``put`` it, or ``clear`` its prefix."""
+    name, end = commands.prefix_range(key.encode())
+    http, etcd, rpc = {
+        "": ({"op": "get", "key": key}, {"request_range": {"key": name}}, commands.get(name)),
+        "put": ({"op": "put", "key": key, "value": ""}, {"request_put": {"key": name}}, commands.put(name, b"")),
+        "clear": (
+            {"op": "delete", "prefix": key},
+            {"request_delete_range": {"key": name, "range_end": end}},
+            commands.delete_range(name, end),
+        ),
+    }[otherwise]
+    compares = [{"key": key, "target": "version", "op": ">", "value": 0}] * count
+    document = {"compare": compares, "success": [{"op": "delete", "key": key}], "failure": [http]}
+    fields = {"compare": [{"key": name, "result": 1}] * count, "success": [{"request_delete_range": {"key": name}}]}
+    compare = commands.compare(commands.TARGET_VERSION, commands.GREATER, name, 0)
+    return Request(
+        ("POST", "/v1/txn", json.dumps(document).encode()),
+        (WRITE, (commands.transaction([compare] * count, [commands.delete(name)], [rpc]),), 0),
+        (KV + "Txn", {**fields, "failure": [etcd]}),
+    )
+
+
+class RefusalTests(PathsTestCase):
+    """The node has decided that it is overloaded."""
+
+    def overload(self, node):
+        return self.patch(node.api.overload, "refuses", lambda _, count, waited=0, passes=bool: not passes())
+
+    def test_every_path(self):
+        """Reads and writes get the protocol's error and are not applied; keepalives and releases among them pass."""
+        refused = put("app/new"), get("app/a"), swap("app/a"), grant()
+        for path in self.paths():
+            kept, ended = (each[1] for each in self.write([commands.grant(60_000)] * 2, user="ann"))
+            revision, patch = self.leader.replica.revision(), self.overload(path.node)
+            outcomes = path.outcomes(keepalive(kept), *refused, revoke(ended))
+            patch.restore()
+            self.assertEqual(outcomes, [OK, *(path.expected(each, overload_error()) for each in refused), OK], path)
+            self.assertEqual({"limits.maxQueueDelay" in each for each in path.messages}, {True})
+            self.assertEqual(self.leader.replica.revision(), revision)
+
+    def test_deletes(self):
+        """Deletes of single keys pass, also in a short transaction that can write nothing else."""
+        refused = resign("app/c", otherwise="put"), resign("app/c", otherwise="clear"), resign("app/c", count=15)
+        for path in self.paths():
+            self.write([commands.put(b"app/a", b""), commands.put(b"app/b", b"")])
+            patch = self.overload(path.node)
+            outcomes = path.outcomes(delete("app/a"), *refused, resign("app/b", count=14))
+            patch.restore()
+            self.assertEqual(outcomes, [OK, *(path.expected(each, overload_error()) for each in refused), OK], path)
+            self.assertEqual([key for key, _ in self.leader.replica.state().scan(b"", None, 9)], [b"app/c"])
+
+    def test_locks_of_client_libraries(self):
+        """The gateway serves their releases and the search for a predecessor, but no other range or invalid call."""
+        self.overload(self.node)
+        key, keys = {"key": "YXBwL2E="}, {"key": "YXBwLw==", "range_end": "YXBwMA=="}
+        for status, name, body in (
+            (200, "deleterange", {**key, "prev_kv": True}),
+            (200, "txn", {"success": [{"request_txn": {"success": [{"request_delete_range": key}]}}]}),
+            (200, "range", {**keys, "limit": 1, "max_create_revision": 3}),
+            (429, "range", {**keys, "limit": 1}),
+            (429, "deleterange", keys),
+            (429, "deleterange", {}),
+            (429, "txn", {"success": [{"request_range": key}]}),
+            (429, "txn", b"{"),
+        ):
+            self.expect(status, f"POST /v3/kv/{name}", self.header, body=body)
+        self.expect(429, "POST /v1/txn", self.header, body=b"{")
+
+    def test_errors(self):
+        """HTTP says when to retry; the gateway has etcd's text; the RPC port also refuses ranges."""
+        self.overload(self.node)
+        response = self.ask("PUT /v1/kv/app/a", self.header, body=b"v")
+        self.assertEqual((response.status, response.error["outcome"]), (429, "not_applied"))
+        self.assertEqual(response.headers[b"Retry-After"], b"1")
+        error = self.expect(429, "POST /v3/kv/range", self.header, body={"key": "YQ=="})
+        self.assertEqual((error["code"], error["message"]), (8, "etcdserver: too many requests"))
+        self.assertEqual(RpcPeer(self).call("range"), "overloaded")
+
+    def test_operators_and_health_checks(self):
+        """Probes, metrics, an operator's calls, watches and streams of keepalives are served."""
+        self.overload(self.node)
+        operator = self.user("olga", cluster="monitor operate", prefix="")
+        for target in ("/health", "/health/ready", "/readyz", "/livez", "/metrics", "/v1/status"):
+            self.expect(200, f"GET {target}", operator)
+        self.watch("GET /v1/watch?prefix=app/", self.header)
+        client, token = GrpcClient(self.node), {"token": operator.split()[-1]}
+        calls = [
+            client.call("/grpc.health.v1.Health/Check"),
+            client.call("/etcdserverpb.Maintenance/Status", token),
+            client.call(KV + "Range", token, key=b"health"),
+            client.call(KV + "Compact", token, revision=1),
+            client.call(LEASE + "LeaseKeepAlive", token, ID=1),
+        ]
+        self.advance(1)
+        client.exchange()
+        self.assertEqual([len(each.responses()) for each in calls], [1] * len(calls))
+        compact = Request((), (WRITE, (commands.compact(2),), 0))
+        self.assertEqual(request_paths.Rpc(self, self.node, operator).outcomes(compact), [OK])
+
+    def test_slow_store(self):
+        """A store that answers half as fast as writes arrive causes refusals, which the metric counts."""
+        replica, waiting, sent = self.node.replica, [], []
+        write = replica.write
+        self.patch(replica, "write", lambda *given, **more: waiting.append(lambda: write(*given, **more)))
+        self.node.api.overload.few_requests = 4
+        for _ in range(100):
+            sent += [self.begin("PUT /v1/kv/app/new", self.header, body=b"v") for _ in range(2)]
+            if waiting:
+                waiting.pop(0)()
+            self.advance(0.05)
+        for release in waiting:
+            release()
+        statuses = [self.finish(each).status for each in sent]
+        self.assertEqual({*statuses}, {200, 429})
+        self.assertEqual(self.leader.replica.state().get(b"app/new")[3], statuses.count(200))
+        metrics = self.ask("GET /metrics", self.user("mo", cluster="monitor")).body.decode()
+        self.assertIn(f"raftkv_overload_refusals_total {statuses.count(429)}.0", metrics)
+
+
+class ManyConnectionsTests(ServedClusterTestCase):
+    """Thirty connections have a request in a turn that takes a second, here because of a pause."""
+
+    size = 1
+    is_closed = False
+
+    def setUp(self):
+        super().setUp()
+        self.node.api.access_log = False
+        self.expect(200, "PUT /v1/kv/k", body=b"v")
+        self.patch(request_queue, "UNTIMED_REQUESTS", 2)
+        self.patch(request_queue, "TURN_REQUESTS", 6)
+        self.patch(
+            self.node.api.overload, "refuses", lambda _, count, waited_seconds, passes=bool: waited_seconds > 0.5
+        )
+
+    def assert_late_ones_refused(self, connections):
+        self.advance(0.1)
+        self.node.clock.pause()
+        for number, (send, _) in enumerate(connections):
+            self.advance({10: 0.1, 20: 1.0}.get(number, 0))
+            send(request("PUT", f"/v1/kv/{number}", body=b"v"))
+        self.node.clock.resume()
+        self.wait(lambda: all(transport.value() for _, transport in connections))
+        statuses = [int(transport.value().split()[1]) for _, transport in connections]
+        self.assertEqual(statuses, [200] * 10 + [429] * 10 + [200] * 10)
+        get = self.node.replica.state().get
+        self.assertIsNone(get(b"15"))
+        self.assertLess(get(b"29")[1], get(b"20")[1])
+
+    def test_node(self):
+        """Their wait in the queue counts, and the newest ones do not wait for the refusals of the others."""
+        protocols = [self.node.site.buildProtocol(None) for _ in range(30)]
+        self.assert_late_ones_refused([(each.dataReceived, connect(each)) for each in protocols])
+
+    def test_worker(self):
+        """The same holds for the queue of a worker."""
+        worker = MemoryWorker(self.node.site, self.node.clock)
+        sockets = [worker.accept(ClientSocket(peer=REMOTE)) for _ in range(30)]
+        self.assert_late_ones_refused([(each.send, each) for each in sockets])
+
+
+class UnreadCallTests(GrpcTestCase):
+    """Two connections, whose input the node reads some time after it was sent."""
+
+    def statuses(self, delay_steps, value_bytes=9000):
+        """Send calls for four seconds, in steps of 0.1 s, and return their statuses."""
+        self.api.on_request = lambda call: call.reply({})
+        self.server.api.overload.few_requests = 4
+        unread = {self.client: [], self.connect(): []}
+        for _ in range(40):
+            for client, pieces in unread.items():
+                for _ in range(4):
+                    request = message(PUT, key=b"k", value=bytes(value_bytes))
+                    client.h2.send_data(client.open(PUT).number, request, end_stream=True)
+                pieces.append(client.h2.data_to_send())
+                if len(pieces) > delay_steps:
+                    client.connection.dataReceived(pieces.pop(0))
+                patch = self.patch(client.h2, "data_to_send", bytes)  # its replies wait like its calls
+                client.exchange()
+                patch.restore()
+            self.server.clock.advance(0.1)
+        return {stream.status for client in unread for stream in client.streams.values()} - {None}
+
+    def test_long_wait(self):
+        """Calls that have waited for longer than the limit are refused, although the store is fast."""
+        self.assertEqual(self.statuses(8), {(0, ""), (8, "etcdserver: too many requests")})
+
+    def test_short_wait(self):
+        """Full sockets are no overload if the calls pass through them quickly."""
+        self.assertEqual(self.statuses(2), {(0, "")})
+
+    def test_distant_client(self):
+        """A connection whose input is read at once gets no pings, so its distance does not count."""
+        self.assertEqual(self.statuses(8, value_bytes=10), {(0, "")})
+        self.assertNotIn(PING, [kind for kind, _, _ in self.client.frames])

@@ -1,0 +1,247 @@
+"""Machines that are replaced under new names. The nodes run the real protocols, with a simulated source."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.logger import capturedLogs, formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.cli.cluster_checks import check_cluster
+from raftkv.kvstore.commands import put, set_alarm
+from raftkv.membership import member_replacement
+from tests.unit.starts.machines import NAMES, Machines, config_of
+
+
+class ReplacementTests(SynchronousTestCase):
+    """Unless a test changes it, the source lists the running nodes."""
+
+    def begin(self, size: int = 3, **settings: Any) -> Machines:
+        """Found a cluster of three, and let it grow."""
+        machines = self.machines = Machines(0)
+        self.settings = settings
+        machines.listed = lambda: machines.running
+        machines.start(*(config_of(name, "discovery", **settings) for name in NAMES))
+        machines.settle()
+        self.join(*(f"n{number}" for number in range(4, size + 1)))
+        return machines
+
+    def join(self, *names: str, **changes: Any) -> None:
+        self.machines.start(*(config_of(name, "discovery", **self.settings | changes) for name in names))
+        self.wait(lambda: self.voters() >= set(names))
+
+    def wait(self, condition: Any) -> None:
+        self.assertTrue(self.machines.run(40, condition), f"{self.members()}; {self.machines}")
+
+    def leader(self) -> Any:
+        self.assertTrue(self.machines.run(10, self.machines.leader), "no leader")
+        return self.machines.node(self.machines.leader())
+
+    def members(self) -> dict[str, str]:
+        members = self.leader().local_cluster()["members"]
+        return {each["id"]: "former" if each.get("former") else each["role"] for each in members}
+
+    def voters(self) -> set[str]:
+        return {name for name, role in self.members().items() if role == "voter"}
+
+    def wait_until_replaced(self) -> None:
+        self.wait(lambda: self.voters() == set(self.machines.running))
+
+    def assert_voters_stay(self, count: int) -> None:
+        self.assertFalse(self.machines.run(6, lambda: len(self.voters()) != count), self.members())
+
+    def doctor(self) -> list[str]:
+        running = {name: each.node.status() for name, each in self.machines.running.items()}
+        findings = check_cluster(self.leader().local_cluster(), dict.fromkeys(self.members()) | running)
+        return [f"{each.message} -> {each.advice}" for each in findings if each.result != "ok"]
+
+    def test_ten_replacements(self) -> None:
+        """The new machine may come first or last. Then a failure is tolerated, and the first node can return."""
+        self.patch(member_replacement, "ALARM_SECONDS", 10)
+        machines = self.begin()
+        machines.write("n1", "first")
+        for number in range(1, 11):
+            if number % 2:
+                machines.stop(f"n{number}")
+            self.join(f"n{number + 3}")
+            machines.stop(f"n{number}")
+            self.wait_until_replaced()
+        self.assertEqual((self.doctor(), self.leader().status()["unreachable"]), ([], []))
+        machines.stop(machines.leader())
+        machines.write(self.leader().identity.node_id, "last")
+        self.join("n1")
+        self.assertEqual(machines.keys("n1"), {"first", "last"})
+
+    def test_slow_source(self) -> None:
+        """Listed members keep their votes. If two replacements overlap, a later leader finishes both."""
+        machines = self.begin(4)
+        machines.listed = lambda: machines.disks
+        machines.make_leader("n2")
+        machines.stop("n1")
+        self.join("n5")
+        machines.stop("n2")
+        self.assert_voters_stay(5)
+        machines.listed = lambda: machines.running
+        self.wait(lambda: len(self.voters()) == 4)
+        self.wait_until_replaced()
+
+    def test_partition_of_five(self) -> None:
+        """Five voters stay five, although the source omits the two that are cut off, with and without ``expect``."""
+        for expect in (3, 0):
+            machines = self.begin(5)
+            if not expect:
+                self.join(*machines.running, discovery_expect=0)
+            cut = list({machines.leader(): None, **machines.running})[:2]
+            rest = [name for name in machines.running if name not in cut]
+            machines.streams.network.partition(cut, rest)
+            machines.listed = rest.copy
+            machines.run(4)
+            self.assert_voters_stay(5)
+            machines.listed = list
+            self.assert_voters_stay(5)
+
+    def test_useless_source(self) -> None:
+        """A source that is empty, or lists only silent or foreign nodes, takes no vote. An answering member stays."""
+        machines = self.begin(5, discovery_voters=3)
+        machines.start(config_of("foreign", "none"))
+        machines.stop("n1")
+        for listed in ([], ["nowhere"], ["foreign"]):
+            machines.listed = listed.copy
+            self.assert_voters_stay(5)
+        machines.listed = ["n2"].copy
+        self.wait(lambda: "n1" not in self.voters())
+        self.assert_voters_stay(4)
+
+    def test_other_spelling(self) -> None:
+        """If the source has other addresses than the members advertise, a silent one may be the silent member's."""
+        machines = self.begin(4)
+        client = machines.streams.client
+        machines.streams.client = lambda address, clock: client(address.removeprefix("ip-"), clock)
+        machines.listed = lambda: [f"ip-{name}" for name in machines.disks]
+        machines.stop("n1")
+        self.assert_voters_stay(4)
+        machines.wipe("n1")
+        self.wait_until_replaced()
+
+    def test_wanted_size(self) -> None:
+        """With ``discovery.voters``, two machines may come at once. Three voters remain."""
+        self.begin(5, discovery_voters=3).stop("n1", "n2")
+        self.wait_until_replaced()
+        self.machines.stop("n3")
+        self.assert_voters_stay(3)
+
+    def test_founded_with_four(self) -> None:
+        """No vote is taken if no voter has joined."""
+        machines = self.machines = Machines(0)
+        machines.listed = lambda: machines.running
+        machines.start(*(config_of(name, "discovery", discovery_expect=4) for name in (*NAMES, "n4")))
+        machines.settle()
+        machines.stop("n1")
+        self.assert_voters_stay(4)
+
+    def lose_vote_with_disk(self, name: str) -> None:
+        self.machines.wipe(name)
+        self.machines.start(config_of(name, "discovery"))
+        self.wait(lambda: self.members()[name] == "learner")
+
+    def test_learner_without_replacement(self) -> None:
+        """A member that fails while it refills a new disk was not replaced: it raises the alarm, and stays."""
+        self.patch(member_replacement, "ALARM_SECONDS", 8)
+        self.patch(member_replacement, "FORMER_SECONDS", 8)
+        for size in (3, 5):
+            machines = self.begin(size)
+            machines.make_leader("n2")
+            self.lose_vote_with_disk("n1")
+            machines.stop("n1")
+            machines.run(12)
+            self.assertEqual(self.members().get("n1"), "learner")
+            self.assertEqual(self.leader().status()["alarms"], ["member_silent"])
+            self.join("n6")
+            self.wait(lambda: "n1" not in self.members())
+
+    def test_new_disk_replaces_no_other_member(self) -> None:
+        """A voter that returns with a new disk does not take the vote of a silent one."""
+        machines = self.begin(5)
+        machines.make_leader("n2")
+        machines.stop("n5")
+        self.lose_vote_with_disk("n1")
+        self.wait(lambda: "n1" in self.voters())
+        self.assert_voters_stay(5)
+
+    def test_shrunk_by_operator(self) -> None:
+        """After two of five voters were removed, replacements leave three, also beside a former member."""
+        machines = self.begin(6)
+        machines.make_leader("n2")
+        machines.stop("n6")
+        self.wait_until_replaced()
+        machines.stop("n4", "n5")
+        machines.call("n2", lambda node: node.change_members({"remove": ["n4", "n5"]}))
+        self.assertEqual(self.members()["n6"], "former")
+        machines.stop("n1")
+        self.join("n7")
+        self.wait_until_replaced()
+
+    def test_turned_off(self) -> None:
+        """With ``discovery.replaceMembers: false``, the silent member keeps its vote."""
+        self.begin(4, discovery_replace_members=False).stop("n1")
+        self.assert_voters_stay(4)
+
+    def test_alarm(self) -> None:
+        """Without discovery, too, a silent member raises an alarm, which the command in its advice ends."""
+        machines = self.machines = Machines(0)
+        machines.start(*(config_of(name, "peers") for name in NAMES))
+        machines.settle()
+        machines.stop("n1")
+        self.assertFalse(machines.run(55, lambda: self.leader().status()["alarms"]))
+        with capturedLogs() as events:
+            machines.run(8)
+        self.assertEqual(sum("raftkv member remove n1" in formatEvent(event) for event in events), 1)
+        self.assertRegex(self.doctor()[-1], "member_silent.*raftkv member remove")
+        machines.call(machines.leader(), lambda node: node.change_members({"remove": ["n1"]}))
+        self.assertEqual(self.leader().status()["alarms"], [])
+
+    def test_former_member_holds_nothing_back(self) -> None:
+        """A leader that has never met a former member raises the feature level, and frees its log."""
+        machines = self.begin(4, max_snapshots=1, log_cache_bytes=2**16)
+        machines.stop("n1")
+        self.wait_until_replaced()
+        self.join("n5")
+        machines.make_leader("n5")
+        self.wait(lambda: self.members()["n1"] == "former")
+        machines.call("n5", lambda node: node.write([set_alarm(1, 1, active=False)], lambda outcome: None))
+        first_index = self.leader().status()["last_index"]
+        for _ in range(4):
+            machines.call("n5", lambda node: node.write([put(b"k", bytes(10_000))], lambda outcome: None))
+        self.assertEqual(len(self.leader().driver.node.committed_entries(first_index, 1)), 0, "still in memory")
+        machines.call("n5", lambda node: node.backups.take("linearizable"))
+        status = self.leader().status()
+        self.assertEqual((status["feature_level"], status["first_index"]), (1, status["last_index"] + 1))
+
+    def test_reused_address(self) -> None:
+        """A new machine may have the address of the one that it replaces."""
+        machines = self.begin()
+        machines.wipe("n1")
+        machines.start(config_of("n1", "discovery", node_id="n4"))
+        self.wait(lambda: self.members() == dict.fromkeys(("n2", "n3", "n4"), "voter"))
+        machines.settle()
+
+    def test_address_of_a_running_member(self) -> None:
+        """A node that advertises the address of a running member is refused."""
+        machines = self.begin()
+        for name in NAMES:
+            machines.start(config_of("n4", "join", raft_advertised_addr=f"{name}:8082"))
+            self.assertRaisesRegex(Exception, f"is the address of {name}", machines.run, 10)
+            machines.errors.clear()
+
+    def test_former_members_are_removed(self) -> None:
+        """The oldest former member is removed if there are too many, and each one after its time."""
+        self.patch(member_replacement, "MAX_FORMER", 1)
+        machines = self.begin()
+        for old, new in (("n2", "n4"), ("n1", "n5")):
+            machines.stop(old)
+            self.join(new)
+            self.wait_until_replaced()
+        machines.run(3)
+        self.assertEqual(self.members().keys() - self.voters(), {"n1"})
+        self.patch(member_replacement, "FORMER_SECONDS", 10)
+        machines.settle()

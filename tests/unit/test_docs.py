@@ -1,0 +1,148 @@
+"""The manual and the example configurations match the source."""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import importlib.util
+import re
+from pathlib import Path
+from types import ModuleType
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.config import SETTINGS, Limits, load_config
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/decisions/*.md")]
+
+
+def prose(page: Path) -> str:
+    """Return a page without its blocks of code."""
+    return re.sub(r"(?s)```.*?```", "", page.read_text())
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub and Sphinx make of the headings of a page."""
+    headings = re.findall(r"(?m)^#{1,3} (.*)", prose(page))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def tables() -> ModuleType:
+    """Return ``docs/tables.py``, which is not part of a package."""
+    spec = importlib.util.spec_from_file_location("raftkv_docs_tables", ROOT / "docs" / "tables.py")
+    if spec is None or spec.loader is None:
+        raise AssertionError("docs/tables.py is gone")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def log_fields(path: Path) -> set[str]:
+    """Return the names of the fields in the log events of a module."""
+    methods = {"debug", "info", "warn", "warn_seldom", "error", "critical", "failure"}
+    fields: set[str] = set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        if not isinstance(node, ast.Call) or not node.args or not isinstance(node.args[0], ast.Constant):
+            continue
+        name = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
+        if name in methods or name == "ProgressLog":
+            fields.update(re.findall(r"{(\w+)[}!:]", str(node.args[0].value)))
+            fields.update(keyword.arg for keyword in node.keywords if keyword.arg not in (None, "subject", "seconds"))
+    return fields
+
+
+class ManualTests(SynchronousTestCase):
+    """The pages of the manual."""
+
+    def test_tables(self) -> None:
+        """The pages have every setting, alarm, metric and example as in the source; update them with ``python
+        docs/tables.py``."""
+        writer = tables()
+        for name in writer.PAGES:
+            self.assertEqual((ROOT / "docs" / name).read_text(), writer.updated(name))
+        self.assertIn((ROOT / "docs/examples/counters.py").read_text(), writer.updated("examples.md"))
+        page = (ROOT / "docs" / "configuration.md").read_text()
+        for setting in SETTINGS:
+            self.assertIn(f"| `{setting.key}` |", page)
+
+    def test_plain_markdown(self) -> None:
+        """No page has a link without text, or a directive, role or label that only Sphinx understands."""
+        for page in PAGES:
+            self.assertNotRegex(page.read_text(), r"(?m)\[\]\(|^ *(```\{|:::)|^\(.*\)=$|\{\w+:\w+\}`", page.name)
+
+    def test_links(self) -> None:
+        """Each link leads to a file that exists, and to a heading of it."""
+        broken = []
+        for page in PAGES:
+            for name, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", prose(page)):
+                target = page.parent / name if name else page
+                if not target.exists() or (anchor and anchor not in anchors(target)):
+                    broken.append(f"{page.name}: {name}#{anchor}")
+        self.assertEqual(broken, [])
+
+    def test_indexes(self) -> None:
+        """The index of each folder lists all of its pages."""
+        for index in (ROOT / "docs").rglob("index.md"):
+            for page in {*index.parent.glob("*.md"), *index.parent.glob("*.rst")} - {index}:
+                self.assertIn(f"]({page.name})", index.read_text())
+
+    def test_every_limit_is_kept(self) -> None:
+        """Each limit is used somewhere in the package."""
+        source = "".join(
+            path.read_text() for path in (ROOT / "raftkv").rglob("*.py") if "config" not in path.relative_to(ROOT).parts
+        )
+        for entry in dataclasses.fields(Limits):
+            self.assertRegex(source, rf"limits\.(max_)?{entry.name.removeprefix('max_')}\b")
+
+    def test_log_fields(self) -> None:
+        """The log events have the fields that CONTRIBUTING.md lists, and no others."""
+        section = (ROOT / "CONTRIBUTING.md").read_text().partition("### Fields of log events")[2].partition("\n## ")[0]
+        listed = {name for row in re.findall(r"^\| (`.*?) \|", section, re.M) for name in re.findall(r"`(\w+)`", row)}
+        used = set().union(*(log_fields(path) for path in (ROOT / "raftkv").rglob("*.py")))
+        self.assertEqual(listed, used | {"suppressed"})  # which RateLimitedLog adds to the format
+
+    def test_paths_exist(self) -> None:
+        """Files and folders of the source that the manual names exist, but for the built manual."""
+        pages = [
+            ROOT / "README.md",
+            ROOT / "CONTRIBUTING.md",
+            *(ROOT / "docs").glob("*.*"),
+            *(ROOT / "docs").glob("*/*.md"),
+        ]
+        for page in pages:
+            for path in re.findall(r"`((?:raftkv|tests|benchmarks|conf|docs|twisted)/[\w./-]+)`", page.read_text()):
+                self.assertTrue((ROOT / path).exists() or path == "docs/_build", f"{page.name}: {path}")
+
+    def test_every_bug_has_a_test(self) -> None:
+        """The page of known failures has each number once, in order, and a test names each."""
+        numbers = re.findall(r"^\| B([0-9]+) \|", (ROOT / "docs" / "bugs.md").read_text(), re.MULTILINE)
+        self.assertEqual(numbers, sorted({*numbers, *map(str, range(1, 73))}, key=int))
+        tests = "".join(
+            path.read_text()
+            for path in (ROOT / "tests").rglob("*")
+            if path.suffix in (".py", ".txt") and "mutants" not in path.relative_to(ROOT).parts
+        )
+        named = set(re.findall(r"(?<!field-)\bB([0-9]{1,3})\b", tests))
+        self.assertEqual(set(numbers) - named, set())
+
+
+class ExampleTests(SynchronousTestCase):
+    """The configurations in ``conf``."""
+
+    def test_cluster(self) -> None:
+        """The three nodes have the same members, and different ports and directories."""
+        configs = [load_config(str(ROOT / "conf" / f"node{number}.yaml")) for number in (1, 2, 3)]
+        self.assertEqual(len({tuple(config.peers.items()) for config in configs}), 1)
+        for config in configs:
+            self.assertEqual(config.peers[config.node_id], config.raft_advertised_addr)
+        listeners = [
+            address for config in configs for address in (config.rpc_addr, config.http_addr, config.raft_bind_addr)
+        ]
+        self.assertEqual(len(set(listeners)), 9)
+        self.assertTrue(all(address.is_loopback for address in listeners))
+        self.assertEqual(len({config.data_dir for config in configs}), 3)
+
+    def test_single(self) -> None:
+        """The single node is a cluster of one."""
+        self.assertTrue(load_config(str(ROOT / "conf" / "single.yaml")).is_alone)

@@ -1,0 +1,73 @@
+"""The OpenAPI description of the HTTP API."""
+
+from __future__ import annotations
+
+import json
+import re
+from functools import partial
+from typing import Any
+
+from raftkv.transport import connection_facts
+from tests.unit.web.api_test_case import ApiTestCase
+
+_METHODS_WITH_DOCUMENTS = ("post", "put")
+
+
+class OpenApiTests(ApiTestCase):
+    """``/openapi.json``."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.document: Any = self.ask_json("GET", "/openapi.json")
+
+    def fields(self, schema: dict[str, Any]) -> set[str]:
+        """Return the names of all fields that a schema knows."""
+        if "$ref" in schema:
+            return self.fields(self.document["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
+        own = set(schema.get("properties", ()))
+        return own.union(*(self.fields(each) for each in schema.get("oneOf", ())))
+
+    def test_every_route(self) -> None:
+        """Every route is described, and every successful response has a type."""
+        templates = {route.template for route in self.direct.api.routes[:-1]}
+        of_etcd = {each for each in templates if each.startswith(("/v3", "/version"))} | {
+            "/health",
+            "/livez",
+            "/readyz",
+        }
+        self.assertEqual(set(self.document["paths"]), templates - of_etcd)
+        for path, methods in self.document["paths"].items():
+            for method, operation in methods.items():
+                self.assertTrue(operation["responses"]["200"]["content"], f"{method} {path}")
+
+    def test_references(self) -> None:
+        """Every schema that is referred to exists, and each one is used."""
+        referred = set(re.findall(r'"#/components/schemas/(\w+)"', json.dumps(self.document)))
+        self.assertEqual(referred, set(self.document["components"]["schemas"]))
+
+    def test_fields(self) -> None:
+        """The schema of each request has exactly the fields that the route accepts."""
+        self.patch(connection_facts, "ConnectionFacts", partial(connection_facts.ConnectionFacts, is_control=True))
+        for path, methods in self.document["paths"].items():
+            for method in methods.keys() & _METHODS_WITH_DOCUMENTS:
+                body = methods[method].get("requestBody", {}).get("content", {}).get("application/json")
+                if body is None:
+                    continue
+                target = re.sub(r"\{\w+\}", "1", path) + ("?token=1" if method == "put" and "elections" in path else "")
+                refused = self.ask(method.upper(), target, body=b'{"unknown": 1}').error["message"]
+                known = set(refused.partition("known here: ")[2].split(", "))
+                self.assertEqual((path, self.fields(body["schema"])), (path, known))
+
+    def test_operations_of_transactions(self) -> None:
+        """The schemas of comparisons and operations have exactly the fields that a transaction accepts."""
+        schemas = self.document["components"]["schemas"]
+        for branch, each in (
+            ("compare", schemas["Compare"]),
+            *(("success", operation) for operation in schemas["Operation"]["oneOf"]),
+        ):
+            name = each["properties"]["op"].get("const", "=")
+            body = json.dumps({branch: [{"op": name, "unknown": 1}]}).encode()
+            refused = self.ask("POST", "/v1/txn", body=body).error["message"]
+            self.assertEqual(
+                (name, set(each["properties"])), (name, set(refused.partition("known here: ")[2].split(", ")))
+            )
