@@ -1,4 +1,4 @@
-"""The configurations in ``docs/proxies.md``, unchanged, with a network namespace for each machine."""
+"""The configurations in ``deploy/proxies``, unchanged, with a network namespace for each machine."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from twisted.trial.unittest import SkipTest
 
@@ -16,9 +17,10 @@ from raftkv.client import RaftKVError
 from raftkv.client.sync import KVClient
 from tests.acceptance.host_networks import make_network
 from tests.functional.commands import run_here
-from tests.functional.manual_commands import blocks, guide
+from tests.functional.manual_commands import blocks
 from tests.functional.processes import PATIENCE_SECONDS, RAFTKV, FunctionalTestCase, Node, etcd_program
 
+FILES = Path(__file__).resolve().parents[2] / "deploy/proxies"
 NODES = ("node1", "node2", "node3")
 _OUTAGE_SECONDS = 40  # four times the TTL of a lock
 
@@ -37,7 +39,7 @@ class ProxyScenarios:
     """Clients reach three nodes only through a proxy. Nodes and clients have their default time limits."""
 
     timeout = 900
-    heading: str
+    configuration: str
     command: tuple[str, ...]
 
     def setUp(self) -> None:
@@ -87,16 +89,16 @@ class ProxyScenarios:
         return False
 
     def start_proxy(self) -> None:
-        (text,) = blocks("proxies.md", self.heading, "text")
-        target, _, name = text.split()[1].rpartition("/")
+        text = (FILES / self.configuration).read_text()
+        target, _, name = text.split()[1].rstrip(",").rpartition("/")
         (folder := self.folder / "etc").mkdir()
         (folder / name).write_text(text)
         shutil.copy(self.ca, folder)
         self.certs.add_node("kv", ["kv.example", self.network.addresses["kv"]], node_name="{id}.example")
         for kind in ("crt", "key"):
             shutil.copy(self.folder / f"certs/kv/tls.{kind}", folder / f"kv.example.{kind}")
-        for command in guide("proxies.md", self.heading):
-            self.network.run("kv", *command.removeprefix("sudo ").split())
+        for settings in FILES.glob(f"{Path(name).stem}-sysctl.conf"):
+            self.network.run("kv", "sysctl", "-p", str(settings))
         mounts = f"mount --bind etc {target}; for d in /run /var/log; do mount -t tmpfs none $d; done"
         proxy = self.start_on("kv", self.make_node("kv"), *self.command, mounts=f"{mounts}; mkdir /var/log/nginx")
         self.addCleanup(proxy.stop)  # SIGKILL would leave its workers
@@ -175,7 +177,7 @@ class ProxyScenarios:
 
 
 class HaproxyTests(ProxyScenarios, FunctionalTestCase):
-    heading, command = "HAProxy", ("haproxy", "-db", "-f", "/etc/haproxy/haproxy.cfg")
+    configuration, command = "haproxy.cfg", ("haproxy", "-db", "-f", "/etc/haproxy/haproxy.cfg")
 
     def test_grpc(self) -> None:
         """etcd's clients work."""
@@ -184,4 +186,4 @@ class HaproxyTests(ProxyScenarios, FunctionalTestCase):
 
 
 class NginxTests(ProxyScenarios, FunctionalTestCase):
-    heading, command = "nginx", ("nginx", "-g", "daemon off;")
+    configuration, command = "nginx.conf", ("nginx", "-g", "daemon off;")
