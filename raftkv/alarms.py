@@ -123,6 +123,14 @@ ALARMS: Final = (
         page="disaster-recovery.md#damaged-log",
     ),
     Alarm(
+        name="log_reverted",
+        meaning="within five minutes, the node has found that it lacks entries which it had acknowledged: its data "
+        "directory is an old copy, or its disk has lost writes",
+        advice="nothing if the other voters are a majority, since it catches up; next time, start it empty instead "
+        "of from a copy. If it was no copy, check that the disk keeps synced writes",
+        page="membership.md#what-no-node-can-detect",
+    ),
+    Alarm(
         name="fenced",
         meaning="the node's state differs from the majority's; it answers no requests and replaces its state",
         advice="nothing; check the machine if it happens again",

@@ -412,6 +412,11 @@ class SegmentedLog:
         """Continue in a new segment, unless this one is empty; return whether the disk had the space."""
         return self._end.offset == HEADER_BYTES or self._rotate_early()
 
+    def record_loss(self, lost_term: int) -> None:
+        """Continue in a new segment whose header has ``lost_term``, if necessary with reserved space."""
+        self.lost_term = lost_term
+        self._rotate(0, self._segments[-1].cipher.key_id, self._create)
+
     def _rotate_early(self) -> bool:
         # On a full disk, the reserve and the rest of this segment are needed for the writes that free space.
         with storage_errors("statvfs", self._disk.root):

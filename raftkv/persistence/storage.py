@@ -340,6 +340,8 @@ class Storage:
         if changed and changed[-1] != hard_state.newest.hard_state:
             hard_state.store(changed[-1], log_batch=log.last_batch)
         for write in writes:
+            if write.lost_term > log.lost_term:
+                log.record_loss(write.lost_term)
             if write.snapshot is not None:
                 log.install_snapshot(write.snapshot.index, write.snapshot.term)
             if write.entries:

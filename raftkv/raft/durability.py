@@ -20,6 +20,7 @@ class Durability:
     """The writes since the start of the process, in order, and the messages that wait for them.
 
     :ivar hard_state: the current term and vote, whether on disk or not.
+    :ivar lost_term: of a loss that was found in this process; it is written with the hard state.
     :ivar snapshot: an installed snapshot that the next write adds to the log on disk.
     :ivar write_wanted: whether there is anything to write. The state sets it with each change of these two or the log.
     :ivar last_write_id: the last write that was started; 0 for none.
@@ -28,6 +29,7 @@ class Durability:
 
     def __init__(self, *, hard_state: HardState, log: Log) -> None:
         self.hard_state = hard_state
+        self.lost_term = 0
         self.snapshot: SnapshotMeta | None = None
         self.write_wanted = False
         self._written_hard_state = hard_state
@@ -56,7 +58,7 @@ class Durability:
         if self.hard_state is self._written_hard_state:
             return write
         self._hard_state_write_id, self._written_hard_state = write_id, self.hard_state
-        return replace(write, hard_state=self.hard_state)
+        return replace(write, hard_state=self.hard_state, lost_term=self.lost_term)
 
     def done(self, write_id: int) -> list[Message]:
         """Note that this write and those before it are on disk, and return the messages that waited for them.

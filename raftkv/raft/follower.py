@@ -46,11 +46,12 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
 
     :param promised_seconds: how long this server will not vote for others; 0 for no promise.
     """
-    if message.commit_index <= state.log.last_index:
-        state.commit_to(message.commit_index)
-    else:
-        # The leader assumes entries that our disk has lost. Its next AppendEntries will detect this.
-        state.events.append(f"leader {message.sender} assumes that we have entry {message.commit_index}")
+    if message.commit_index > state.commit_index:
+        if _shows_loss(state, message):
+            state.note_loss()
+        elif state.log.last_term == message.term:
+            # Otherwise our log may be an old copy that ends with entries of a former leader. AppendEntries checks that.
+            state.commit_to(message.commit_index)
     state.send(
         HeartbeatResponse(
             term=state.current_term,
@@ -128,6 +129,14 @@ def _matches(state: ServerState, prev_log_index: int, prev_log_term: int) -> boo
     return True  # committed, perhaps compacted: the leader has the same (section 5.4.3)
 
 
+def _shows_loss(state: ServerState, message: Heartbeat) -> bool:
+    """Return whether our log lacks an entry that we have acknowledged to this leader: one up to the commit index."""
+    term, index, entry_term = state.last_rejection
+    if term == message.term and index <= message.commit_index and not _matches(state, index, entry_term):
+        return True
+    return message.commit_index > state.log.last_index
+
+
 def _within_memory(state: ServerState, message: AppendEntries) -> tuple[Entry, ...]:
     """Return the entries before the first missed one that does not fit into our memory.
 
@@ -165,6 +174,7 @@ def _append_new(state: ServerState, entries: tuple[Entry, ...]) -> int:
 
 
 def _reject(state: ServerState, message: AppendEntries) -> None:
+    state.last_rejection = message.term, message.prev_log_index, message.prev_log_term
     hint = state.log.last_index_of_term(
         message.prev_log_term, not_after=min(message.prev_log_index, state.log.last_index)
     )

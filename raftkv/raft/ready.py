@@ -26,6 +26,8 @@ class Write:
 
     :ivar write_id: increases by one with each write since the start of the process.
     :ivar hard_state: the new term and vote; ``None`` if they did not change.
+    :ivar lost_term: only with ``hard_state``: acknowledged entries of terms up to this one may be missing. The next
+        start must get the highest one. 0 for none.
     :ivar snapshot: an installed snapshot, whose file is already on disk; ``None`` for none. It replaces the log up to
         its index, or the whole log if that does not have the entry (index, term).
     :ivar entries: entries to append, contiguous. Existing entries from ``entries[0].index`` on are removed first, since
@@ -34,6 +36,7 @@ class Write:
 
     write_id: int
     hard_state: HardState | None = None
+    lost_term: int = 0
     snapshot: SnapshotMeta | None = None
     entries: tuple[Entry, ...] = ()
 

@@ -31,6 +31,9 @@ class ServerState:
     :ivar configuration: the one in force: the latest in the log, committed or not (section 6).
     :ivar last_applied: the last entry that was returned for application.
     :ivar last_append: of the last AppendEntries that matched: its term and last index, and how far it committed.
+    :ivar last_rejection: of the last AppendEntries that did not match: its term, ``prev_log_index`` and
+        ``prev_log_term``.
+    :ivar lost_term: see :attr:`may_lack_entries`; 0 if no entries were lost.
     :ivar now: the driver's monotonic clock in seconds. ``None`` if the driver does not set it; then there are neither
         leases nor promises.
     :ivar admits_missed: returns whether we have the memory for an entry that was committed without us.
@@ -68,7 +71,7 @@ class ServerState:
         self.node_id = node_id
         self.incarnation = incarnation
         self.joined = joined
-        self._lost_term = lost_term
+        self.lost_term = lost_term
         self.settings = settings
         self.log = log
         self.configurations = _recovered_configurations(
@@ -87,6 +90,7 @@ class ServerState:
         self.commit_index = log.snapshot_index
         self.last_applied = log.snapshot_index
         self.last_append = (0, 0), 0
+        self.last_rejection = 0, 0, 0
         self.now: float | None = None
         self.may_apply = True
         self._wanted_to_apply: EntriesWanted | None = None
@@ -132,7 +136,21 @@ class ServerState:
         committed: the leader of that term was elected without this server's vote, so it had them (section 5.4.3), and
         logs with the same entry are equal up to it.
         """
-        return self._lost_term > 0 and self.log.last_term <= self._lost_term
+        return self.lost_term > 0 and self.log.last_term <= self.lost_term
+
+    def note_loss(self) -> None:
+        """Stay out of elections, since the leader of this term has shown that we lack acknowledged entries."""
+        if self.lost_term < self.current_term:
+            self.lost_term = self.durability.lost_term = self.current_term
+            self._set_hard_state(HardState(term=self.current_term, voted_for=self.voted_for))  # its write has the loss
+
+    @property
+    def must_leave_lost_term(self) -> bool:
+        """Whether to enter the next term, so that the leader that counts our lost entries steps down.
+
+        The loss must be on disk first. After a restart, the next leader would not show it again.
+        """
+        return self.lost_term > 0 and self.current_term <= self.lost_term and self.durability.hard_state_is_durable
 
     # -- time --------------------------------------------------------------------------------------------------------
 

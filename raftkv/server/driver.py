@@ -31,6 +31,7 @@ READ_OVERLAP_SECONDS: Final = 0.002
 
 _FIRST_TURN_TICKS: Final = 0.2
 _TURN_TICKS: Final = 2  # between two candidates; enough for the request of one to reach the next
+_REVERTED_ALARM_SECONDS: Final = 300.0  # the log is usually complete again before an operator could look
 
 
 class Participant(Protocol):
@@ -146,6 +147,8 @@ class Driver(Service):
         self.disk_seconds = 0.0
         self._leader_changes = 0
         self._announced_leader: str | None = None
+        self._lost_term = node.lost_term
+        self._reverted_until: float | None = None
 
     def counters(self) -> dict[str, float]:
         """Return counters for the metrics."""
@@ -165,6 +168,7 @@ class Driver(Service):
             "disk_full": raft.disk_is_full,
             "cluster_full": raft.cluster_lacks_room,
             "log_incomplete": raft.may_lack_entries,
+            "log_reverted": self._reverted_until is not None and self._steady_seconds() < self._reverted_until,
         }
         return [name for name, is_raised in raised.items() if is_raised]
 
@@ -337,11 +341,23 @@ class Driver(Service):
 
     def _tick(self) -> None:
         self.node.note_fitness(self._is_fit())
+        if self.node.lost_term != self._lost_term:
+            self._report_reverted_log()
         self._feed(self.node.tick)
         self._connect()
         for participant in self._participants:
             if self.failure is None:
                 participant.tick()
+
+    def _report_reverted_log(self) -> None:
+        self._lost_term, self._reverted_until = self.node.lost_term, self._steady_seconds() + _REVERTED_ALARM_SECONDS
+        self._log.warn(
+            "{node_id} lacks log entries that it has acknowledged to the leader of term {term}: its data directory is "
+            "an old copy, or its disk has lost writes. It does not vote until a new leader has brought it up to date",
+            node_id=self.node.node_id,
+            term=self._lost_term,
+            alarm="log_reverted",
+        )
 
     # -- the turn ------------------------------------------------------------------------------------------------
 

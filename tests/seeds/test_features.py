@@ -8,6 +8,7 @@ from itertools import combinations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.lock_waiters import _Request
@@ -62,6 +63,11 @@ class RunTests(SynchronousTestCase):
         """A node that releases the lock of an abandoned request without a condition is detected."""
         self.patch(_Request, "is_repeatable", False)
         assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=18)
+
+    def test_old_copy(self) -> None:
+        """A voter from an old copy that forgets its loss at a restart is detected."""
+        self.patch(SegmentedLog, "record_loss", lambda log, lost_term: None)
+        assert_caught(self, partial(run_seed, features=["old-copies"]), "leader completeness")
 
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""

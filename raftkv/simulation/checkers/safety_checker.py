@@ -96,6 +96,7 @@ class SafetyChecker:
         self._elections.hard_state_grows(name, watched.queued.hard_state, write)
         if write.entries:
             self._logs.append_is_lawful(name, watched, view, write)
+        watched.lost_term = max(watched.lost_term, write.lost_term)
         watched.queued.take(write)
         watched.pending.append(write)
         for entry in write.entries:

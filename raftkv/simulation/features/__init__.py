@@ -23,6 +23,7 @@ from raftkv.simulation.features.lock_holders import Locks
 from raftkv.simulation.features.long_commands import LongCommands
 from raftkv.simulation.features.machine_replacements import Replacements
 from raftkv.simulation.features.memory_limits import MemoryLimits
+from raftkv.simulation.features.old_copies import OldCopies
 from raftkv.simulation.features.port_clients import Ports
 from raftkv.simulation.features.wrong_snapshots import WrongSnapshots
 
@@ -45,6 +46,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "priorities": Priorities,
     "memory": MemoryLimits,
     "replacements": Replacements,
+    "old-copies": OldCopies,
 }
 
 

@@ -54,7 +54,7 @@ class ClusterObserver:
         """A disk is about to raise an error, with this ``errno``."""
 
     def disk_replaced(self, name: str, incarnation: str | None) -> None:
-        """A machine has an empty disk in place of its old one.
+        """A machine has an empty disk, or an old copy, in place of its disk.
 
         :param incarnation: of the node on the old disk, if there was one.
         """

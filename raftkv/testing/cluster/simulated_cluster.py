@@ -400,6 +400,12 @@ class SimulatedCluster:
         self.nodes[name].disk.counts = counts
         self.nodes[name].was_wiped = True
 
+    def revert_disk(self, name: str, copy: MemoryDisk) -> None:
+        """Crash a machine and replace its disk by an earlier copy."""
+        copy.counts = self.nodes[name].disk.counts
+        self._replace_disk(name, f"revert disk {name}")
+        self.nodes[name].disk = copy
+
     def wipe(self, name: str) -> None:
         """Turn the machine of a removed node into a new machine, which can join under the same name."""
         self._replace_disk(name, f"wipe {name}")

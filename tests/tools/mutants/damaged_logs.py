@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
+FOLLOWER = "raftkv/raft/follower.py"
 REPAIR = "raftkv/persistence/log_repair.py"
 REPAIRING = "raftkv/server/log_repair_service.py"
+STATE = "raftkv/raft/state.py"
+STORAGE = "raftkv/persistence/storage.py"
 
 REPAIRING_TESTS = ("tests.unit.server.test_log_entries_source", "tests.unit.server.test_log_repair_service")
 REPAIR_TESTS = ("tests.unit.persistence.test_log_repair",)
+OLD_COPY_TESTS = ("tests.unit.raft.test_old_copy", "tests.unit.simulation.test_old_copy")
 
 MUTANTS = (
     Mutant(
@@ -173,5 +177,47 @@ MUTANTS = (
             ),
         ),
         hints=REPAIR_TESTS,
+    ),
+    Mutant(
+        name="old-copy-votes",
+        rule="A node stays out of elections once a leader has shown that it lacks acknowledged entries.",
+        reference="our design, B42",
+        edits=(Edit(FOLLOWER, "state.note_loss()", "pass"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-forgotten-at-a-restart",
+        rule="That a node lacks acknowledged entries is on its disk.",
+        reference="our design, B42",
+        edits=(Edit(STORAGE, "log.record_loss(write.lost_term)", "pass"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-stays-in-its-term",
+        rule="A node that lacks acknowledged entries enters the next term, so that a new leader fills it.",
+        reference="our design, B42",
+        edits=(Edit(STATE, "self.current_term <= self.lost_term and ", "False and "),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-deposes-before-the-sync",
+        rule="A node enters the next term only after the loss is on its disk.",
+        reference="our design, B42",
+        edits=(Edit(STATE, " and self.durability.hard_state_is_durable", ""),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-commits-replaced-entries",
+        rule="A heartbeat commits nothing in a log that ends with entries of a former leader.",
+        reference="our design, B42",
+        edits=(Edit(FOLLOWER, "elif state.log.last_term == message.term:", "else:"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="long-old-copy-unnoticed",
+        rule="A rejected entry up to the commit index of a heartbeat shows a loss, however long the log is.",
+        reference="our design, B42",
+        edits=(Edit(FOLLOWER, "if term == message.term and index <= message.commit_index", "if False"),),
+        hints=OLD_COPY_TESTS,
     ),
 )

@@ -132,14 +132,8 @@ MUTANTS = (
                 "commit_index = min(state.commit_index, progress.match_index)",
                 "commit_index = state.commit_index",
             ),
-            Edit(
-                FOLLOWER,
-                "        state.commit_to(message.commit_index)\n    else:",
-                "        state.commit_to(message.commit_index)\n"
-                "    elif state.commit_to(state.log.last_index) is None:\n"
-                "        pass\n"
-                "    else:",
-            ),
+            Edit(FOLLOWER, "state.note_loss()", "state.commit_to(state.log.last_index)"),
+            Edit(FOLLOWER, "elif state.log.last_term == message.term:", "else:"),
         ),
         hints=(*PAPER, *BUGS),
     ),
@@ -147,7 +141,7 @@ MUTANTS = (
         name="heartbeat-believed-blindly",
         rule="A follower never commits entries that it does not have, whatever commit index a heartbeat has.",
         reference="B24",
-        edits=(Edit(FOLLOWER, "if message.commit_index <= state.log.last_index:", "if True:"),),
+        edits=(Edit(FOLLOWER, "if _shows_loss(state, message):", "if state.commit_to(message.commit_index):"),),
         hints=BUGS,
     ),
     Mutant(

@@ -38,6 +38,7 @@ class ScriptedNode:
         self.refusal: Exception | None = None
         self.applying = True
         self.has_unwritten = False
+        self.lost_term = 0
         self.commit_index = 0
         self.role = Role.LEADER
 
